@@ -38,6 +38,8 @@ class Target:
     namespace: str = ""
     name: str = ""
     subresource: str = ""
+    # The version that the client named, once `resource` has been replaced by the stored one.
+    requested: Resource | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -61,8 +61,8 @@ class Chain:
             for plugin in self._mutating:
                 await plugin.admit(request)
 
-    async def connect(self, request: Admission) -> None:
-        """Ask webhooks and policies about a connection; our own plugins are about objects.
+    async def consult(self, request: Admission) -> None:
+        """Ask webhooks and policies about a connection, a Scale or the like; our own plugins are about objects.
 
         Raises:
             StatusError: one of them refuses it.
@@ -107,9 +107,9 @@ def standard(
             PodSecurity(lookup),
             Limits(lookup),
             Policies(lookup, registry, authorizer),
-            ValidatingHooks(lookup, webhooks, authorizer),
+            ValidatingHooks(lookup, webhooks, authorizer, registry),
             # Last, so that nothing is charged for what another one refuses.
             Quotas(lookup, storage),
         ],
-        [Mutations(lookup, registry, authorizer, MutatingHooks(lookup, webhooks, authorizer))],
+        [Mutations(lookup, registry, authorizer, MutatingHooks(lookup, webhooks, authorizer, registry))],
     )

@@ -7,7 +7,7 @@ import base64
 import binascii
 import logging
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -15,12 +15,10 @@ import msgspec
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.admission import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
-from kybern.api.kinds.kind import Resource
+from kybern.api.kinds.kind import Registry, Resource
 from kybern.api.metadata import copy_json
 from kybern.api.patch.operations import apply_operations
-from kybern.api.pruning import prune
-from kybern.api.schema import load
-from master.admission import matching
+from master.admission import matching, views
 from master.admission.request import Admission, Verb
 from master.auth.authorizer import Authorizer
 from master.storage.lookup import Lookup
@@ -37,44 +35,43 @@ _MOST_WARNINGS = 10
 class Hooks:
     """Asks the webhooks of one kind of configuration. They are read from the watch cache at each write."""
 
-    def __init__(self, lookup: Lookup, webhooks: Webhooks, authorizer: Authorizer, configurations: Resource) -> None:
+    def __init__(
+        self, lookup: Lookup, webhooks: Webhooks, authorizer: Authorizer, registry: Registry, configurations: Resource
+    ) -> None:
+        self._registry = registry
         self._lookup = lookup
         self._authorizer = authorizer
         self._webhooks = webhooks
         self._configurations = configurations
 
-    async def relevant(self, request: Admission) -> list[Mapping[str, Any]]:
-        """The webhooks that are about a write, in the order of their configurations' names.
+    def registered(self, request: Admission) -> list[Mapping[str, Any]]:
+        """The webhooks that might be asked, in the order of their configurations' names."""
+        found = []
+        for entry in self._lookup.all(self._configurations):
+            if entry.notes is None:
+                entry.notes = entry.document().get("webhooks") or []
+            found += entry.notes
+        return [] if found and matching.exempt(request) else found
+
+    async def view(self, webhook: Mapping[str, Any], request: Admission) -> Admission | None:
+        """The write as a webhook is to see it; None when it is not asked.
 
         Raises:
             StatusError: 500 when a match condition fails and its webhook may not be left out.
         """
-        if matching.exempt(request):
-            return []
-        seen: Document | None = None
-        found = []
-        for webhook in self._all():
-            if not matching.by_rule(webhook.get("rules") or (), request):
-                continue
-            if not matching.by_labels(webhook, request, self._lookup):
-                continue
-            if webhook.get("matchConditions"):
-                seen = seen or matching.variables(request, self._lookup, self._authorizer)
-                try:
-                    if not await matching.by_conditions(webhook["matchConditions"], seen):
-                        continue
-                except matching.ConditionError as error:
-                    if webhook.get("failurePolicy") == "Ignore":
-                        continue
-                    raise _failed(webhook, str(error)) from None
-            found.append(webhook)
-        return found
-
-    def _all(self) -> Iterator[Mapping[str, Any]]:
-        for entry in self._lookup.all(self._configurations):
-            if entry.notes is None:
-                entry.notes = entry.document().get("webhooks") or []
-            yield from entry.notes
+        version = matching.by_rule(webhook.get("rules") or (), webhook.get("matchPolicy"), request, self._registry)
+        if version is None or not matching.by_labels(webhook, request, self._lookup):
+            return None
+        view = await views.in_version(request, version)
+        if not webhook.get("matchConditions"):
+            return view
+        seen = matching.variables(view, self._lookup, self._authorizer)
+        try:
+            return view if await matching.by_conditions(webhook["matchConditions"], seen) else None
+        except matching.ConditionError as error:
+            if webhook.get("failurePolicy") == "Ignore":
+                return None
+            raise _failed(webhook, str(error)) from None
 
     async def ask(self, webhook: Mapping[str, Any], request: Admission) -> Document:
         """The response of a webhook that allows a write; an empty one when it does not answer and may be left out.
@@ -132,51 +129,49 @@ def _denied(webhook: Mapping[str, Any], status: Mapping[str, Any]) -> StatusErro
 class MutatingHooks:
     """Webhooks that may change the object: one after the other, each sees what the earlier ones did."""
 
-    def __init__(self, lookup: Lookup, webhooks: Webhooks, authorizer: Authorizer) -> None:
-        self._hooks = Hooks(lookup, webhooks, authorizer, MUTATING_WEBHOOKS)
+    def __init__(self, lookup: Lookup, webhooks: Webhooks, authorizer: Authorizer, registry: Registry) -> None:
+        self._hooks = Hooks(lookup, webhooks, authorizer, registry, MUTATING_WEBHOOKS)
 
     async def admit(self, request: Admission) -> None:
         """Ask them; those that want to are asked once more when a later one has changed something."""
         asked: list[Mapping[str, Any]] = []
         changed_after: list[Mapping[str, Any]] = []
-        for webhook in await self._hooks.relevant(request):
-            if await self._mutate(webhook, request):
-                changed_after += [w for w in asked if w not in changed_after]
+        for webhook in self._hooks.registered(request):
+            # Matched one by one: an earlier webhook may have set the label that this one selects.
+            view = await self._hooks.view(webhook, request)
+            if view is None:
+                continue
+            if await self._mutate(webhook, request, view):
+                changed_after = list(asked)
             asked.append(webhook)
         for webhook in changed_after:
-            if webhook.get("reinvocationPolicy") == "IfNeeded":
-                await self._mutate(webhook, request)
+            if webhook.get("reinvocationPolicy") == "IfNeeded" and (view := await self._hooks.view(webhook, request)):
+                await self._mutate(webhook, request, view)
 
-    async def _mutate(self, webhook: Mapping[str, Any], request: Admission) -> bool:
-        response = await self._hooks.ask(webhook, request)
-        if not response.get("patch") or request.document is None:
+    async def _mutate(self, webhook: Mapping[str, Any], request: Admission, view: Admission) -> bool:
+        response = await self._hooks.ask(webhook, view)
+        if not response.get("patch") or view.document is None or view.verb is Verb.CONNECT:
             return False
         try:
-            patch = msgspec.json.decode(base64.b64decode(response["patch"]))
-            after = apply_operations(copy_json(request.document), patch)
+            # Go encodes an empty list of operations as null.
+            patch = msgspec.json.decode(base64.b64decode(response["patch"])) or []
+            return await views.change(request, view, apply_operations(copy_json(view.document), patch))
         except (StatusError, binascii.Error, msgspec.DecodeError, TypeError) as error:
             raise _failed(webhook, f"its patch cannot be applied: {error}") from None
-        prune(load(request.resource), after)
-        if after == request.document:
-            return False
-        request.document.clear()
-        request.document.update(after)
-        request.changed = True
-        return True
 
 
 class ValidatingHooks:
     """Webhooks that say yes or no: all at once, and one no is enough."""
 
-    def __init__(self, lookup: Lookup, webhooks: Webhooks, authorizer: Authorizer) -> None:
-        self._hooks = Hooks(lookup, webhooks, authorizer, VALIDATING_WEBHOOKS)
+    def __init__(self, lookup: Lookup, webhooks: Webhooks, authorizer: Authorizer, registry: Registry) -> None:
+        self._hooks = Hooks(lookup, webhooks, authorizer, registry, VALIDATING_WEBHOOKS)
 
     async def admit(self, request: Admission) -> None:
         """Ask them."""
-        relevant = await self._hooks.relevant(request)
+        relevant = [(w, v) for w in self._hooks.registered(request) if (v := await self._hooks.view(w, request))]
         if not relevant:
             return
-        answers = await asyncio.gather(*(self._hooks.ask(w, request) for w in relevant), return_exceptions=True)
+        answers = await asyncio.gather(*(self._hooks.ask(w, view) for w, view in relevant), return_exceptions=True)
         for answer in answers:
             if isinstance(answer, BaseException):
                 raise answer

@@ -8,6 +8,7 @@ from typing import Any
 from kybern.api import resources, selectors
 from kybern.api.cel import Budget, BudgetError, CompileError, EvaluationError
 from kybern.api.kinds import admission
+from kybern.api.kinds.kind import Registry, Resource
 from kybern.api.validation import expressions
 from master.admission import asking
 from master.admission.asking import Answers
@@ -32,20 +33,43 @@ def exempt(request: Admission) -> bool:
     return request.resource.qualified in _NEVER_ASKED
 
 
-def by_rule(rules: Iterable[Mapping[str, Any]], request: Admission) -> bool:
-    """Whether one of the rules is about a write."""
-    return any(_rule(r, request) for r in rules)
+def by_rule(
+    rules: Iterable[Mapping[str, Any]], policy: str | None, request: Admission, registry: Registry
+) -> Resource | None:
+    """The version in which rules are about a write; None when they are not.
+
+    That is the client's own if a rule names it. Unless the match policy is `Exact`, any other version of the same
+    objects will do, so that nobody gets past a rule by choosing a version.
+    """
+    fitting = [rule for rule in rules if _rule(rule, request)]
+    if not fitting:
+        return None
+    requested = request.requested or request.resource
+    if any(_names(rule, requested) for rule in fitting):
+        return requested
+    if policy == "Exact":
+        return None
+    others = (r for r in registry if r.plural == requested.plural and _stored(r) == _stored(requested))
+    return next((r for r in others if any(_names(rule, r) for rule in fitting)), None)
+
+
+def _stored(resource: Resource) -> str:
+    return (resource if resource.conversion is None else resource.conversion.stored).qualified
+
+
+def _names(rule: Mapping[str, Any], resource: Resource) -> bool:
+    groups, versions = rule.get("apiGroups") or (), rule.get("apiVersions") or ()
+    return _listed(groups, resource.group) and _listed(versions, resource.version)
 
 
 def _rule(rule: Mapping[str, Any], request: Admission) -> bool:
-    resource, scope = request.resource, rule.get("scope", "*")
-    if scope != "*" and (scope == "Namespaced") != resource.namespaced:
+    """Whether all but group and version fit."""
+    scope = rule.get("scope", "*")
+    if scope != "*" and (scope == "Namespaced") != request.resource.namespaced:
         return False
     names = rule.get("resourceNames") or ()
     return (
         _listed(rule.get("operations") or (), operation(request))
-        and _listed(rule.get("apiGroups") or (), resource.group)
-        and _listed(rule.get("apiVersions") or (), resource.version)
         and any(_resource(r, request) for r in rule.get("resources") or ())
         and (not names or request.name in names)
     )
@@ -94,9 +118,9 @@ def request_document(request: Admission, uid: str = "") -> Document:
 
     What is empty is left out, as Kubernetes does: kopf takes `subResource: ""` for a subresource.
     """
-    resource = request.resource
-    kind = {"group": resource.group, "version": resource.version, "kind": resource.kind}
-    named = {"group": resource.group, "version": resource.version, "resource": resource.plural}
+    both = request.resource, request.requested or request.resource
+    kind, requested_kind = (dict(zip(("group", "version", "kind"), request.kind(r), strict=True)) for r in both)
+    named, requested = ({"group": r.group, "version": r.version, "resource": r.plural} for r in both)
     user = request.user
     extra = {key: list(values) for key, values in user.extra}
     who = {"username": user.name, "uid": user.uid, "groups": list(user.groups), "extra": extra}
@@ -110,8 +134,8 @@ def request_document(request: Admission, uid: str = "") -> Document:
         "uid": uid,
         "kind": kind,
         "resource": named,
-        "requestKind": kind,
-        "requestResource": named,
+        "requestKind": requested_kind,
+        "requestResource": requested,
         **{key: value for key, value in maybe.items() if value},
         "operation": operation(request),
         "userInfo": {key: value for key, value in who.items() if value},

@@ -12,22 +12,21 @@ from kybern.api import cel
 from kybern.api.cel import Budget, BudgetError, CompileError, EvaluationError
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.admission import MUTATING_BINDINGS, MUTATING_POLICIES
-from kybern.api.kinds.kind import Registry
+from kybern.api.kinds.kind import Registry, Resource
 from kybern.api.managed_fields import merging
 from kybern.api.metadata import copy_json
 from kybern.api.patch.operations import apply_operations
-from kybern.api.pruning import prune
-from kybern.api.schema import ListType, Schema, load
+from kybern.api.schema import ListType, Schema
 from kybern.api.validation import expressions
-from master.admission import asking, matching, policies
+from master.admission import asking, matching, policies, views
 from master.admission.hooks import MutatingHooks
-from master.admission.request import Admission
+from master.admission.request import Admission, Verb
 from master.auth.authorizer import Authorizer
 from master.storage.lookup import Lookup
 
 Document = dict[str, Any]
-# A policy with a binding, in force for a write, and one of the binding's parameters.
-_Applied = tuple[Document, Document, Document | None]
+# A policy with a binding, in force for a write, one of the binding's parameters, and the version that it reads.
+_Applied = tuple[Document, Document, Document | None, Resource]
 
 
 class _FailedError(Exception):
@@ -65,9 +64,9 @@ class Mutations:
                 changes += await self._apply(applied, request)
 
     def _in_force(self, request: Admission) -> Iterator[_Applied]:
-        if request.document is None or matching.exempt(request):
+        if request.document is None or request.verb is Verb.CONNECT or matching.exempt(request):
             return
-        for entry in self._lookup.all(MUTATING_BINDINGS):
+        for entry in list(self._lookup.all(MUTATING_BINDINGS)):
             binding = entry.document()
             bound = binding.get("spec") or {}
             found = self._lookup.cached(MUTATING_POLICIES, "", bound.get("policyName", ""))
@@ -75,21 +74,22 @@ class Mutations:
                 continue
             policy = found.document()
             spec = policy.get("spec") or {}
-            if policies.meant(spec, bound, request, self._lookup):
+            if version := policies.meant(spec, bound, request, self._lookup, self._registry):
                 for parameters in policies.parameters(self._lookup, self._registry, request, spec, bound):
-                    yield policy, binding, parameters
+                    yield policy, binding, parameters, version
 
     async def _apply(self, applied: _Applied, request: Admission) -> bool:
         """Make the changes of a policy; whether there were any."""
-        policy, binding, parameters = applied
+        policy, binding, parameters, version = applied
         spec = policy.get("spec") or {}
         changed = False
         try:
             for at, mutation in enumerate(spec.get("mutations") or ()):
-                seen = {**matching.variables(request, self._lookup, self._authorizer), "params": parameters}
+                view = await views.in_version(request, version)
+                seen = {**matching.variables(view, self._lookup, self._authorizer), "params": parameters}
                 if not at and not await matching.by_conditions(spec.get("matchConditions") or (), seen):
                     return False
-                changed |= await _mutate(mutation, spec, seen, request)
+                changed |= await _mutate(mutation, spec, seen, request, view)
         except (matching.ConditionError, _FailedError, BudgetError) as error:
             if spec.get("failurePolicy") == "Ignore":
                 return changed
@@ -100,7 +100,9 @@ class Mutations:
         return changed
 
 
-async def _mutate(mutation: Mapping[str, Any], spec: Document, seen: Document, request: Admission) -> bool:
+async def _mutate(
+    mutation: Mapping[str, Any], spec: Document, seen: Document, request: Admission, view: Admission
+) -> bool:
     by_patch = mutation.get("patchType") == "JSONPatch"
     expression = (mutation.get("jsonPatch" if by_patch else "applyConfiguration") or {}).get("expression", "")
 
@@ -108,22 +110,16 @@ async def _mutate(mutation: Mapping[str, Any], spec: Document, seen: Document, r
         known = policies.with_variables(spec, seen)
         return cel.to_json(expressions.compiled(expression).evaluate(known, Budget(limit)))
 
-    before = request.document
+    before = view.document
     if before is None:
         return False
-    schema = load(request.resource)
+    schema = views.schema_of(view)
     try:
         wanted = await asking.evaluated(seen, evaluate)
         after = apply_operations(copy_json(before), wanted) if by_patch else merged(schema, before, wanted)
+        return await views.change(request, view, after)
     except (CompileError, EvaluationError, StatusError) as error:
         raise _FailedError(f"expression '{expression}' resulted in error: {error}") from None
-    prune(schema, after)
-    if after == before:
-        return False
-    before.clear()
-    before.update(after)
-    request.changed = True
-    return True
 
 
 def merged(schema: Schema, document: Document, wanted: Any) -> Document:

@@ -9,9 +9,9 @@ from kybern.api import selectors
 from kybern.api.cel import Budget, BudgetError, CompileError, EvaluationError, Lazy
 from kybern.api.errors import Cause, Reason, StatusError
 from kybern.api.kinds.admission import VALIDATING_BINDINGS, VALIDATING_POLICIES
-from kybern.api.kinds.kind import Registry
+from kybern.api.kinds.kind import Registry, Resource
 from kybern.api.validation import expressions
-from master.admission import asking, matching
+from master.admission import asking, matching, views
 from master.admission.request import Admission
 from master.auth.authorizer import Authorizer
 from master.storage.lookup import Lookup
@@ -37,7 +37,8 @@ class Policies:
         """
         if matching.exempt(request):
             return
-        for entry in self._lookup.all(VALIDATING_BINDINGS):
+        # A copy: bindings may come and go while a policy is evaluated.
+        for entry in list(self._lookup.all(VALIDATING_BINDINGS)):
             binding = entry.document()
             spec = binding.get("spec") or {}
             policy = self._lookup.cached(VALIDATING_POLICIES, "", spec.get("policyName", ""))
@@ -46,8 +47,10 @@ class Policies:
 
     async def _apply(self, request: Admission, policy: Document, binding: Document) -> None:
         spec, bound = policy.get("spec") or {}, binding.get("spec") or {}
-        if not meant(spec, bound, request, self._lookup):
+        version = meant(spec, bound, request, self._lookup, self._registry)
+        if version is None:
             return
+        request = await views.in_version(request, version)
         seen = matching.variables(request, self._lookup, self._authorizer)
         ignore = spec.get("failurePolicy") == "Ignore"
         for given in parameters(self._lookup, self._registry, request, spec, bound):
@@ -78,18 +81,21 @@ class Policies:
             raise error
 
 
-def meant(spec: Mapping[str, Any], bound: Mapping[str, Any], request: Admission, lookup: Lookup) -> bool:
-    """Whether a policy and its binding are about a write."""
-    return all(_matched(m, request, lookup) for m in (spec.get("matchConstraints"), bound.get("matchResources")) if m)
+def meant(
+    spec: Mapping[str, Any], bound: Mapping[str, Any], request: Admission, lookup: Lookup, registry: Registry
+) -> Resource | None:
+    """The version in which a policy reads a write; None when it or its binding is not about the write."""
+    if _matched(bound.get("matchResources") or {}, request, lookup, registry) is None:
+        return None
+    return _matched(spec.get("matchConstraints") or {}, request, lookup, registry)
 
 
-def _matched(match: Mapping[str, Any], request: Admission, lookup: Lookup) -> bool:
-    rules = match.get("resourceRules")
-    if rules and not matching.by_rule(rules, request):
-        return False
-    if matching.by_rule(match.get("excludeResourceRules") or (), request):
-        return False
-    return matching.by_labels(match, request, lookup)
+def _matched(match: Mapping[str, Any], request: Admission, lookup: Lookup, registry: Registry) -> Resource | None:
+    rules, policy = match.get("resourceRules"), match.get("matchPolicy")
+    version = matching.by_rule(rules, policy, request, registry) if rules else request.resource
+    if version is None or matching.by_rule(match.get("excludeResourceRules") or (), policy, request, registry):
+        return None
+    return version if matching.by_labels(match, request, lookup) else None
 
 
 def parameters(

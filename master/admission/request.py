@@ -46,3 +46,18 @@ class Admission:
     changed: bool = False
     # What the client is told beside the answer; the list of the write's options.
     warnings: list[str] = field(default_factory=list)
+    # The version that the client named, where `resource` is another.
+    requested: Resource | None = None
+
+    @property
+    def has_own_kind(self) -> bool:
+        """Whether the document is not the object but a Scale, an Eviction or the like."""
+        found = self.resource.subresource(self.subresource)
+        return found is not None and bool(found.kind)
+
+    def kind(self, resource: Resource) -> tuple[str, str, str]:
+        """Group, version and kind of the document when the write is seen in the version of `resource`."""
+        found = resource.subresource(self.subresource)
+        if found is None or not found.kind:
+            return resource.group, resource.version, resource.kind
+        return found.group, found.version or resource.version, found.kind

@@ -7,9 +7,12 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Any
 
+import msgspec
+
 from kybern.api import errors
-from kybern.api.resources import Registry
+from kybern.api.resources import Registry, Resource
 from kybern.client.interface import Past, PatchType, WatchEvent
+from master.admission import views
 from master.admission.request import Admission, Verb
 from master.apiserver import metering, versions
 from master.apiserver.arrivals import Arrivals
@@ -58,7 +61,7 @@ class ApiHandlers:
         self._creator = Creator(machinery, committer)
         self._updater = Updater(machinery, committer, self._creator)
         self._deleter = Deleter(machinery, committer)
-        self._scaler = Scaler(committer, self._updater)
+        self._scaler = Scaler(committer, self._updater, machinery.admission)
         self._locator = Locator(machinery)
         self._reacher = Reacher(machinery, self._locator)
         self._answers = machinery.answers
@@ -104,7 +107,11 @@ class ApiHandlers:
         check_watch(options)
         async with aclosing(self._reader.watch(selection, options)) as events:
             async for batch in events:
-                yield await versions.shown_events(target.resource, batch)
+                yield await versions.shown_events(self._latest(target.resource), batch)
+
+    def _latest(self, resource: Resource) -> Resource:
+        """A resource as it is defined now: a custom kind may get another storage version while it is watched."""
+        return self.registry.find(resource.group, resource.version, resource.plural) or resource
 
     async def locate(
         self, user: User, target: Target, container: str, *, verb: str, asked: Mapping[str, Any] | None = None
@@ -129,7 +136,7 @@ class ApiHandlers:
         request = Admission(
             user, Verb.CONNECT, target.resource, target.namespace, target.name, target.subresource, document=document
         )
-        await self._machinery.admission.connect(request)
+        await self._machinery.admission.consult(request)
 
     async def permit(self, user: User, verb: str, target: Target) -> None:
         """As `Handlers.permit`."""
@@ -171,7 +178,22 @@ class ApiHandlers:
             raise errors.method_not_allowed(
                 "create", f"{target.resource.plural}/{target.subresource}", target.resource.group
             )
-        return await post(user, versions.stored(target), body, options)
+        posted = await post(user, target, await self._admitted(user, target, body, options), options)
+        return replace(posted, warnings=(*posted.warnings, *options.warnings))
+
+    async def _admitted(self, user: User, target: Target, body: Body, options: WriteOptions) -> Body:
+        """A Binding, Eviction or TokenRequest as webhooks and policies let it pass."""
+        document, _ = bodies.read(body)
+        request = Admission(
+            user, Verb.CREATE, target.resource, target.namespace, target.name, target.subresource, document=document,
+            dry_run=options.dry_run, warnings=options.warnings,
+        )  # fmt: skip
+        posted = Resource(*request.kind(target.resource), target.subresource)
+        bodies.conform(posted, views.schema_of(request), document, options, partial=True)
+        metadata = {"name": target.name, "namespace": target.namespace, **(document.get("metadata") or {})}
+        document.update(apiVersion=posted.api_version, kind=posted.kind, metadata=metadata)
+        await self._machinery.admission.consult(request)
+        return Body(msgspec.json.encode(document)) if request.changed else body
 
     async def update(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
         """As `Handlers.update`."""
@@ -179,7 +201,7 @@ class ApiHandlers:
         await self._machinery.authorize(user, "update", target)
         bodies.check_options(options)
         if target.subresource == "scale":
-            scaled = await self._scaler.update(user, versions.stored(target), body, options)
+            scaled = await self._scaler.update(user, versions.working(target), body, options)
             self._arrivals.note(target, scaled.document, asked)
             return scaled
         written = await self._updater.update(user, target, body, options)
@@ -194,7 +216,7 @@ class ApiHandlers:
         await self._machinery.authorize(user, "patch", target)
         bodies.check_options(options)
         if target.subresource == "scale":
-            scaled = await self._scaler.patch(user, versions.stored(target), kind, patch, options)
+            scaled = await self._scaler.patch(user, versions.working(target), kind, patch, options)
             self._arrivals.note(target, scaled.document, asked)
             return scaled
         written = await self._updater.patch(user, target, kind, patch, options, force=force)
@@ -228,7 +250,8 @@ class ApiHandlers:
 
 def _select(target: Target, labels: str, fields: str) -> Selection:
     """What a request selects, of the stored objects."""
-    return select(versions.stored(target).resource, target.namespace, labels, _fields(target, fields))
+    fields = target.resource.definition.stored_fields(_fields(target, fields))
+    return select(versions.stored(target).resource, target.namespace, labels, fields)
 
 
 def _fields(target: Target, fields: str) -> str:

@@ -1,4 +1,8 @@
-"""Kinds in versions other than the one that is stored: converted on their way in and out, and nowhere else."""
+"""Kinds in versions other than the one that is stored.
+
+A built-in kind has one set of rules, so a write converts its document first. Each version of a custom kind has its own
+schema, so such a write stays in the client's version until it is committed.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ import msgspec
 
 from kybern.api.kinds.kind import Resource
 from kybern.api.metadata import encode, set_type, splice_resource_version
-from kybern.client.interface import WatchEvent
+from kybern.client.interface import EventType, WatchEvent
 from master.interface import Target
 
 Document = dict[str, Any]
@@ -19,7 +23,17 @@ Document = dict[str, Any]
 def stored(target: Target) -> Target:
     """The same object in the version in which it is stored."""
     conversion = target.resource.conversion
-    return target if conversion is None else replace(target, resource=conversion.stored)
+    return target if conversion is None else replace(target, resource=conversion.stored, requested=target.resource)
+
+
+def working(target: Target) -> Target:
+    """The same object in the version in which a write is defaulted, admitted and validated."""
+    return target if target.resource.defined_by else stored(target)
+
+
+async def to_working(resource: Resource, document: Document) -> Document:
+    """A client's document in that version; as `incoming` otherwise."""
+    return document if resource.defined_by else await incoming(resource, document)
 
 
 async def incoming(resource: Resource, document: Document) -> Document:
@@ -60,5 +74,13 @@ async def shown_events(resource: Resource, events: Sequence[WatchEvent]) -> Sequ
     """Changes of stored documents as `resource` shows them."""
     if resource.conversion is None or not events:
         return events
-    documents = await shown(resource, [e.object for e in events])
-    return [WatchEvent(e.type, d, e.revision) for e, d in zip(events, documents, strict=True)]
+    # A bookmark is no object: conversion webhooks refuse it, and defaults do not belong in it.
+    documents = iter(await shown(resource, [e.object for e in events if e.type is not EventType.BOOKMARK]))
+    return [
+        WatchEvent(e.type, _bookmark(resource, e) if e.type is EventType.BOOKMARK else next(documents), e.revision)
+        for e in events
+    ]
+
+
+def _bookmark(resource: Resource, event: WatchEvent) -> bytes:
+    return msgspec.json.encode({**msgspec.json.decode(event.object), "apiVersion": resource.api_version})

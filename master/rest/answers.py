@@ -163,7 +163,13 @@ def respond(body: bytes, *, code: int = 200, pretty: bool = False, warnings: Seq
     if pretty:
         body = msgspec.json.format(body, indent=2) + b"\n"
     response = web.Response(body=body, status=code, headers=JSON_HEADERS)
-    for text in warnings:
+    warn(response, warnings)
+    return response
+
+
+def warn(response: web.StreamResponse, warnings: Sequence[str]) -> web.StreamResponse:
+    """The answer with each warning once: a write that starts over collects them again."""
+    for text in dict.fromkeys(warnings):
         response.headers.add("Warning", warning(text))
     return response
 

@@ -16,7 +16,7 @@ from kybern.client.interface import PatchType
 from kybern.clock import Clock
 from master.interface import Body, Deleted, Handlers, Target, User, Written
 from master.rest import options
-from master.rest.answers import Shape, respond, shape_of, show, show_list, success
+from master.rest.answers import Shape, respond, shape_of, show, show_list, success, warn
 from master.rest.negotiation import accepted
 from master.rest.upgrades import is_websocket
 
@@ -136,7 +136,7 @@ class Objects:
         chosen = options.delete_options(call.query, await self._delete_body(call))
         deleted = await self._handlers.delete(call.user, call.target, chosen)
         code = 202 if not deleted.gone and chosen.propagation == "Foreground" else 200
-        return self._deleted(call, shape, deleted, code)
+        return warn(self._deleted(call, shape, deleted, code), chosen.write.warnings)
 
     async def delete_collection(self, call: Call) -> web.StreamResponse:
         """DELETE of a collection."""

@@ -30,6 +30,8 @@ class ResourcePath:
     subresource: str = ""
     # What follows the subresource `proxy`, still percent-encoded.
     rest: str = ""
+    # Whether the path is below `watch/`: the older way to ask for a watch, which some client libraries still take.
+    watch: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +72,10 @@ def parse(raw: str) -> Path | None:
             return GroupPath(False, group)
         case ["apis", group, version]:
             return GroupPath(False, group, version)
+        case ["api", version, "watch", *rest] if rest:
+            return _watched(_resource("", version, rest))
+        case ["apis", group, version, "watch", *rest] if rest:
+            return _watched(_resource(group, version, rest))
         case ["api", version, *rest]:
             path = _resource("", version, rest)
             return path and _proxied(path, raw)
@@ -104,6 +110,10 @@ def _resource(group: str, version: str, rest: list[str]) -> ResourcePath | None:
         case [plural, name, subresource, *more] if not more or subresource == "proxy":
             return ResourcePath(group, version, plural, namespace, name, subresource)
     return None
+
+
+def _watched(path: ResourcePath | None) -> ResourcePath | None:
+    return None if path is None or path.subresource else replace(path, watch=True)
 
 
 def _proxied(path: ResourcePath, raw: str) -> ResourcePath:

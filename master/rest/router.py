@@ -16,7 +16,7 @@ from kybern.clock import Clock
 from master.interface import ANONYMOUS, Handlers, Target, UsageQuestion, User
 from master.rest import options, paths
 from master.rest.aggregation.passing import Passing
-from master.rest.answers import respond, respond_error
+from master.rest.answers import respond, respond_error, warn
 from master.rest.audit import AuditLog
 from master.rest.documents import ApiDocuments
 from master.rest.finishing import finish
@@ -150,7 +150,8 @@ class Router:
         target = Target(resource, path.namespace, path.name, path.subresource)
         call = Call(request, user, target, query)
         act = stream or (self._watches.watch if verb == "watch" else self._objects.verbs[verb])
-        return await self._act(seen, act(call))
+        response = await self._act(seen, act(call))
+        return warn(response, [resource.deprecation]) if resource.deprecation else response
 
     async def _act(self, seen: Seen, answer: Coroutine[Any, Any, web.StreamResponse]) -> web.StreamResponse:
         """Answer when the request's turn has come."""
@@ -212,7 +213,10 @@ def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
     Raises:
         StatusError: 404 when there is no such path, 405 when nothing of the kind can be done there.
     """
-    if path.subresource:
+    if path.watch:
+        verb = "watch"
+        allowed = method == "GET" and verb in resource.verbs
+    elif path.subresource:
         found = resource.subresource(path.subresource)
         if found is None or (resource.namespaced and not path.namespace):
             raise errors.no_such_path()

@@ -16,8 +16,8 @@ import msgspec
 from kybern.api import cel
 from kybern.api.custom import columns, defaulting, nodes, rules, values
 from kybern.api.custom.structural import Structural, slim
-from kybern.api.errors import invalid
 from kybern.api.kinds.kind import ALL_VERBS, SCALE, STATUS, Causes, Document, Kind, Resource
+from kybern.api.pruning import prune
 from kybern.api.schema.node import Schema
 
 # Converts documents to an API version, as a definition's `spec.conversion` says.
@@ -48,9 +48,13 @@ def resources_of(raw: bytes, converter: Converter) -> Made:
     stored = storage.resource()
     # Objects that are older than a default get it when they are read; of a definition's first state there are none.
     plain = metadata.get("generation", 1) == 1 or b'"default":' not in raw
+    # Others are still in the version that was the stored one when they were written.
+    plain = plain and len((document.get("status") or {}).get("storedVersions") or ()) <= 1
     how = spec.get("conversion") or {}
     served = [
-        stored if version is storage and plain else version.resource(_Conversion(version, stored, how, converter))
+        stored
+        if version is storage and plain
+        else version.resource(_Conversion(version, storage, stored, how, converter))
         for version in versions
         if version.served
     ]
@@ -73,6 +77,9 @@ class _Version:
         self._columns = version.get("additionalPrinterColumns") or ()
         self._selectable = tuple(f["jsonPath"].lstrip(".") for f in version.get("selectableFields") or ())
         self._defined_by = defined_by
+        self.api_version = f"{self._group}/{self.name}"
+        warning = version.get("deprecationWarning") or f"{self.api_version} {self._names['kind']} is deprecated"
+        self._deprecation = str(warning) if version.get("deprecated") else ""
 
     def resource(self, conversion: _Conversion | None = None) -> Resource:
         """The version as the API server serves it."""
@@ -93,6 +100,7 @@ class _Version:
             has_generation=True,
             selectable_fields=self._selectable,
             defined_by=self._defined_by,
+            deprecation=self._deprecation,
             definition=self._kind(scale or {}),
             schema=lambda: self.schema,
             published=self.published,
@@ -106,8 +114,9 @@ class _Version:
         wanted, actual, selector = paths
         return Kind(
             default=self.complete,
-            validate=lambda document, out: out.extend(values.validate(self.structural, document)),
-            validate_status=lambda new, _, out: out.extend(values.validate(self.structural, new)),
+            validate_new=lambda new, out: out.extend(values.validate(self.structural, new)),
+            validate_change=self._validate_change,
+            validate_status=self._validate_change,
             costly_rules=self._rules,
             first_status=lambda _: None,
             status_annotations=False,
@@ -141,6 +150,9 @@ class _Version:
         """Set the defaults of the version, in place."""
         defaulting.complete(self.structural, document)
 
+    def _validate_change(self, new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
+        out += values.validate(self.structural, new, old)
+
     def _rules(self, new: Document, old: Document | None, limit: int) -> Causes:
         return rules.evaluate(self._ruled, new, old, cel.Budget(limit))
 
@@ -148,27 +160,28 @@ class _Version:
 class _Conversion:
     """As `kybern.api.kinds.kind.Conversion`, between a version and the one that is stored."""
 
-    def __init__(self, version: _Version, stored: Resource, how: Mapping[str, Any], converter: Converter) -> None:
+    def __init__(
+        self, version: _Version, storage: _Version, stored: Resource, how: Mapping[str, Any], converter: Converter
+    ) -> None:
         self.stored = stored
         self._version = version
-        webhook = how.get("strategy") == "Webhook" and not version.storage
-        self._convert = partial(converter, how) if webhook else _relabel
+        self._storage = storage
+        self._convert = partial(converter, how) if how.get("strategy") == "Webhook" else _relabel
 
     async def to_stored(self, documents: list[Document]) -> list[Document]:
-        """As `Conversion.to_stored`; a document must keep the rules of its own version too."""
-        for document in documents:
-            self._version.complete(document)
-            causes = values.validate(self._version.structural, document)
-            if causes:
-                name = str((document.get("metadata") or {}).get("name") or "")
-                raise invalid(self.stored.kind, self.stored.group, name, causes)
-        return await self._convert(self.stored.api_version, documents)
+        """As `Conversion.to_stored`."""
+        return await self._into(self._storage, documents)
 
     async def from_stored(self, documents: list[Document]) -> list[Document]:
         """As `Conversion.from_stored`."""
-        converted = await self._convert(f"{self.stored.group}/{self._version.name}", documents)
-        for document in converted:
-            self._version.complete(document)
+        return await self._into(self._version, documents)
+
+    async def _into(self, version: _Version, documents: list[Document]) -> list[Document]:
+        converted = await self._convert(version.api_version, documents)
+        for before, after in zip(documents, converted, strict=True):
+            if before.get("apiVersion") != version.api_version:
+                prune(version.schema, after)
+            version.complete(after)
         return converted
 
 

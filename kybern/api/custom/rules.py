@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from kybern.api import cel
 from kybern.api.custom.structural import EMBEDDED, RULES, Structural
+from kybern.api.custom.values import paired
 from kybern.api.errors import Cause, CauseType
 from kybern.api.validation.field import show
 
@@ -130,17 +131,8 @@ def _walk(ruled: Ruled, new: Any, old: Any, path: str, budget: cel.Budget, out: 
             if inner is not None:
                 _walk(inner, item, before.get(name), f"{path}.{name}" if path else name, budget, out)
     elif isinstance(new, list) and ruled.items is not None:
-        for index, (item, was) in enumerate(_paired(ruled, new, old)):
+        for index, (item, was) in enumerate(paired(ruled.list_keys, new, old)):
             _walk(ruled.items, item, was, f"{path}[{index}]", budget, out)
-
-
-def _paired(ruled: Ruled, new: list[Any], old: Any) -> Iterator[tuple[Any, Any]]:
-    """Items with what they were; only those of keyed lists can be told."""
-    keys = ruled.list_keys
-    if not keys or not isinstance(old, list):
-        return ((item, None) for item in new)
-    before = {tuple(map(str, map(item.get, keys))): item for item in old if isinstance(item, dict)}
-    return ((i, before.get(tuple(map(str, map(i.get, keys)))) if isinstance(i, dict) else None) for i in new)
 
 
 def _apply(ruled: Ruled, new: Any, old: Any, path: str, budget: cel.Budget, out: list[Cause]) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from kybern.api import formats, patterns
@@ -18,10 +18,13 @@ _TYPE_META = frozenset({"apiVersion", "kind", "metadata"})
 _MOST = 100
 
 
-def validate(structural: Structural, document: Mapping[str, Any]) -> Causes:
-    """What is wrong with an object."""
+def validate(structural: Structural, document: Mapping[str, Any], old: Mapping[str, Any] | None = None) -> Causes:
+    """What is wrong with an object.
+
+    Values that are as in `old` pass (ratcheting): a stricter schema must not keep finalizers from being removed.
+    """
     causes: Causes = []
-    _value(structural, document, "", causes, whole=True)
+    _value(structural, document, "", causes, old, whole=True)
     return causes[:_MOST]
 
 
@@ -32,8 +35,8 @@ def validate_value(structural: Structural, value: Any, path: str) -> Causes:
     return causes[:_MOST]
 
 
-def _value(structural: Structural, value: Any, path: str, out: Causes, *, whole: bool = False) -> None:
-    if len(out) >= _MOST:
+def _value(structural: Structural, value: Any, path: str, out: Causes, old: Any = None, *, whole: bool = False) -> None:
+    if len(out) >= _MOST or (old is not None and equal(value, old)):
         return
     if value is None and structural.get("nullable"):
         return
@@ -45,9 +48,16 @@ def _value(structural: Structural, value: Any, path: str, out: Causes, *, whole:
     if isinstance(value, str):
         _text(structural, value, path, out)
     elif isinstance(value, dict):
-        _object(structural, value, path, out, whole=whole or bool(structural.get(EMBEDDED)))
+        _object(
+            structural,
+            value,
+            path,
+            out,
+            old if isinstance(old, dict) else {},
+            whole=whole or bool(structural.get(EMBEDDED)),
+        )
     elif isinstance(value, list):
-        _list(structural, value, path, out)
+        _list(structural, value, path, out, old if isinstance(old, list) else [])
     elif isinstance(value, int | float) and not isinstance(value, bool):
         _number(structural, value, path, out)
 
@@ -169,7 +179,9 @@ def _divides(factor: float, value: float) -> bool:
 # --- objects and lists
 
 
-def _object(structural: Structural, value: dict[str, Any], path: str, out: Causes, *, whole: bool) -> None:
+def _object(
+    structural: Structural, value: dict[str, Any], path: str, out: Causes, old: Mapping[str, Any], *, whole: bool
+) -> None:
     most, least = structural.get("maxProperties"), structural.get("minProperties")
     if most is not None and len(value) > most:
         out.append(too_many(path, len(value), most))
@@ -184,9 +196,9 @@ def _object(structural: Structural, value: dict[str, Any], path: str, out: Cause
         if whole and name in _TYPE_META:
             _restricted(properties.get(name), item, name, path, out)
         elif name in properties:
-            _value(properties[name], item, _member(path, name), out)
+            _value(properties[name], item, _member(path, name), out, old.get(name))
         elif isinstance(others, dict):
-            _value(others, item, f"{path}.{name}" if path else name, out)
+            _value(others, item, f"{path}.{name}" if path else name, out, old.get(name))
 
 
 def _restricted(structural: Structural | None, value: Any, name: str, path: str, out: Causes) -> None:
@@ -202,7 +214,7 @@ def _member(path: str, name: str) -> str:
     return f"{path}.{name}" if path else name
 
 
-def _list(structural: Structural, value: list[Any], path: str, out: Causes) -> None:
+def _list(structural: Structural, value: list[Any], path: str, out: Causes, old: list[Any]) -> None:
     most, least = structural.get("maxItems"), structural.get("minItems")
     if most is not None and len(value) > most:
         out.append(too_many(path, len(value), most))
@@ -210,11 +222,20 @@ def _list(structural: Structural, value: list[Any], path: str, out: Causes) -> N
         out.append(_invalid(path, value, f"{path} in body should have at least {least} items"))
     items = structural.get("items")
     if items:
-        for index, item in enumerate(value):
-            _value(items, item, f"{path}[{index}]", out)
+        keys = structural.get("x-kubernetes-list-map-keys") or ()
+        for index, (item, was) in enumerate(paired(keys, value, old)):
+            _value(items, item, f"{path}[{index}]", out, was)
     key = _KEYS.get(structural.get("x-kubernetes-list-type", ""))
     if key is not None:
         _unique(key(structural, value), path, out)
+
+
+def paired(keys: Sequence[str], new: list[Any], old: Any) -> Iterator[tuple[Any, Any]]:
+    """Items with what they were; only those of keyed lists can be told."""
+    if not keys or not isinstance(old, list):
+        return ((item, None) for item in new)
+    before = {tuple(map(str, map(item.get, keys))): item for item in old if isinstance(item, dict)}
+    return ((i, before.get(tuple(map(str, map(i.get, keys)))) if isinstance(i, dict) else None) for i in new)
 
 
 def _by_keys(structural: Structural, value: list[Any]) -> Iterator[Any]:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from dataclasses import replace
 
 from kybern.api.kinds.converting import Renaming
 from kybern.api.kinds.core import EVENTS as CORE_EVENTS
@@ -24,9 +26,13 @@ def _outward(document: Document) -> Document:
     return {_OLD_NAMES.get(k, k): v for k, v in document.items()}
 
 
+def _selector(text: str) -> str:
+    return re.sub(r"(?:^|(?<=[^\\],))\w+", lambda first: _NAMES.get(first[0], first[0]), text)
+
+
 EVENTS = Resource(
     "events.k8s.io", "v1", "Event", "events", short_names=("ev",), selectable_fields=CORE_EVENTS.selectable_fields,
-    definition=CORE_EVENTS.definition,
+    definition=replace(CORE_EVENTS.definition, stored_fields=_selector),
     conversion=Renaming(CORE_EVENTS, ("events.k8s.io/v1", "Event"), _inward, _outward),
 )  # fmt: skip
 

@@ -97,6 +97,8 @@ class Kind:
     name: Callable[[str], tuple[str, ...]] = names.subdomain
     # How field selectors read a field whose value does not stand under its own path.
     fields: Mapping[str, Callable[[Mapping[str, Any]], str]] = field(default_factory=dict)
+    # Rewrites a field selector for the stored version, where that has other names for the fields.
+    stored_fields: Callable[[str], str] = str
     # Where the subresource `scale` finds wanted and actual replicas, and the text of the selector of what is scaled;
     # without the last it is the label selector under `spec.selector`.
     scale: tuple[str, str, str | None] = ("spec.replicas", "status.replicas", None)
@@ -153,6 +155,8 @@ class Resource:
     defined_by: str = ""
     # Objects are made when they are asked for and stored nowhere.
     computed: bool = False
+    # What every client of a deprecated version is warned of.
+    deprecation: str = field(default="", compare=False)
     # What is particular to the kind. Two resources of the same names are equal, whatever they define.
     definition: Kind = field(default=PLAIN, compare=False, repr=False)
     # Makes the schema of kinds that have no published definition.

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from kybern.api.errors import Cause, CauseType, Reason, StatusError, bad_request
-from kybern.api.managed_fields import entries, merging, sets
+from kybern.api.managed_fields import entries, last_applied, merging, sets
 from kybern.api.managed_fields.comparing import Comparison, compare, fields_of
 from kybern.api.managed_fields.elements import shown
 from kybern.api.managed_fields.entries import APPLY, UPDATE, Entry, Manager
@@ -78,7 +78,11 @@ def apply(
     if not fields and last is None and not compared.changed and not compared.removed:
         # Nothing is said, so nobody comes to own anything.
         return result
-    others = _others_after(others, compared, force=force)
+    by_kubectl = manager == last_applied.MANAGER and not subresource
+    inherited = last_applied.inherited(schema, live) if by_kubectl else {}
+    others = _others_after(others, compared, inherited, force=force)
+    if by_kubectl and (compared.changed or compared.removed):
+        last_applied.record(result, applied)
     entries.store(result, [*others, _own_entry(own, api_version, fields, last, compared, now)])
     return result
 
@@ -110,15 +114,19 @@ def _merged(
     return result
 
 
-def _others_after(others: list[Entry], compared: Comparison, *, force: bool) -> list[Entry]:
-    """The entries of the other managers after the change.
+def _others_after(others: list[Entry], compared: Comparison, inherited: Fields, *, force: bool) -> list[Entry]:
+    """The entries of the other managers after the change; `inherited` fields change hands without a conflict.
 
     Raises:
         StatusError: 409 when fields of theirs are changed without `force`.
     """
     taken = [(e, sets.intersection(e.get("fieldsV1") or {}, compared.changed)) for e in others]
     if not force:
-        conflicts = [(entries.manager_of(e), shown(path)) for e, common in taken for path in sets.members(common)]
+        conflicts = [
+            (entries.manager_of(e), shown(path))
+            for e, common in taken
+            for path in sets.members(sets.difference(common, inherited))
+        ]
         if conflicts:
             raise conflict(conflicts)
     return [_without(entry, common, compared.removed) for entry, common in taken]

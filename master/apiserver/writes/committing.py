@@ -9,10 +9,10 @@ from typing import Any
 
 from kybern.api import errors, resources
 from kybern.api.errors import StatusError
-from kybern.api.metadata import encode, splice_resource_version
+from kybern.api.metadata import copy_json, encode, splice_resource_version
 from kybern.api.resources import Resource
 from kybern.client.store import KeyValue, prefix_end
-from master.apiserver import allocation
+from master.apiserver import allocation, versions
 from master.apiserver.allocation import Taken, allocate, claims_of, taken_error
 from master.apiserver.machinery import Machinery
 from master.apiserver.writes.bodies import check_size
@@ -69,6 +69,8 @@ class Committer:
         """
         resource, metadata = target.resource, document["metadata"]
         key = keys.object_key(resource, metadata.get("namespace", ""), metadata["name"])
+        if resource.conversion is not None:
+            document = await versions.incoming(resource, copy_json(document))
         taken = await self._known_taken(resource, document)
         for _ in range(_ATTEMPTS):
             attempt: Document = {**document, "spec": _copy_spec(document)} if "spec" in document else dict(document)
@@ -120,7 +122,7 @@ class Committer:
                 raise errors.not_found(resource.plural, resource.group, target.name)
             before = current.document()
             try:
-                following = await transform(before)
+                following = await _transformed(resource, transform, before)
             except StatusError:
                 # What the cache says may be old; what it makes of the request is believed when it is not.
                 if known or (current := await self._newer(target, current)) is None:
@@ -237,6 +239,15 @@ class Committer:
             taken.add(Claim(kind, pair.key[len(prefix) :].decode()))
 
 
+async def _transformed(resource: Resource, transform: Transform, stored: Document) -> Next:
+    """Apply a change that is written for the version of `resource` to a stored document."""
+    if resource.conversion is None:
+        return await transform(stored)
+    following = await transform(await versions.outgoing(resource, copy_json(stored)))
+    following.document = await versions.incoming(resource, following.document)
+    return following
+
+
 def _copy_spec(document: Document) -> Any:
     """Deep enough for allocation, which sets fields of the spec and of its ports."""
     spec = document["spec"]
@@ -244,7 +255,7 @@ def _copy_spec(document: Document) -> Any:
         return spec
     copied = dict(spec)
     if isinstance(copied.get("ports"), list):
-        copied["ports"] = [dict(p) for p in copied["ports"]]
+        copied["ports"] = [dict(p) if isinstance(p, dict) else p for p in copied["ports"]]
     return copied
 
 

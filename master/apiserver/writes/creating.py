@@ -39,8 +39,8 @@ class Creator:
         """Store a new object that a client has sent."""
         document, complaints = await bodies.aside(body.data, lambda: bodies.read(body))
         warnings = bodies.conform(target.resource, load(target.resource), document, options, complaints)
-        document = await versions.incoming(target.resource, document)
-        stored = await self.store(user, versions.stored(target), document, options)
+        document = await versions.to_working(target.resource, document)
+        stored = await self.store(user, versions.working(target), document, options)
         return Written(stored, created=True, warnings=(*warnings, *options.warnings))
 
     async def store(
@@ -100,7 +100,7 @@ class Creator:
         resource, name = target.resource, document["metadata"]["name"]
         request = Admission(
             user, Verb.CREATE, resource, target.namespace, name, document=document, dry_run=options.dry_run,
-            warnings=options.warnings,
+            warnings=options.warnings, requested=target.requested,
         )  # fmt: skip
         await self._machinery.admission.admit(request)
         apply_defaults(resource, document)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from kybern.api import errors
@@ -32,17 +33,16 @@ class Deleter:
     async def delete(self, user: User, target: Target, options: DeleteOptions) -> Deleted:
         """Begin, hurry or finish the deletion of an object."""
         check_options(options)
-        present = self._machinery.lookup.cached(target.resource, target.namespace, target.name)
-        request = Admission(
-            user, Verb.DELETE, target.resource, target.namespace, target.name,
-            old=present.document() if present is not None else None, dry_run=options.write.dry_run,
-            warnings=options.write.warnings,
-        )  # fmt: skip
-        await self._machinery.admission.admit(request)
-        await self._machinery.admission.validate(request)
 
         async def transform(old: Document) -> Next:
             _check_preconditions(target, options, old["metadata"])
+            # In here, so that webhooks decide about the very state that is deleted.
+            request = Admission(
+                user, Verb.DELETE, target.resource, target.namespace, target.name, old=old,
+                dry_run=options.write.dry_run, warnings=options.write.warnings, requested=target.requested,
+            )  # fmt: skip
+            await self._machinery.admission.admit(request)
+            await self._machinery.admission.validate(request)
             ending = lifecycle.begin(
                 target.resource,
                 old,
@@ -66,7 +66,7 @@ class Deleter:
         async def one(namespace: str, name: str) -> Deleted | None:
             async with limit:
                 try:
-                    return await self.delete(user, Target(target.resource, namespace, name), options)
+                    return await self.delete(user, replace(target, namespace=namespace, name=name), options)
                 except StatusError as error:
                     if error.reason == Reason.NOT_FOUND:
                         return None

@@ -12,6 +12,9 @@ from kybern.api.patch import apply_patch
 from kybern.api.resources import Resource
 from kybern.api.schema import load_kind
 from kybern.client.interface import PatchType
+from master.admission.chain import Chain
+from master.admission.request import Admission, Verb
+from master.apiserver import versions
 from master.apiserver.writes import bodies
 from master.apiserver.writes.committing import Committed, Committer, Next
 from master.apiserver.writes.updating import Updater, check_preconditions
@@ -48,8 +51,12 @@ def _at(document: Any, path: str, otherwise: Any) -> Any:
 
 
 def _selector(spec: Mapping[str, Any]) -> str:
+    stated = spec.get("selector")
+    if stated and all(isinstance(value, str) for value in stated.values()):
+        # A ReplicationController's selector is a plain map of labels.
+        stated = {"matchLabels": stated}
     try:
-        selector = selectors.from_label_selector(spec.get("selector"))
+        selector = selectors.from_label_selector(stated)
     except ValueError:
         return ""
     return selectors.to_text(selector) if selector is not None else ""
@@ -63,7 +70,8 @@ def scale_bytes(resource: Resource, document: Mapping[str, Any], revision: int) 
 class Scaler:
     """Replaces and patches Scales."""
 
-    def __init__(self, committer: Committer, updater: Updater) -> None:
+    def __init__(self, committer: Committer, updater: Updater, admission: Chain) -> None:
+        self._admission = admission
         self._committer = committer
         self._updater = updater
 
@@ -76,7 +84,8 @@ class Scaler:
         async def transform(old: Document) -> Next:
             return await self._next(user, target, scale, old, options)
 
-        return _written(target, await self._committer.change(target, transform, options), warnings)
+        committed = await self._committer.change(target, transform, options)
+        return await _written(target, committed, (*warnings, *options.warnings))
 
     async def patch(self, user: User, target: Target, kind: PatchType, data: bytes, options: WriteOptions) -> Written:
         """Patch the Scale of a workload. An apply is a merge: there is one field to own."""
@@ -92,10 +101,18 @@ class Scaler:
             bodies.check_name(target, scale)
             return await self._next(user, target, scale, old, options)
 
-        return _written(target, await self._committer.change(target, transform, options), warnings)
+        committed = await self._committer.change(target, transform, options)
+        return await _written(target, committed, (*warnings, *options.warnings))
 
     async def _next(self, user: User, target: Target, scale: Document, old: Document, options: WriteOptions) -> Next:
         check_preconditions(target, scale.get("metadata") or {}, old["metadata"])
+        before = scale_of(target.resource, old)
+        scale = copy_json({**before, "spec": {"replicas": 0, **(scale.get("spec") or {})}})
+        request = Admission(
+            user, Verb.UPDATE, target.resource, target.namespace, target.name, "scale", document=scale, old=before,
+            dry_run=options.dry_run, warnings=options.warnings,
+        )  # fmt: skip
+        await self._admission.consult(request)
         replicas = (scale.get("spec") or {}).get("replicas", 0)
         if replicas < 0:
             text = f"Invalid value: {replicas}: must be greater than or equal to 0"
@@ -109,7 +126,7 @@ class Scaler:
             holder = holder.setdefault(key, {})
         holder[last] = replicas
         main = Target(target.resource, target.namespace, target.name)
-        return await self._updater.finish(user, main, new, old, options, tracked_as="scale")
+        return await self._updater.finish(user, main, new, old, options, scaled=True)
 
 
 def _conform(scale: Document, options: WriteOptions, complaints: list[str]) -> tuple[str, ...]:
@@ -120,8 +137,8 @@ def _conform(scale: Document, options: WriteOptions, complaints: list[str]) -> t
     return bodies.conform(SCALE, load_kind(SCALE.group, SCALE.version, SCALE.kind), scale, options, complaints)
 
 
-def _written(target: Target, committed: Committed, warnings: tuple[str, ...]) -> Written:
-    entry = Entry(b"", "", "", committed.document, 0)
+async def _written(target: Target, committed: Committed, warnings: tuple[str, ...]) -> Written:
+    entry = Entry(b"", "", "", await versions.shown_one(target.resource, committed.document), 0)
     document = entry.document()
     return Written(
         scale_bytes(target.resource, document, int(document["metadata"]["resourceVersion"])), warnings=warnings

@@ -18,6 +18,7 @@ from kybern.api.metadata import (
     prepare_update,
 )
 from kybern.api.patch import apply_patch
+from kybern.api.pruning import prune
 from kybern.api.schema import load
 from kybern.api.validation import validate, validate_status
 from kybern.client.interface import PatchType
@@ -50,7 +51,7 @@ class Updater:
         document, complaints = await bodies.aside(body.data, lambda: bodies.read(body))
         warnings = bodies.conform(target.resource, load(target.resource), document, options, complaints)
         bodies.check_name(target, document)
-        document, inner = await versions.incoming(target.resource, document), versions.stored(target)
+        document, inner = await versions.to_working(target.resource, document), versions.working(target)
 
         async def transform(old: Document) -> Next:
             return await self._next(user, inner, copy_json(document), old, options)
@@ -65,7 +66,7 @@ class Updater:
         patch, complaints = await bodies.aside(data, lambda: bodies.read_patch(kind, data))
         if kind is PatchType.APPLY:
             return await self._apply(user, target, patch, complaints, options, force=force)
-        resource, schema, inner = target.resource, load(target.resource), versions.stored(target)
+        resource, schema, inner = target.resource, load(target.resource), versions.working(target)
         if kind is PatchType.STRATEGIC and resource.defined_by:
             # Their schemas do not say what such a patch goes by.
             supported = ["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"]
@@ -74,10 +75,15 @@ class Updater:
 
         async def transform(old: Document) -> Next:
             nonlocal warnings
-            patched = apply_patch(schema, await _view(resource, old), patch, kind)
+            base = await _view(resource, old)
+            if resource.defined_by and options.field_validation == "Strict":
+                # A stored field that the definition has dropped since is not the client's mistake.
+                base = copy_json(base)
+                prune(schema, base)
+            patched = apply_patch(schema, base, patch, kind)
             warnings = bodies.conform(resource, schema, patched, options, complaints)
             bodies.check_name(target, patched)
-            return await self._next(user, inner, await versions.incoming(resource, patched), old, options)
+            return await self._next(user, inner, await versions.to_working(resource, patched), old, options)
 
         committed = await self._committer.change(inner, transform, options)
         return Written(committed.document, warnings=(*warnings, *options.warnings))
@@ -91,7 +97,7 @@ class Updater:
             raise errors.invalid("PatchOptions", "meta.k8s.io", "", [cause])
         warnings = bodies.conform(resource, schema, applied, options, complaints, partial=True)
         bodies.check_name(target, applied)
-        inner = versions.stored(target)
+        inner = versions.working(target)
 
         async def merged(live: Document | None) -> Document:
             result = apply(
@@ -105,7 +111,7 @@ class Updater:
                 now=self._machinery.clock.now(),
                 status_isolated=resource.status_isolated,
             )
-            return await versions.incoming(resource, result)
+            return await versions.to_working(resource, result)
 
         async def transform(old: Document) -> Next:
             return await self._next(user, inner, await merged(old), old, options, track=False)
@@ -160,9 +166,9 @@ class Updater:
         options: WriteOptions,
         *,
         track: bool = True,
-        tracked_as: str = "",
+        scaled: bool = False,
     ) -> Next:
-        """Default, track, admit and validate a prepared state; `tracked_as` is the subresource to track it under."""
+        """Default, track, admit and validate a prepared state; one that was `scaled` has been admitted as a Scale."""
         resource = target.resource
         apply_defaults(resource, new)
         if track:
@@ -173,21 +179,23 @@ class Updater:
                 new,
                 manager=manager_of(user, options),
                 api_version=resource.api_version,
-                subresource=tracked_as or target.subresource,
+                subresource="scale" if scaled else target.subresource,
                 now=self._machinery.clock.now(),
                 status_isolated=resource.status_isolated,
             )
         request = Admission(
             user, Verb.UPDATE, resource, target.namespace, target.name, target.subresource, document=new, old=old,
-            dry_run=options.dry_run, warnings=options.warnings,
+            dry_run=options.dry_run, warnings=options.warnings, requested=target.requested,
         )  # fmt: skip
-        await self._machinery.admission.admit(request)
-        apply_defaults(resource, new)
+        if not scaled:
+            await self._machinery.admission.admit(request)
+            apply_defaults(resource, new)
         if not target.subresource or _part(target) is not None:
             bump_generation(new, old, resource)
         self._validate(target, new, old)
         await costly.check(resource, new, old)
-        await self._machinery.admission.validate(request)
+        if not scaled:
+            await self._machinery.admission.validate(request)
         return Next(new, remove=removable(resource, new), guards=request.guards)
 
     def _validate(self, target: Target, new: Document, old: Document) -> None:
@@ -203,7 +211,9 @@ class Updater:
 
 async def _view(resource: Resource, old: Document) -> Document:
     """The stored object in the version of a patch."""
-    return old if resource.conversion is None else await versions.outgoing(resource, copy_json(old))
+    if resource.conversion is None or resource.defined_by:
+        return old
+    return await versions.outgoing(resource, copy_json(old))
 
 
 def _part(target: Target) -> Part | None:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import json
 
 import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.kinds import core_workloads, events
+from kybern.api.managed_fields.last_applied import ANNOTATION
 from kybern.client.interface import PatchType
 from tests.integration.apiserver.api import Api, config_map, deployment, namespace, pod
 
@@ -244,3 +247,28 @@ async def test_a_container_for_debugging_is_added_through_its_subresource_alone(
     assert added["metadata"]["generation"] == before["metadata"]["generation"] + 1
     assert added["metadata"]["managedFields"][-1]["subresource"] == "ephemeralcontainers"
     assert await api.get(resources.PODS, "one", sub="ephemeralcontainers") == added
+
+
+async def test_kubectl_goes_from_client_side_to_server_side_apply(api: Api) -> None:
+    first = config_map("a", mine="1", edited="1")
+    first["metadata"]["annotations"] = {ANNOTATION: json.dumps(first)}
+    await api.create(resources.CONFIG_MAPS, first, field_manager="kubectl-client-side-apply")
+    await api.patch(resources.CONFIG_MAPS, "a", {"data": {"edited": "2"}}, field_manager="kubectl-edit")
+    for manager, wanted in (("kubectl", config_map("a", edited="3")), ("other", config_map("a", mine="3"))):
+        with pytest.raises(StatusError, match="1 conflict"):
+            await api.patch(resources.CONFIG_MAPS, "a", wanted, kind=PatchType.APPLY, field_manager=manager)
+    after = await api.patch(resources.CONFIG_MAPS, "a", wanted, kind=PatchType.APPLY, field_manager="kubectl")
+    assert json.loads(after["metadata"]["annotations"][ANNOTATION])["data"] == {"mine": "3"}
+
+
+async def test_events_are_selected_by_the_field_names_of_their_group(api: Api) -> None:
+    for name in "ab":
+        about = {"kind": "Pod", "name": name, "namespace": "default"}
+        await api.create(resources.EVENTS, {"metadata": {"name": name}, "involvedObject": about})
+    assert await api.names(events.EVENTS, fields="regarding.kind=Pod,regarding.name=b") == ["b"]
+
+
+async def test_the_scale_of_a_replication_controller_names_its_pods(api: Api) -> None:
+    kind, template = core_workloads.REPLICATION_CONTROLLERS, deployment("web")["spec"]["template"]
+    await api.create(kind, {"metadata": {"name": "web"}, "spec": {"template": template}})
+    assert (await api.get(kind, "web", sub="scale"))["status"]["selector"] == "app=web"

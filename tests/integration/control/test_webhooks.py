@@ -15,6 +15,8 @@ from kybern.api.kinds.admission import MUTATING_WEBHOOKS, VALIDATING_POLICIES, V
 from kybern.client.fake import Document
 from kybern.clock import run_virtual
 from master.interface import Target, User
+from tests.integration.apiserver import api as objects
+from tests.integration.apiserver.api import Api
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.control.test_custom_resources import CRON, cron, defined, definition
 from tests.unit.master.cluster import NAMESPACE
@@ -182,5 +184,48 @@ def test_a_condition_that_does_not_compile_is_refused() -> None:
                     StatusError, match=r"webhooks\[0\].matchConditions\[0\].expression.*compilation failed"
                 ):
                     await register(world, resource, hook("pods", matchConditions=[condition]))
+
+    run_virtual(main())
+
+
+def test_subresources_are_admitted_as_what_they_are() -> None:
+    async def main() -> None:
+        async with serving(nodes=0) as world:
+            api = Api(world.server)
+            await api.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}})
+            await api.create(resources.DEPLOYMENTS, objects.deployment("web"))
+            await api.create(resources.PODS, objects.pod("p"))
+            asked = answers(world, allowed=False)
+            await register(world, VALIDATING_WEBHOOKS, hook("*/scale", "*/eviction", "*/binding", "*/token"))
+            for attempt in (
+                api.patch(resources.DEPLOYMENTS, "web", {"spec": {"replicas": 3}}, sub="scale"),
+                api.post(resources.PODS, "p", "eviction", {}),
+                api.post(resources.PODS, "p", "binding", {"target": {"name": "n1"}}),
+                api.post(resources.SERVICE_ACCOUNTS, "default", "token", {}),
+            ):
+                with pytest.raises(StatusError, match="denied the request"):
+                    await attempt
+            assert [a["kind"]["kind"] for a in asked] == ["Scale", "Eviction", "Binding", "TokenRequest"]
+            assert [asked[0][state]["spec"]["replicas"] for state in ("oldObject", "object")] == [1, 3]
+
+    run_virtual(main())
+
+
+def test_what_a_patch_of_a_webhook_can_do() -> None:
+    async def main() -> None:
+        async with serving(nodes=0) as world:
+            api = Api(world.server)
+            later = hook("configmaps", name="b.hooks.example", objectSelector={"matchLabels": {"a": "b"}})
+            await register(world, MUTATING_WEBHOOKS, hook("configmaps"), later)
+            label = {"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}
+            asked = answers(world, [label, {"op": "add", "path": "/metadata/namespace", "value": "kube-system"}])
+            made = await api.create(resources.CONFIG_MAPS, objects.config_map("a"))
+            assert (len(asked), made["metadata"]["namespace"]) == (2, "default")
+            answers(world, [{"op": "add", "path": "/data", "value": {"a": 1}}])
+            with pytest.raises(StatusError, match="its patch cannot be applied: data"):
+                await api.create(resources.CONFIG_MAPS, objects.config_map("b"))
+            answers(world, allowed=False)
+            with pytest.raises(StatusError, match="not found"):
+                await api.delete(resources.CONFIG_MAPS, "b")
 
     run_virtual(main())

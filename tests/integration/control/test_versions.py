@@ -1,0 +1,143 @@
+"""Kinds with several versions, and definitions that change under their objects, as when an operator is upgraded."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Mapping
+from typing import Any
+
+import pytest
+
+from kybern.api.errors import StatusError
+from kybern.api.kinds.admission import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
+from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS, Resource
+from kybern.client.interface import EventType
+from kybern.clock import run_virtual
+from tests.integration.apiserver.api import Api, Document, read
+from tests.integration.control.served import ServedWorld, serving
+from tests.integration.control.test_webhooks import answers, hook, register
+
+GROUP, NAME = "shop.example", "boxes.shop.example"
+NUMBER = {"type": "integer"}
+# What each version calls the one field.
+FIELD = {f"{GROUP}/v1": "size", f"{GROUP}/v2": "litres"}
+
+
+def version(name: str, storage: bool, rule: str = "true", **fields: Any) -> Document:
+    spec = {"type": "object", "properties": fields, "x-kubernetes-validations": [{"rule": rule}]}
+    schema = {"type": "object", "properties": {"spec": spec}}
+    return {"name": name, "served": True, "storage": storage, "schema": {"openAPIV3Schema": schema}}
+
+
+def box(name: str = "a", **spec: Any) -> Document:
+    return {"metadata": {"name": name}, "spec": spec}
+
+
+class Shop(Api):
+    """A cluster with one custom kind, whose conversion webhook renames its field."""
+
+    def __init__(self, world: ServedWorld) -> None:
+        super().__init__(world.server)
+        self.world = world
+        self.admitting()
+
+    def admitting(self, patch: list[Document] | None = None) -> list[Document]:
+        asked = answers(self.world, patch)
+        admit = self.server.webhooks.post
+        assert admit is not None
+
+        async def post(config: Mapping[str, Any], body: Document, seconds: float) -> Document:
+            if body["kind"] != "ConversionReview":
+                return await admit(config, body, seconds)
+            request = body["request"]
+            wanted = request["desiredAPIVersion"]
+            objects = [
+                {**it, "apiVersion": wanted, "spec": {FIELD[wanted]: it["spec"][FIELD[it["apiVersion"]]]}}
+                for it in request["objects"]
+            ]
+            return {"response": {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": objects}}
+
+        self.server.webhooks.post = post
+        return asked
+
+    async def define(self, *versions: Document) -> list[Resource]:
+        webhook = {"clientConfig": {"url": "https://hooks.example/"}, "conversionReviewVersions": ["v1"]}
+        spec = {
+            "group": GROUP, "scope": "Namespaced", "names": {"plural": "boxes", "kind": "Box"},
+            "versions": list(versions), "conversion": {"strategy": "Webhook", "webhook": webhook},
+        }  # fmt: skip
+        before = self.server.registry.find(GROUP, "v1", "boxes")
+        await (self.update if before else self.create)(CUSTOM_RESOURCE_DEFINITIONS, box(NAME, **spec))
+        await self.world.until(lambda: self.server.registry.find(GROUP, "v1", "boxes") is not before)
+        return [r for r in self.server.registry if r.group == GROUP]
+
+
+@contextlib.asynccontextmanager
+async def opened() -> AsyncIterator[Shop]:
+    async with serving(nodes=0) as world, world.reign("m1"):
+        yield Shop(world)
+
+
+def test_objects_outlive_a_change_of_the_storage_version() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            (v1,) = await shop.define(version("v1", True, size=NUMBER))
+            await shop.create(v1, box(size=1))
+            async with shop.watch(v1) as older:
+                await older.event()
+                v1, v2 = await shop.define(version("v1", False, size=NUMBER), version("v2", True, litres=NUMBER))
+                assert (await shop.get(v2, "a"))["spec"] == {"litres": 1}
+                labelled = await shop.patch(v2, "a", {"metadata": {"labels": {"a": "b"}}})
+                assert (labelled["spec"], labelled["metadata"]["generation"]) == ({"litres": 1}, 1)
+                assert read((await older.event()).object)["spec"] == {"size": 1}
+            async with shop.watch(v1, bookmarks=True, send_initial_events=True) as watching:
+                await watching.event()
+                mark = await watching.event()
+                assert (mark.type, read(mark.object)["apiVersion"]) == (EventType.BOOKMARK, v1.api_version)
+
+    run_virtual(main())
+
+
+def test_a_write_keeps_the_rules_of_its_own_version() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            small = version("v1", False, "self.size < 5", size=NUMBER)
+            v1, v2 = await shop.define(small, version("v2", True, litres=NUMBER))
+            with pytest.raises(StatusError, match=r"failed rule: self\.size < 5"):
+                await shop.create(v1, box(size=9))
+            await shop.create(v2, box(litres=9))
+
+    run_virtual(main())
+
+
+def test_webhooks_get_the_version_that_they_name() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            v1, v2 = await shop.define(version("v1", False, size=NUMBER), version("v2", True, litres=NUMBER))
+            of_v1 = hook("boxes")
+            of_v1["rules"][0]["apiVersions"] = ["v1"]
+            await register(shop.world, MUTATING_WEBHOOKS, of_v1)
+            await register(shop.world, VALIDATING_WEBHOOKS, {**of_v1, "matchPolicy": "Exact"})
+            asked = shop.admitting([{"op": "replace", "path": "/spec/size", "value": 7}])
+            assert (await shop.create(v2, box(litres=1)))["spec"] == {"litres": 7}
+            assert [(a["kind"]["version"], a["requestKind"]["version"]) for a in asked] == [("v1", "v2")]
+            asked.clear()
+            await shop.delete(v1, "a")
+            assert [a["oldObject"]["spec"] for a in asked] == [{"size": 7}] * 2
+
+    run_virtual(main())
+
+
+def test_a_stricter_schema_applies_to_what_changes() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            ports = {"type": "array", "items": NUMBER}
+            (v1,) = await shop.define(version("v1", True, size=NUMBER, dropped=NUMBER, ports=ports))
+            await shop.create(v1, box(size=9, dropped=1, ports=[80]))
+            (v1,) = await shop.define(version("v1", True, size={**NUMBER, "maximum": 5}, ports=ports))
+            changed = await shop.patch(v1, "a", box(ports=[443]), field_validation="Strict")
+            assert changed["spec"] == {"size": 9, "ports": [443]}
+            with pytest.raises(StatusError, match="less than or equal to 5"):
+                await shop.patch(v1, "a", box(size=8))
+
+    run_virtual(main())

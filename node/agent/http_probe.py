@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import ssl
 import string
 from collections.abc import Sequence
@@ -157,9 +158,10 @@ async def _up_to(reader: asyncio.StreamReader, most: int) -> bytes:
     return data
 
 
+@functools.cache
 def _unverified() -> ssl.SSLContext:
     """As the kubelet does: a probe asks whether it answers, not who it is."""
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context

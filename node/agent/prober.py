@@ -15,6 +15,7 @@ from grpc_health.v1 import health_pb2
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import GrpcAction, HttpGetAction, LifecycleHandler, Probe, TcpSocketAction
+from node.agent.environment import expand
 from node.agent.http_probe import HttpProblem, fetch
 from node.agent.probes import Answer
 from node.runtime.interface import Runtime, RuntimeFailure
@@ -37,7 +38,7 @@ class NetworkProber:
         try:
             async with asyncio.timeout(timeout + 1.0):
                 if probe.exec is not None:
-                    return await self._exec(container_id, probe.exec.command, timeout)
+                    return await self._exec(container_id, _expanded(probe.exec.command, spec), timeout)
                 async with asyncio.timeout(timeout):
                     if probe.http_get is not None:
                         return await self._http(probe.http_get, spec, address)
@@ -46,7 +47,9 @@ class NetworkProber:
                     if probe.grpc is not None:
                         return await _grpc(probe.grpc, address)
         except TimeoutError:
-            return Answer(False, f"no answer within {timeout:g} s")
+            # A command also times out when it is the runtime that hangs.
+            unknown = probe.exec is not None and not await self._runtime_answers()
+            return Answer(False, f"no answer within {timeout:g} s", unknown=unknown)
         return Answer(False, "the probe has no action that this node knows")
 
     async def hook(
@@ -72,11 +75,18 @@ class NetworkProber:
             return Answer(False, f"it took longer than {seconds:g} s")
         return Answer(True)
 
+    async def _runtime_answers(self) -> bool:
+        try:
+            await self._runtime.version()
+        except RuntimeFailure:
+            return False
+        return True
+
     async def _exec(self, container_id: str, command: tuple[str, ...], timeout: float) -> Answer:
         try:
             result = await self._runtime.exec_sync(container_id, command, timeout)
         except RuntimeFailure as failure:
-            return Answer(False, str(failure))
+            return Answer(False, str(failure), unknown=failure.unavailable)
         output = result.output[:_SHOWN].decode(errors="replace")
         return Answer(result.exit_code == 0, output)
 
@@ -98,6 +108,12 @@ class NetworkProber:
             text = f"Probe terminated redirects, Response body: {answer.body[:_SHOWN]}"
             return Answer(True, text, warning=True)
         return Answer(True, answer.body[:_SHOWN])
+
+
+def _expanded(command: tuple[str, ...], spec: ContainerSpec) -> tuple[str, ...]:
+    """A probe's command may refer to those variables whose values are written in the pod."""
+    variables = {each.name: each.value for each in spec.env if each.value_from is None}
+    return tuple(expand(word, variables) for word in command)
 
 
 def port_of(port: int | str, spec: ContainerSpec) -> int | None:

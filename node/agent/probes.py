@@ -35,6 +35,8 @@ class Answer:
     message: str = ""
     # Good, with something that people should know.
     warning: bool = False
+    # The container could not be asked because the runtime is away: that says nothing about its health.
+    unknown: bool = False
 
 
 class Prober(Protocol):
@@ -165,13 +167,15 @@ class PodProbes:
         while True:
             if kind == STARTUP or watched.started:
                 answer = await self._ask(watched, probe)
-                if not answer.ok:
+                if answer.unknown:
+                    self._report(watched.spec.name, "Unhealthy", f"{kind.capitalize()} probe errored: {answer.message}")
+                elif not answer.ok:
                     text = f"{kind.capitalize()} probe failed: {answer.message}"
                     self._report(watched.spec.name, "Unhealthy", text)
                 elif answer.warning:
                     text = f"{kind.capitalize()} probe warning: {answer.message}"
                     self._report(watched.spec.name, "ProbeWarning", text)
-                if counter.feed(answer.ok) and self._conclude(watched, kind, probe, answer):
+                if not answer.unknown and counter.feed(answer.ok) and self._conclude(watched, kind, probe, answer):
                     return
                 await asyncio.sleep(max(1, probe.period_seconds))
             else:

@@ -1,10 +1,12 @@
-"""Pods: seconds from asking for 20 replicas until all of them run, beside Docker Swarm.
+"""Pods: seconds from asking for some replicas until all of them run, beside Docker Swarm.
 
 Both sides have two nodes, each with a Docker engine of its own in a network namespace, and run the same image. Kybern's
 is a whole lab with three masters; Swarm has one manager, on the first of its nodes, and nothing to replicate. Rounds
 are interleaved; the figures are medians. The ratio is Swarm's time divided by ours: more than 1 is faster than Swarm.
 
-    python -m bench.pods [--replicas 20] [--rounds 5] [--runtime containerd]
+`cpu_per_pod` says where the time goes: to our daemons, or to the rest of the machine (runtime, shims, runc, kernel).
+
+    python -m bench.pods [--replicas 1 20 100] [--rounds 5] [--runtime containerd] [--masters 3]
 """
 
 from __future__ import annotations
@@ -18,7 +20,9 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from ipaddress import IPv4Network
+from pathlib import Path
 
 import docker
 import docker.types
@@ -35,6 +39,7 @@ from lab.engine import Engine
 from lab.names import Names
 from lab.progress import Progress
 from lab.state import Claim, Lab, LabFile
+from node.runtime.cgroups import host_usage
 
 IMAGE = "kybern/busybox:1"
 COMMAND = ["/bin/sleep", "3600"]
@@ -48,6 +53,30 @@ def report(name: str, value: float, unit: str, ratio: float | None = None) -> No
     """One figure, as one line of JSON."""
     print(json.dumps({"name": name, "value": round(value, 3), "unit": unit, "ratio": ratio and round(ratio, 3)}))
     sys.stdout.flush()
+
+
+def cpu_seconds(lab: Lab, host: str, daemon: str) -> float:
+    """CPU time that a daemon and the commands it ran have used; 0 when the host has no such daemon."""
+    process = lab.process(host, daemon)
+    if process is None:
+        return 0.0
+    fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
+    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
+
+
+def spent(lab: Lab) -> dict[str, float]:
+    """CPU seconds so far by kind of daemon, and of the rest of the machine."""
+    ours = {kind: sum(cpu_seconds(lab, host, kind) for host in lab.hosts) for kind in ("store", "master", "node")}
+    return {**ours, "rest": host_usage(ticks_per_second=os.sysconf("SC_CLK_TCK"))[0] / 1e9 - sum(ours.values())}
+
+
+async def settled(lab: Lab) -> None:
+    """Wait until the masters have little left to do: late events must not slow down the next measurement."""
+    for _ in range(40):
+        before = spent(lab)["master"]
+        await asyncio.sleep(0.5)
+        if spent(lab)["master"] - before < 0.05:
+            return
 
 
 # --- Kybern
@@ -89,21 +118,25 @@ async def pods_until(client: Client, since: int, running: set[str], done: Callab
             return
 
 
-async def kybern_round(client: Client, replicas: int) -> tuple[float, float]:
-    """Seconds until all pods run, and until all are gone after the Deployment was deleted."""
+async def kybern_round(lab: Lab, client: Client, replicas: int) -> dict[str, float]:
+    """Seconds until all pods run, and until all are gone after the Deployment was deleted; CPU per pod."""
     running: set[str] = set()
     since = (await client.list(resources.PODS, "default", labels=f"app={NAME}")).revision
-    began = time.perf_counter()
+    before, began = spent(lab), time.perf_counter()
     await client.create(resources.DEPLOYMENTS, deployment(replicas), "default")
     async with asyncio.timeout(PATIENCE):
         await pods_until(client, since, running, lambda up, _: len(up) >= replicas)
     up = time.perf_counter() - began
+    cpu = {f"cpu_per_pod_{kind}": (seconds - before[kind]) / replicas for kind, seconds in spent(lab).items()}
+    await settled(lab)
     since = (await client.list(resources.PODS, "default", labels=f"app={NAME}")).revision
     began = time.perf_counter()
     await client.delete(resources.DEPLOYMENTS, NAME, "default")
     async with asyncio.timeout(PATIENCE):
         await pods_until(client, since, running, lambda _, there: not there)
-    return up, time.perf_counter() - began
+    gone = time.perf_counter() - began
+    await settled(lab)
+    return {"running": up, "gone": gone, **cpu}
 
 
 # --- Swarm
@@ -161,11 +194,11 @@ class Swarm:
         """A client of a node's engine."""
         return docker.DockerClient(base_url=f"unix://{socket_path(self.lab, node, 'docker')}", timeout=60)
 
-    def round(self, replicas: int) -> tuple[float, float]:
+    def round(self, replicas: int) -> dict[str, float]:
         """Seconds until all tasks run, and until all containers are gone after the service was removed."""
         manager = self.client("n1")
         engines = [self.client(node) for node in NODES]
-        began = time.perf_counter()
+        began = time.time()
         service = manager.services.create(  # type: ignore[no-untyped-call]
             IMAGE,
             command=COMMAND,
@@ -174,11 +207,12 @@ class Swarm:
             stop_grace_period=0,
         )
         _wait(lambda: sum(t["Status"]["State"] == "running" for t in service.tasks()) >= replicas)
-        up = time.perf_counter() - began
+        # When the manager learned of the last one. Polling often enough to see that moment would slow Swarm down.
+        up = max(datetime.fromisoformat(task["UpdatedAt"]).timestamp() for task in service.tasks()) - began
         began = time.perf_counter()
         service.remove()
-        _wait(lambda: not any(e.containers.list(all=True, ignore_removed=True) for e in engines))
-        return up, time.perf_counter() - began
+        _wait(lambda: not any(e.api.containers(all=True, limit=1) for e in engines))
+        return {"running_swarm": up, "gone_swarm": time.perf_counter() - began}
 
 
 def _network_of(claim: Claim) -> IPv4Network:
@@ -187,7 +221,7 @@ def _network_of(claim: Claim) -> IPv4Network:
 
 
 def _wait(done: Callable[[], bool]) -> None:
-    if not processes.wait_for(done, PATIENCE, 0.02):
+    if not processes.wait_for(done, PATIENCE, 0.25):
         raise SystemExit("bench.pods: Swarm did not get there in time")
 
 
@@ -195,14 +229,14 @@ def _wait(done: Callable[[], bool]) -> None:
 
 
 @contextmanager
-def sides(runtime: str) -> Iterator[tuple[Lab, Swarm]]:
+def sides(runtime: str, masters: int) -> Iterator[tuple[Lab, Swarm]]:
     """Both clusters, taken down at the end; `runtime` is what our nodes run pods with."""
     ours, theirs = Names("bench-pods"), Swarm(Names("bench-swarm"))
     progress = Progress()
     try:
         with progress.step("Swarm"):
             theirs.start()
-        yield lifecycle.up(ours, 3, len(NODES), progress, runtime=runtime), theirs
+        yield lifecycle.up(ours, masters, len(NODES), progress, runtime=runtime), theirs
     finally:
         for names in (ours, theirs.names):
             with progress.step(f"taking {names.lab} down"):
@@ -210,37 +244,43 @@ def sides(runtime: str) -> Iterator[tuple[Lab, Swarm]]:
                 state.release(names)
 
 
-async def measure(lab: Lab, swarm: Swarm, replicas: int, rounds: int) -> None:
-    """Interleaved rounds; the first of each side is not counted."""
+def client_of(lab: Lab) -> GrpcClient:
+    """The administrator's client."""
     files = lab.admin_files()
     masters = [f"{lab.subnet.host(m)}:6444" for m in lab.file.masters]
-    client = GrpcClient(masters, Tls(files["cert"], files["key"], files["ca"]))
-    measured: list[tuple[float, float, float, float]] = []
+    return GrpcClient(masters, Tls(files["cert"], files["key"], files["ca"]))
+
+
+async def measure(lab: Lab, swarm: Swarm, sizes: list[int], rounds: int) -> None:
+    """Interleaved rounds for each number of replicas, after a small one that warms both sides up."""
+    client = client_of(lab)
+
+    async def both(replicas: int) -> dict[str, float]:
+        return await kybern_round(lab, client, replicas) | await asyncio.to_thread(swarm.round, replicas)
+
     try:
-        for number in range(rounds + 1):
-            ours = await kybern_round(client, replicas)
-            theirs = await asyncio.to_thread(swarm.round, replicas)
-            if number:
-                measured.append((*ours, *theirs))
+        await both(4)
+        for replicas in sizes:
+            measured = [await both(replicas) for _ in range(rounds)]
+            medians = {name: statistics.median(one[name] for one in measured) for name in measured[0]}
+            for name, value in medians.items():
+                theirs = medians.get(f"{name}_swarm")
+                report(f"pods_{replicas}_{name}", value, "s", theirs and theirs / value)
     finally:
         await client.close()
-    up, gone, swarm_up, swarm_gone = (statistics.median(column) for column in zip(*measured, strict=True))
-    report(f"pods_{replicas}_running", up, "s", swarm_up / up)
-    report(f"pods_{replicas}_running_swarm", swarm_up, "s")
-    report(f"pods_{replicas}_gone", gone, "s", swarm_gone / gone)
-    report(f"pods_{replicas}_gone_swarm", swarm_gone, "s")
 
 
 def main() -> None:
     """Arguments: how many replicas, how many rounds."""
     parser = argparse.ArgumentParser(description="Measure how fast pods start, beside Docker Swarm.")
-    parser.add_argument("--replicas", type=int, default=20)
+    parser.add_argument("--replicas", type=int, nargs="+", default=[1, 20, 100])
+    parser.add_argument("--masters", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--runtime", choices=state.KNOWN_RUNTIMES, default=state.DOCKER)
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         sys.exit("bench.pods: the lab needs root")
-    with sides(arguments.runtime) as (lab, swarm):
+    with sides(arguments.runtime, arguments.masters) as (lab, swarm):
         asyncio.run(measure(lab, swarm, arguments.replicas, arguments.rounds))
 
 

@@ -1,0 +1,74 @@
+"""An idle node: CPU and memory of `kybern-node` with 50 pods behind a Service, each probed over HTTP every 10 s.
+
+Every master asks the node for statistics, so their number counts. The runtime's daemons are reported beside the agent.
+
+    python -m bench.idle_node [--pods 50] [--seconds 120] [--runtime containerd] [--masters 3]
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+
+from bench.pods import NAME, client_of, cpu_seconds, pods_until, report
+from kybern.api import resources
+from lab import lifecycle, state
+from lab.daemons import daemons_of
+from lab.names import Names
+from lab.progress import Progress
+from lab.state import Lab
+
+NODE = "n1"
+# Seconds until the last pods are ready and their events are written.
+SETTLE = 20.0
+
+
+async def measure(lab: Lab, pods: int, seconds: float) -> None:
+    """Start the pods, and watch the node's daemons for a while."""
+    labels = {"app": NAME}
+    container = {"name": "main", "image": "kybern/hello:1", "readinessProbe": {"httpGet": {"port": 8080}}}
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
+    specs = (
+        (resources.SERVICES, {"selector": labels, "ports": [{"port": 8080}]}),
+        (resources.DEPLOYMENTS, {"replicas": pods, "selector": {"matchLabels": labels}, "template": template}),
+    )
+    client = client_of(lab)
+    try:
+        since = (await client.list(resources.PODS, "default")).revision
+        for resource, spec in specs:
+            await client.create(resource, {"metadata": {"name": NAME}, "spec": spec}, "default")
+        async with asyncio.timeout(300):
+            await pods_until(client, since, set(), lambda running, _: len(running) >= pods)
+    finally:
+        await client.close()
+    await asyncio.sleep(SETTLE)
+    before = {daemon: cpu_seconds(lab, NODE, daemon) for daemon in daemons_of(lab, NODE)}
+    await asyncio.sleep(seconds)
+    for daemon, used in before.items():
+        process = lab.process(NODE, daemon)
+        report(f"idle_{daemon}_cpu", 100 * (cpu_seconds(lab, NODE, daemon) - used) / seconds, "% of a core")
+        report(f"idle_{daemon}_memory", process.memory / 1e6 if process else 0, "MB")
+
+
+def main() -> None:
+    """Bring a lab up, measure, and take it down."""
+    parser = argparse.ArgumentParser(description="Measure what an idle node uses.")
+    parser.add_argument("--pods", type=int, default=50)
+    parser.add_argument("--seconds", type=float, default=120.0)
+    parser.add_argument("--masters", type=int, default=3)
+    parser.add_argument("--runtime", choices=state.KNOWN_RUNTIMES, default=state.DOCKER)
+    arguments = parser.parse_args()
+    if os.geteuid() != 0:
+        sys.exit("bench.idle_node: the lab needs root")
+    names, progress = Names("bench-idle"), Progress()
+    try:
+        lab = lifecycle.up(names, arguments.masters, 1, progress, runtime=arguments.runtime)
+        asyncio.run(measure(lab, arguments.pods, arguments.seconds))
+    finally:
+        lifecycle.down(names, progress)
+
+
+if __name__ == "__main__":
+    main()

@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 import logging
 from collections import OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -27,6 +28,8 @@ WARNING = "Warning"
 
 _QUEUED = 1000
 _REMEMBERED = 4096
+# Seconds between two events of a busy component.
+_TRICKLE = 0.5
 
 
 @dataclass
@@ -40,7 +43,11 @@ class _Seen:
 class EventRecorder:
     """Queues events; `run` sends them."""
 
-    def __init__(self, client: Client, component: str, clock: Clock, *, host: str = "") -> None:
+    def __init__(
+        self, client: Client, component: str, clock: Clock, *, host: str = "", busy: Callable[[], bool] = lambda: False
+    ) -> None:
+        """While `busy` holds, events trickle out, so that they do not slow down the work that they are about."""
+        self._busy = busy
         self._client = client
         self._component = component
         self._host = host
@@ -74,6 +81,8 @@ class EventRecorder:
         """Send events until cancelled."""
         while True:
             event = await self._queue.get()
+            if self._busy() and self._queue.qsize() < _QUEUED // 2:
+                await asyncio.sleep(_TRICKLE)
             try:
                 await self._send(event)
             except StatusError as error:

@@ -102,6 +102,7 @@ class Agent:
             client, lambda: (config.name, self.registration.uid), config.kubelet_dir, edges.blocking
         )
         csi = CsiVolumes(self._drivers, sources, sources.document, edges.blocking, config.kubelet_dir, config.name)
+        starts = asyncio.Semaphore(config.parallel_starts)
         self._node = NodeContext(
             config=config,
             clock=clock,
@@ -124,12 +125,13 @@ class Agent:
             environment=Environment(sources, facts),
             services=informers.of(kinds.SERVICES),
             statuses=StatusWriter(client),
-            events=EventRecorder(client, "kubelet", clock, host=config.name),
+            events=EventRecorder(client, "kubelet", clock, host=config.name, busy=starts.locked),
             prober=edges.prober or self._hooks,
             hooks=self._hooks,
             host=facts,
             blocking=edges.blocking,
-            starts=asyncio.Semaphore(config.parallel_starts),
+            starts=starts,
+            sandbox_turns=asyncio.Semaphore(config.parallel_starts),
             read=sources.document,
             room=lambda pod: room_beside(pod, self.pods.all(), resources_of(config, found)[1]),
         )

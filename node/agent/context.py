@@ -49,6 +49,8 @@ class NodeContext:
     blocking: Blocking
     # At most so many pods are started at once.
     starts: asyncio.Semaphore
+    # Sandboxes queue here before they queue for `starts`, so that containers do not wait behind all of them.
+    sandbox_turns: asyncio.Semaphore
     # Gets an object that pods refer to: plural, name, namespace.
     read: Read
     # What there is for a pod that wants to grow.

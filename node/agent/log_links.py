@@ -9,6 +9,7 @@ Links are made when a container is seen first, and removed when what they lead t
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -21,6 +22,8 @@ log = logging.getLogger(__name__)
 
 # Changes wake it; this finds what others have removed.
 INTERVAL = 60.0
+# Changes within so many seconds share one pass over the folders.
+_GATHER = 1.0
 _LONGEST_NAME = 255
 
 
@@ -47,6 +50,7 @@ class LogLinks:
                 if str(error) != self._problem:
                     log.warning("links to containers' logs cannot be made: %s", error)
                 self._problem = str(error)
+            await asyncio.sleep(_GATHER)
             try:
                 async with asyncio.timeout(INTERVAL):
                     await self._changed.wait()
@@ -83,10 +87,10 @@ def apply(wanted: Mapping[Path, Path], directory: Path) -> None:
     for link in directory.glob("*/*/*.log"):
         if link.is_symlink() and not link.exists():
             link.unlink()
+            # Only folders of links: one that is empty for another reason is about to get a new container's log.
+            with contextlib.suppress(OSError):
+                link.parent.rmdir()
+                link.parent.parent.rmdir()
     for link in (directory.parent / "containers").glob("*.log"):
         if link.is_symlink() and not link.exists():
             link.unlink()
-    for folder in (*directory.glob("*/*/"), *directory.glob("*/")):
-        # One that was filled meanwhile stays.
-        if not any(folder.iterdir()):
-            folder.rmdir()

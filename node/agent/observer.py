@@ -1,4 +1,4 @@
-"""Knows what runs: reads the runtime again whenever something happened, and every few seconds all the same.
+"""Knows what runs: reads a pod again whenever something happened to it, and all pods every few seconds.
 
 One reading at a time serves all who wait. Workers are woken when what concerns their pod has changed.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from kybern.backoff import Backoff
@@ -19,8 +19,9 @@ log = logging.getLogger(__name__)
 
 # Events can be lost; this is how long that stays unnoticed.
 RELIST_INTERVAL = 10.0
-# Changes that come close together are read together.
-_GATHER = 0.02
+# With more pods to read than this, one list of everything is cheaper.
+_FEW = 12
+_ALL = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +45,10 @@ class Observer:
         # Addresses by sandbox; `attach` results are noted at once.
         self._addresses: dict[str, str] = {}
         self._wanted = asyncio.Event()
+        # The pods that the next reading is for.
+        self._stale: set[str] = set()
+        # What was noted since the kernel was last asked for addresses: it is newer than the answer.
+        self._noted: dict[str, str] = {}
         self._begun = 0
         self._done = 0
         self._progress = asyncio.Condition()
@@ -69,15 +74,16 @@ class Observer:
 
     def note_address(self, sandbox_id: str, address: str) -> None:
         """A sandbox was attached (or detached: empty)."""
+        self._noted[sandbox_id] = address
         if address:
             self._addresses[sandbox_id] = address
         else:
             self._addresses.pop(sandbox_id, None)
 
-    async def fresh(self) -> None:
-        """Wait for a reading that begins after this call; for as long as the runtime is away."""
+    async def fresh(self, uid: str = _ALL) -> None:
+        """Wait for a reading, of one pod or all, that begins after this call; for as long as the runtime is away."""
         number = self._begun + 1
-        self._wanted.set()
+        self._want(uid)
         async with self._progress:
             await self._progress.wait_for(lambda: self._done >= number)
 
@@ -88,21 +94,25 @@ class Observer:
             tasks.create_task(self._tick(), name="relist")
             tasks.create_task(self._read_for_ever(), name="runtime-reader")
 
+    def _want(self, uid: str) -> None:
+        self._stale.add(uid)
+        self._wanted.set()
+
     async def _listen(self) -> None:
         backoff = Backoff(base=0.5, cap=5.0)
         while True:
             try:
-                async for _ in self._runtime.events():
+                async for event in self._runtime.events():
                     backoff.reset()
-                    self._wanted.set()
+                    self._want(event.pod.uid)
             except RuntimeFailure as failure:
                 log.info("the runtime's events ended: %s", failure)
             await asyncio.sleep(backoff.next())
-            self._wanted.set()
+            self._want(_ALL)
 
     async def _tick(self) -> None:
         while True:
-            self._wanted.set()
+            self._want(_ALL)
             await asyncio.sleep(RELIST_INTERVAL)
 
     async def _read_for_ever(self) -> None:
@@ -112,14 +122,15 @@ class Observer:
             self._wanted.clear()
             self._begun += 1
             number = self._begun
+            stale, self._stale = self._stale, set()
             try:
-                await self._read()
+                await (self._read_all() if _ALL in stale or len(stale) > _FEW else self._read_some(stale))
             except RuntimeFailure as failure:
                 if not self.problem:
                     log.warning("the container runtime does not answer: %s", failure)
                 self.problem = str(failure)
                 # Who waits for this reading waits for the next one that succeeds.
-                self._wanted.set()
+                self._want(_ALL)
                 await asyncio.sleep(backoff.next())
                 continue
             if self.problem and number > 1:
@@ -129,31 +140,44 @@ class Observer:
             async with self._progress:
                 self._done = number
                 self._progress.notify_all()
-            await asyncio.sleep(_GATHER)
 
-    async def _read(self) -> None:
+    async def _read(self, uid: str) -> tuple[Sequence[Sandbox], Sequence[Container]]:
         # In this order: a container is never seen without the sandbox that was made before it.
-        containers = await self._runtime.containers()
-        sandboxes = await self._runtime.sandboxes()
+        containers = await self._runtime.containers(uid)
+        return await self._runtime.sandboxes(uid), containers
+
+    async def _read_some(self, uids: set[str]) -> None:
+        found: dict[str, Seen] = {}
+        for sandboxes, containers in await asyncio.gather(*(self._read(uid) for uid in sorted(uids))):
+            found |= _by_pod(sandboxes, containers)
+        self._update(uids, found, set())
+
+    async def _read_all(self) -> None:
+        sandboxes, containers = await self._read(_ALL)
+        self._noted = {}
         try:
             addresses = {**await self._network.addresses(), **{s.id: s.address for s in sandboxes if s.address}}
         except NetworkError as error:
             log.warning("cannot read the pods' addresses: %s", error)
             addresses = self._addresses
-        changed = {s.pod.uid for s in sandboxes if s.ready and addresses.get(s.id) != self._addresses.get(s.id)}
-        self._addresses = dict(addresses)
-        parts: defaultdict[str, tuple[list[Sandbox], list[Container]]] = defaultdict(lambda: ([], []))
-        for sandbox in sandboxes:
-            parts[sandbox.pod.uid][0].append(sandbox)
-        for container in containers:
-            parts[container.pod.uid][1].append(container)
-        before = self._pods
-        self._pods = {
-            uid: Seen(
-                tuple(sorted(s, key=lambda x: (x.attempt, x.id))), tuple(sorted(c, key=lambda x: (x.attempt, x.id)))
-            )
-            for uid, (s, c) in parts.items()
-        }
-        for uid in changed | {u for u in before.keys() | self._pods.keys() if before.get(u) != self._pods.get(u)}:
+        addresses = {key: address for key, address in (addresses | self._noted).items() if address}
+        moved = {s.pod.uid for s in sandboxes if s.ready and addresses.get(s.id) != self._addresses.get(s.id)}
+        self._addresses = addresses
+        found = _by_pod(sandboxes, containers)
+        self._update(self._pods.keys() | found.keys(), found, moved)
+
+    def _update(self, read: set[str], found: dict[str, Seen], moved: set[str]) -> None:
+        changed = moved | {uid for uid in read if self._pods.get(uid) != found.get(uid)}
+        self._pods = {uid: seen for uid, seen in self._pods.items() if uid not in read} | found
+        for uid in sorted(changed):
             for handler in self._handlers:
                 handler(uid)
+
+
+def _by_pod(sandboxes: Sequence[Sandbox], containers: Sequence[Container]) -> dict[str, Seen]:
+    parts: defaultdict[str, tuple[list[Sandbox], list[Container]]] = defaultdict(lambda: ([], []))
+    for sandbox in sorted(sandboxes, key=lambda s: (s.attempt, s.id)):
+        parts[sandbox.pod.uid][0].append(sandbox)
+    for container in sorted(containers, key=lambda c: (c.attempt, c.id)):
+        parts[container.pod.uid][1].append(container)
+    return {uid: Seen(tuple(s), tuple(c)) for uid, (s, c) in parts.items()}

@@ -120,7 +120,7 @@ class PodOperator:
             with self._may_be_given_up(SANDBOX):
                 await self._node.gate.passed()
         handler = await handler_of(pod.spec.runtime_class_name, self._node.read)
-        async with self._node.starts:
+        async with self._node.sandbox_turns, self._node.starts:
             sandbox = await self._node.runtime.run_sandbox(sandbox_config(pod, attempt, hostname, handler))
             await self._attach(sandbox)
 

@@ -23,6 +23,8 @@ from node.agent.status import OWN
 log = logging.getLogger(__name__)
 
 _WORKERS = 4
+# Seconds for which a status that the next step will replace is held back. Every write is work for all masters.
+_HELD = 1.0
 _OPTIONS = WriteOptions(field_manager="kybern-node")
 
 
@@ -49,7 +51,11 @@ class StatusWriter:
         """The pod's status is this now. `pod` is the object as the API has it."""
         entry = self._entries.setdefault(pod.uid, _Entry(pod, status))
         entry.pod, entry.status = pod, status
-        if _must_write(entry):
+        if not _must_write(entry):
+            return
+        if _is_being_created(status):
+            self._queue.add_after(pod.uid, _HELD)
+        else:
             self._queue.add(pod.uid)
 
     def finish(self, pod: Pod) -> None:
@@ -134,6 +140,12 @@ class StatusWriter:
         self._entries.pop(uid, None)
         if self._on_gone is not None:
             self._on_gone(uid)
+
+
+def _is_being_created(status: dict[str, Any]) -> bool:
+    """Whether all that a status says is that the pod's containers are on their way."""
+    plain = {"waiting": {"reason": "ContainerCreating"}}
+    return status["phase"] == "Pending" and all(entry["state"] == plain for entry in status["containerStatuses"])
 
 
 def _must_write(entry: _Entry) -> bool:

@@ -278,7 +278,10 @@ class PodWorker:
                 self._failed(action, error)
             else:
                 self._succeeded(action)
-            await self._node.observer.fresh()
+                if key == VOLUMES:
+                    # Nothing has changed in the runtime.
+                    return
+            await self._node.observer.fresh(self._pod.uid)
         finally:
             self._tasks.pop(key, None)
             self._given_up.discard(key)

@@ -12,6 +12,8 @@ from __future__ import annotations
 import errno
 import hashlib
 import socket
+import struct
+import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface
@@ -40,6 +42,7 @@ from node.network.netlink import (
     Request,
     in_namespace,
     message,
+    raw_attributes,
     read,
 )
 
@@ -57,6 +60,9 @@ _UNICAST = 1
 _STATIC = 4
 # A dump of links without the statistics (RTEXT_FILTER_SKIP_STATS).
 _SKIP_STATISTICS = ("IFLA_EXT_MASK", 8)
+# linux/if_link.h, and the size of struct ifinfomsg; its flags lie 24 bytes into a message.
+_IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_MASTER, _IFLA_IFALIAS = 1, 3, 4, 10, 20
+_IFINFO_SIZE, _FLAGS = 16, struct.Struct("=24xI")
 _HAIRPIN = (
     "IFLA_LINKINFO",
     {
@@ -86,6 +92,26 @@ class Uplink:
     name: str
     index: int
     mtu: int
+
+
+@dataclass(frozen=True, slots=True)
+class LinkState:
+    """The fields of an interface that the pod network depends on."""
+
+    name: str
+    alias: str
+    flags: int
+    mac: bytes
+    master: int
+    mtu: int
+
+
+def link_state(data: bytes) -> LinkState:
+    """Read a link message. pyroute2 builds an object for each of its forty attributes, too slow for a link per pod."""
+    found = raw_attributes(data, _IFINFO_SIZE)
+    name, alias = (found.get(key, b"").rstrip(b"\0").decode(errors="replace") for key in (_IFLA_IFNAME, _IFLA_IFALIAS))
+    master, mtu = (int.from_bytes(found.get(key, b""), sys.byteorder) for key in (_IFLA_MASTER, _IFLA_MTU))
+    return LinkState(name, alias, _FLAGS.unpack_from(data)[0], found.get(_IFLA_ADDRESS, b""), master, mtu)
 
 
 def port_name(sandbox: str) -> str:
@@ -240,14 +266,10 @@ class Links:
         for data in self._netlink.dump(
             Request("listing links", RTM_GETLINK, message(ifinfmsg, {}, [_SKIP_STATISTICS]))
         ):
-            link = read(ifinfmsg, data)
-            name = link.get_attr("IFLA_IFNAME")
-            if not name.startswith(PORT_PREFIX):
-                continue
-            pod = parse_alias(link.get_attr("IFLA_IFALIAS") or "")
-            master = link.get_attr("IFLA_MASTER") or 0
-            mtu = link.get_attr("IFLA_MTU")
-            found.append(Port(name, pod[0] if pod else "", pod[1] if pod else None, master, mtu))
+            link = link_state(data)
+            if link.name.startswith(PORT_PREFIX):
+                sandbox, address = parse_alias(link.alias) or ("", None)
+                found.append(Port(link.name, sandbox, address, link.master, link.mtu))
         return found
 
     def _address_pod(self, address: IPv4Address, gateway: IPv4Address, namespace: int) -> None:

@@ -10,10 +10,9 @@ import asyncio
 from collections.abc import Callable
 
 from pyroute2.netlink.rtnl import RTM_DELADDR, RTM_DELLINK, RTM_DELROUTE, RTM_NEWLINK
-from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
-from node.network.links import PORT_PREFIX
+from node.network.links import BRIDGE, PORT_PREFIX, LinkState, link_state
 from node.network.netlink import Netlink, read
 from node.network.routes import PROTOCOL
 
@@ -28,6 +27,7 @@ class LinkMonitor:
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self._changed = changed
+        self._bridge: LinkState | None = None
 
     async def run(self) -> None:
         """Listen until cancelled."""
@@ -41,20 +41,23 @@ class LinkMonitor:
 
     def _read(self, netlink: Netlink) -> None:
         try:
-            matters = any(concerns_us(kind, data) for kind, data in netlink.events())
+            matters = sum(self._concerns_us(kind, data) for kind, data in netlink.events()) > 0
         except OSError:
             # Some were lost: any may have been among them.
-            matters = True
+            matters, self._bridge = True, None
         if matters:
             self._changed()
 
-
-def concerns_us(kind: int, data: bytes) -> bool:
-    """Whether the event may have changed something of the pod network."""
-    if kind == RTM_DELROUTE:
-        return bool(read(rtmsg, data)["proto"] == PROTOCOL)
-    if kind in (RTM_NEWLINK, RTM_DELLINK):
+    def _concerns_us(self, kind: int, data: bytes) -> bool:
+        """Whether the event may have changed something of the pod network."""
+        if kind == RTM_DELROUTE:
+            return bool(read(rtmsg, data)["proto"] == PROTOCOL)
+        if kind not in (RTM_NEWLINK, RTM_DELLINK):
+            return kind == RTM_DELADDR
+        link = link_state(data)
+        if link.name == BRIDGE:
+            # The kernel announces the unchanged bridge for every pod that joins or leaves it.
+            before, self._bridge = self._bridge, link if kind == RTM_NEWLINK else None
+            return self._bridge is None or self._bridge != before
         # An interface that comes up again has lost its routes without an event for each.
-        name = read(ifinfmsg, data).get_attr("IFLA_IFNAME") or ""
-        return not name.startswith(_OF_CONTAINERS)
-    return kind == RTM_DELADDR
+        return not link.name.startswith(_OF_CONTAINERS)

@@ -40,6 +40,7 @@ Attributes = Sequence[tuple[str, Any]]
 
 _NLMSG_ERROR, _NLMSG_DONE = 2, 3
 _HEADER = struct.Struct("=IHHII")
+_ATTRIBUTE = struct.Struct("=HH")
 _CLONE_NEWNET = 0x40000000
 # A dump's answers and a batch's acknowledgements must fit (netlink(7): the kernel drops what does not).
 _RECEIVE_BUFFER = 1 << 20
@@ -88,6 +89,19 @@ def read(kind: type[M], data: bytes) -> M:
     """A message out of the bytes that `Netlink.dump` and `Netlink.get` return."""
     found = kind(data)
     found.decode()
+    return found
+
+
+def raw_attributes(data: bytes, fixed: int) -> dict[int, bytes]:
+    """A message's top-level attributes by number, undecoded; `fixed` is the size of its fixed fields in bytes."""
+    found = {}
+    offset = _HEADER.size + fixed
+    while offset + _ATTRIBUTE.size <= len(data):
+        length, number = _ATTRIBUTE.unpack_from(data, offset)
+        if length < _ATTRIBUTE.size:
+            break
+        found[number] = data[offset + _ATTRIBUTE.size : offset + length]
+        offset += (length + 3) & ~3
     return found
 
 

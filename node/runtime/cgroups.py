@@ -6,8 +6,10 @@ scheme of a runtime need be known.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
 from pathlib import Path
 
 from node.runtime.interface import UsageDetails
@@ -27,22 +29,22 @@ def groups(text: str) -> dict[str, str]:
     return found
 
 
-def numbers(text: str) -> dict[str, int]:
-    """The fields of a file of the form `name number`."""
-    pairs = (line.split() for line in text.splitlines())
-    return {pair[0]: int(pair[1]) for pair in pairs if len(pair) == 2 and pair[1].isdigit()}
-
-
 def usage(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Path = PROC) -> tuple[int, int] | None:
     """CPU time in nanoseconds and working set in bytes of the container whose main process has that PID.
 
     None when the files tell nothing, or the number is another process's by now.
     """
     try:
-        where = groups((proc / str(pid) / "cgroup").read_text())
-        if not any(container_id in path for path in where.values()):
+        membership = _read(f"{proc}/{pid}/cgroup")
+        if container_id not in membership:
             return None
-        return _version1(where, root) if "memory" in where and "cpuacct" in where else _version2(where, root)
+        group = _group(membership, root)
+        split = _read(f"{group.memory}/memory.stat")
+        if group.version == 1:
+            cpu, inactive = int(_read(f"{group.cpuacct}/cpuacct.usage")), _field(split, "total_inactive_file")
+        else:
+            cpu, inactive = _field(_read(f"{group.cpu}/cpu.stat"), "usage_usec") * 1000, _field(split, "inactive_file")
+        return cpu, max(0, group.memory_bytes() - inactive)
     except (OSError, KeyError, ValueError):
         return None
 
@@ -50,57 +52,67 @@ def usage(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Path = PRO
 def details(pid: int, *, root: Path = CGROUPS, proc: Path = PROC) -> UsageDetails | None:
     """More about the container whose main process has that PID; None when the files do not tell."""
     try:
-        where = groups((proc / str(pid) / "cgroup").read_text())
-        if "memory" in where:
-            memory = next(_folders(root, "memory", where["memory"]))
-            used = int((memory / "memory.usage_in_bytes").read_text())
-            names = ("total_rss", "total_cache")
-            cpu = next(_folders(root, "cpu", where.get("cpu", "")), None)
-        else:
-            bases = (root / where[""].lstrip("/"), root / "unified" / where[""].lstrip("/"))
-            memory = cpu = next(base for base in bases if (base / "memory.current").exists())
-            used = int((memory / "memory.current").read_text())
-            names = ("anon", "file")
-        split = numbers((memory / "memory.stat").read_text())
-        quota = numbers((cpu / "cpu.stat").read_text()) if cpu is not None else {}
-        held = quota.get("throttled_time", 0) or quota.get("throttled_usec", 0) * 1000
+        group = _group(_read(f"{proc}/{pid}/cgroup"), root)
+        split = _read(f"{group.memory}/memory.stat")
+        quota = _read(f"{group.cpu}/cpu.stat") if group.cpu else ""
         return UsageDetails(
-            used,
-            split.get(names[0], 0),
-            split.get(names[1], 0),
-            quota.get("nr_periods", 0),
-            quota.get("nr_throttled", 0),
-            held,
+            group.memory_bytes(),
+            _field(split, "total_rss" if group.version == 1 else "anon"),
+            _field(split, "total_cache" if group.version == 1 else "file"),
+            _field(quota, "nr_periods"),
+            _field(quota, "nr_throttled"),
+            _field(quota, "throttled_time") or _field(quota, "throttled_usec") * 1000,
         )
-    except (OSError, KeyError, ValueError, StopIteration):
+    except (OSError, KeyError, ValueError):
         return None
 
 
-def _version1(where: dict[str, str], root: Path) -> tuple[int, int] | None:
-    for cpu in _folders(root, "cpuacct", where["cpuacct"]):
-        for memory in _folders(root, "memory", where["memory"]):
-            used = int((memory / "memory.usage_in_bytes").read_text())
-            inactive = numbers((memory / "memory.stat").read_text()).get("total_inactive_file", 0)
-            return int((cpu / "cpuacct.usage").read_text()), max(0, used - inactive)
-    return None
+@dataclass(frozen=True, slots=True)
+class _Group:
+    """The folders of a control group by controller; empty for one that is not mounted."""
+
+    version: int
+    memory: str
+    cpu: str
+    cpuacct: str
+
+    def memory_bytes(self) -> int:
+        return int(_read(f"{self.memory}/memory.{'usage_in_bytes' if self.version == 1 else 'current'}"))
 
 
-def _version2(where: dict[str, str], root: Path) -> tuple[int, int] | None:
+# Every master asks four times a minute, and a container never changes its group.
+@lru_cache(maxsize=256)
+def _group(membership: str, root: Path) -> _Group:
+    where = groups(membership)
+    if "memory" in where:
+        return _Group(1, *(_folder(root, name, where.get(name)) for name in ("memory", "cpu", "cpuacct")))
     for base in (root, root / "unified"):
         folder = base / where[""].lstrip("/")
         if (folder / "memory.current").exists():
-            used = int((folder / "memory.current").read_text())
-            inactive = numbers((folder / "memory.stat").read_text()).get("inactive_file", 0)
-            return numbers((folder / "cpu.stat").read_text())["usage_usec"] * 1000, max(0, used - inactive)
-    return None
+            return _Group(2, str(folder), str(folder), "")
+    raise FileNotFoundError(where[""])
 
 
-def _folders(root: Path, controller: str, path: str) -> Iterator[Path]:
-    """Where the group may be: controllers that are mounted together have a common folder."""
-    for name in (controller, "cpu,cpuacct", "cpuacct,cpu"):
-        folder = root / name / path.lstrip("/")
-        if folder.is_dir():
-            yield folder
+def _folder(root: Path, controller: str, path: str | None) -> str:
+    """Where the group is: controllers that are mounted together have a common folder."""
+    if path is None:
+        return ""
+    places = (root / name / path.lstrip("/") for name in (controller, "cpu,cpuacct", "cpuacct,cpu"))
+    return next((str(place) for place in places if place.is_dir()), "")
+
+
+def _read(path: str) -> str:
+    """A small file of the kernel, without the cost of a file object."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        return os.read(descriptor, 16384).decode()
+    finally:
+        os.close(descriptor)
+
+
+def _field(text: str, name: str) -> int:
+    """A number in a file whose lines are `name number`; 0 when it is not there."""
+    return int(f"\n{text}".partition(f"\n{name} ")[2].partition("\n")[0] or 0)
 
 
 def host_usage(*, ticks_per_second: int, proc: Path = PROC) -> tuple[int, int]:

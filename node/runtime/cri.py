@@ -19,7 +19,7 @@ from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
 from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
 from node.runtime import cri_config as words
-from node.runtime import cri_logs, cri_setup, cri_streams, cri_view, log_files, traffic
+from node.runtime import cri_logs, cri_setup, cri_streams, cri_view, log_files, traffic, usage
 from node.runtime.cri_client import QUICK, CannotError, CriClient
 from node.runtime.docker_config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, shares
 from node.runtime.interface import (
@@ -49,8 +49,8 @@ _HEALTH = 5.0
 _START = 60.0
 # A runtime whose network plugin has just been written looks at the folder within moments.
 _NETWORK = 20.0
-# Between two lists, where the runtime tells no events.
-_RELIST, _SOON = 1.0, 0.05
+# Between two lists: where the runtime sends no events, where it does, and right after one.
+_POLL, _RELIST, _SOON = 1.0, 10.0, 0.05
 # Between two looks at the sizes of logs.
 _ROTATE = 30.0
 # The kernel's report that memory ran out may come after the exit that it caused.
@@ -59,7 +59,8 @@ _KILLED = 137
 # A command's output that is kept (probes show a line of it).
 _EXEC_OUTPUT_BYTES = 1024 * 1024
 _CANNOT_RUN, _NOT_FOUND = 126, 127
-_ENDS = SubscribeRequest(filters=['namespace==k8s.io,topic=="/tasks/exit"', 'namespace==k8s.io,topic=="/tasks/delete"'])
+# Not /tasks/exit, which also follows every command of a probe.
+_ENDS = SubscribeRequest(filters=['namespace==k8s.io,topic=="/tasks/delete"'])
 
 
 class CriRuntime:
@@ -78,8 +79,10 @@ class CriRuntime:
         self._shares: dict[str, frozenset[str]] = {}
         self._seen: dict[str, pb.ContainerStatus] = {}
         self._image_ids: dict[str, str] = {}
-        # Woken by what this object does itself, so that nobody waits for the next list.
-        self._listeners: set[asyncio.Event] = set()
+        # The main process of containers that run.
+        self._pids: dict[str, int] = {}
+        # Whether the runtime sends events at present.
+        self._hears = False
         self._rotating: asyncio.Task[None] | None = None
 
     async def version(self) -> RuntimeVersion:
@@ -103,47 +106,47 @@ class CriRuntime:
             if self._rotating is None:
                 self._rotating = asyncio.create_task(self._rotate(), name="log-rotation")
 
-    async def sandboxes(self) -> Sequence[Sandbox]:
+    async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
         """As `Runtime.sandboxes`."""
-        listed = await self._list_sandboxes()
-        for gone in self._networks.keys() - {each.id for each in listed}:
-            self._networks.pop(gone, None)
-            self._shares.pop(gone, None)
-        found = await asyncio.gather(*(self._sandbox(each) for each in listed))
-        return [sandbox for sandbox in found if sandbox is not None]
+        listed = await self._list_sandboxes(uid)
+        if not uid:
+            for gone in (self._networks.keys() | self._shares.keys()) - {each.id for each in listed}:
+                self._networks.pop(gone, None)
+                self._shares.pop(gone, None)
+        return [sandbox for each in listed if (sandbox := await self._sandbox(each))]
 
-    async def containers(self) -> Sequence[Container]:
+    async def containers(self, uid: str = "") -> Sequence[Container]:
         """As `Runtime.containers`."""
-        listed = await self._list_containers()
-        for gone in self._seen.keys() - {each.id for each in listed}:
-            self._seen.pop(gone, None)
-        found = await asyncio.gather(*(self._container(each) for each in listed))
-        return [container for container in found if container is not None]
+        listed = await self._list_containers(uid)
+        if not uid:
+            for gone in self._seen.keys() - {each.id for each in listed}:
+                del self._seen[gone]
+        return [container for each in listed if (container := await self._container(each))]
 
     async def events(self) -> AsyncIterator[RuntimeEvent]:
-        """As `Runtime.events`: the runtime's, or differences between lists where it has none."""
+        """As `Runtime.events`: differences between lists, which are made when the runtime reports anything."""
         woken = asyncio.Event()
-        self._listeners.add(woken)
-        poke = asyncio.create_task(self._follow(woken), name="cri-events")
+        following = asyncio.create_task(self._follow(woken), name="cri-events")
         try:
             before: dict[str, tuple[int, RuntimeEvent]] = {}
-            pause = _RELIST
+            pause = _SOON
             while True:
                 # A runtime's lists are a little behind its events: look again soon, then less and less often.
-                pause = _SOON if woken.is_set() else min(2 * pause, _RELIST)
+                pause = _SOON if woken.is_set() else min(3 * pause, _RELIST)
                 woken.clear()
                 now = await self._states()
                 changed = [each[1] for key, each in (before | now).items() if before.get(key) != now.get(key)]
                 before = now
                 for event in changed:
                     yield event
+                # Many ends at once share a list; the longer it is, the more of them.
+                await asyncio.sleep(len(now) / 1000)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(pause):
+                    async with asyncio.timeout(pause if self._hears else min(pause, _POLL)):
                         await woken.wait()
         finally:
-            self._listeners.discard(woken)
-            poke.cancel()
-            await asyncio.wait({poke})
+            following.cancel()
+            await asyncio.wait({following})
 
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
         """As `Runtime.run_sandbox`."""
@@ -164,7 +167,6 @@ class CriRuntime:
             shown = await self._client.call(self._client.runtime.PodSandboxStatus, status, seconds=QUICK)
         network = None if config.host_network else cri_view.network(shown)
         self._networks[answer.pod_sandbox_id] = network
-        self._wake()
         listed = pb.PodSandbox(
             id=shown.status.id,
             metadata=shown.status.metadata,
@@ -178,7 +180,6 @@ class CriRuntime:
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
         with _gone_is_fine():
             await self._client.call(self._client.runtime.StopPodSandbox, request, seconds=_START)
-        self._wake()
 
     async def remove_sandbox(self, sandbox_id: str) -> None:
         """As `Runtime.remove_sandbox`."""
@@ -188,7 +189,6 @@ class CriRuntime:
         with _gone_is_fine():
             request = pb.RemovePodSandboxRequest(pod_sandbox_id=sandbox_id)
             await self._client.call(self._client.runtime.RemovePodSandbox, request, seconds=_START)
-        self._wake()
 
     async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
         """As `Runtime.create_container`."""
@@ -214,8 +214,6 @@ class CriRuntime:
                 await self._client.call(self._client.runtime.StartContainer, request, seconds=_START)
             except RuntimeFailure as failure:
                 raise _explained(failure) from failure
-            finally:
-                self._wake()
 
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
         """As `Runtime.stop_container`."""
@@ -225,7 +223,6 @@ class CriRuntime:
             seconds = words.whole_seconds(grace_seconds)
             request = pb.StopContainerRequest(container_id=container_id, timeout=seconds)
             await self._client.call(self._client.runtime.StopContainer, request, seconds=seconds + _START)
-        self._wake()
 
     async def _ended_by_its_signal(self, container_id: str, grace_seconds: float) -> bool:
         """Send the signal that the pod names, and wait; False when it names none: then the runtime sends its own."""
@@ -250,7 +247,6 @@ class CriRuntime:
             if path.is_absolute():
                 await asyncio.to_thread(cri_logs.remove, path)
         self._seen.pop(container_id, None)
-        self._wake()
 
     async def update_container(self, container_id: str, limits: Limits) -> None:
         """As `Runtime.update_container`."""
@@ -360,18 +356,28 @@ class CriRuntime:
 
     async def usage(self) -> Sequence[ContainerUsage]:
         """As `Runtime.usage`."""
-        figures = {each.attributes.id: each for each in await self._stats()}
-        moved = await asyncio.to_thread(_moved, await self.sandboxes())
-        found = []
-        for container in await self.containers():
-            used = figures.get(container.id)
-            if container.state is ContainerState.RUNNING and used is not None:
-                processor, memory = used.cpu.usage_core_nano_seconds.value, used.memory.working_set_bytes.value
-                pod, since = container.pod, container.started_at
-                found.append(
-                    ContainerUsage(container.id, pod, container.name, processor, memory, since, traffic=moved.get(pod))
-                )
-        return found
+        running = [(c, await self._pid(c.id)) for c in await self.containers() if c.state is ContainerState.RUNNING]
+        self._pids = {container.id: pid for container, pid in running}
+        found = await asyncio.to_thread(usage.from_kernel, running)
+        if len(found) < len(running):
+            # Containers in virtual machines, for example: only the runtime knows.
+            figures = {each.attributes.id: each for each in await self._stats()}
+            moved = await asyncio.to_thread(_moved, await self.sandboxes())
+            for container, _ in running:
+                if container.id not in found and (used := figures.get(container.id)) is not None:
+                    both = used.cpu.usage_core_nano_seconds.value, used.memory.working_set_bytes.value
+                    found[container.id] = replace(usage.usage_of(container, 0, *both), traffic=moved.get(container.pod))
+        return list(found.values())
+
+    async def _pid(self, container_id: str) -> int:
+        """The main process of a running container; 0 when the runtime does not say."""
+        if container_id in self._pids:
+            return self._pids[container_id]
+        request = pb.ContainerStatusRequest(container_id=container_id, verbose=True)
+        shown = pb.ContainerStatusResponse()
+        with _gone_is_fine():
+            shown = await self._client.call(self._client.runtime.ContainerStatus, request, seconds=QUICK)
+        return int(cri_view.document(shown.info, "info").get("pid") or 0)
 
     async def close(self) -> None:
         """As `Runtime.close`."""
@@ -417,13 +423,13 @@ class CriRuntime:
 
     # Sandboxes and containers.
 
-    async def _list_sandboxes(self) -> Sequence[pb.PodSandbox]:
-        chosen = pb.PodSandboxFilter(label_selector=words.labels_filter(KIND_SANDBOX))
+    async def _list_sandboxes(self, uid: str = "") -> Sequence[pb.PodSandbox]:
+        chosen = pb.PodSandboxFilter(label_selector=words.labels_filter(KIND_SANDBOX, uid))
         request = pb.ListPodSandboxRequest(filter=chosen)
         return (await self._client.call(self._client.runtime.ListPodSandbox, request, seconds=QUICK)).items
 
-    async def _list_containers(self) -> Sequence[pb.Container]:
-        chosen = pb.ContainerFilter(label_selector=words.labels_filter(KIND_CONTAINER))
+    async def _list_containers(self, uid: str = "") -> Sequence[pb.Container]:
+        chosen = pb.ContainerFilter(label_selector=words.labels_filter(KIND_CONTAINER, uid))
         request = pb.ListContainersRequest(filter=chosen)
         return (await self._client.call(self._client.runtime.ListContainers, request, seconds=QUICK)).containers
 
@@ -513,10 +519,6 @@ class CriRuntime:
 
     # What happens.
 
-    def _wake(self) -> None:
-        for listener in self._listeners:
-            listener.set()
-
     async def _states(self) -> dict[str, tuple[int, RuntimeEvent]]:
         """State and pod of everything, by id."""
         sandboxes, containers = await asyncio.gather(self._list_sandboxes(), self._list_containers())
@@ -525,30 +527,36 @@ class CriRuntime:
 
     async def _follow(self, woken: asyncio.Event) -> None:
         """Have the next list made as soon as the runtime tells of anything."""
-        # What ends the events ends the lists too, and they say why.
-        with contextlib.suppress(RuntimeFailure):
-            try:
-                async for _ in self._client.follow(self._client.runtime.GetContainerEvents, pb.GetEventsRequest()):
-                    woken.set()
-            except CannotError:
-                async for _ in self._client.follow(self._client.containerd.Subscribe, _ENDS):
-                    woken.set()
+        while True:
+            self._hears = True
+            # If the runtime is gone, the next list says so. CRI-O ends the stream at once unless events are enabled.
+            with contextlib.suppress(RuntimeFailure):
+                try:
+                    async for _ in self._client.follow(self._client.runtime.GetContainerEvents, pb.GetEventsRequest()):
+                        woken.set()
+                except CannotError:
+                    async for _ in self._client.follow(self._client.containerd.Subscribe, _ENDS):
+                        woken.set()
+            self._hears = False
+            woken.set()
+            await asyncio.sleep(_RELIST)
 
     async def _rotate(self) -> None:
         """The runtime writes logs for ever, unless somebody begins new ones."""
         while True:
             await asyncio.sleep(_ROTATE)
             try:
-                for container in await self.containers():
-                    await self._rotate_one(container, self._clock.now())
+                for container in await asyncio.to_thread(_rotated, await self.containers(), self._clock.now()):
+                    request = pb.ReopenContainerLogRequest(container_id=container.id)
+                    await self._client.call(self._client.runtime.ReopenContainerLog, request, seconds=QUICK)
             except (RuntimeFailure, OSError) as error:
                 log.info("logs were not looked through: %s", error)
 
-    async def _rotate_one(self, container: Container, now: datetime) -> None:
-        running = container.state is ContainerState.RUNNING
-        if running and container.log_path and await asyncio.to_thread(cri_logs.rotate, container.log_path, now):
-            request = pb.ReopenContainerLogRequest(container_id=container.id)
-            await self._client.call(self._client.runtime.ReopenContainerLog, request, seconds=QUICK)
+
+def _rotated(containers: Sequence[Container], now: datetime) -> list[Container]:
+    """Rotate the logs that have grown; returns the containers that need a new file, also after a failed attempt."""
+    running = (c for c in containers if c.state is ContainerState.RUNNING)
+    return [c for c in running if c.log_path and (cri_logs.rotate(c.log_path, now) or not c.log_path.exists())]
 
 
 def _moved(sandboxes: Sequence[Sandbox]) -> dict[PodIdentity, traffic.Counters]:

@@ -253,6 +253,6 @@ def whole_seconds(seconds: float) -> int:
     return max(0, math.ceil(seconds))
 
 
-def labels_filter(kind: str) -> Mapping[str, str]:
-    """Chooses sandboxes or containers of ours: a kubelet may use the same runtime."""
-    return {KIND: kind}
+def labels_filter(kind: str, uid: str = "") -> Mapping[str, str]:
+    """Chooses sandboxes or containers of ours, with `uid` those of one pod: a kubelet may use the same runtime."""
+    return {KIND: kind, POD_UID: uid} if uid else {KIND: kind}

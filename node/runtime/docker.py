@@ -27,8 +27,8 @@ from docker.errors import APIError, DockerException
 
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import DockerRuntime as DockerConfig
-from node.runtime import cgroups, docker_view, log_files, pause, traffic
 from node.runtime import docker_config as words
+from node.runtime import docker_view, log_files, pause, usage
 from node.runtime.docker_streams import EngineProcess, json_lines
 from node.runtime.engine_http import Answer, EngineError, EngineHttp, lost
 from node.runtime.interface import (
@@ -45,7 +45,6 @@ from node.runtime.interface import (
     RuntimeVersion,
     Sandbox,
     SandboxConfig,
-    UsageDetails,
 )
 from node.runtime.processes import kill_member
 from node.runtime.references import normalise, parse
@@ -123,14 +122,14 @@ class DockerRuntime:
                 await self._try()
                 self._tried = True
 
-    async def sandboxes(self) -> Sequence[Sandbox]:
+    async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
         """As `Runtime.sandboxes`."""
-        found = (docker_view.sandbox(each) for each in await self._inspect_all(words.KIND_SANDBOX))
+        found = (docker_view.sandbox(each) for each in await self._inspect_all(words.KIND_SANDBOX, uid))
         return [sandbox for sandbox in found if sandbox is not None]
 
-    async def containers(self) -> Sequence[Container]:
+    async def containers(self, uid: str = "") -> Sequence[Container]:
         """As `Runtime.containers`."""
-        found = (docker_view.container(each) for each in await self._inspect_all(words.KIND_CONTAINER))
+        found = (docker_view.container(each) for each in await self._inspect_all(words.KIND_CONTAINER, uid))
         return [container for container in found if container is not None]
 
     def events(self) -> AsyncIterator[RuntimeEvent]:
@@ -149,13 +148,14 @@ class DockerRuntime:
         name = words.sandbox_name(config)
         with _refused("CreatePodSandboxError"):
             try:
-                inspected = await self._call(_create_and_start, body, name, seconds=_START)
+                made = await self._call(_create_and_start, body, name, seconds=_START)
             except EngineError as error:
                 if error.status != 404 or "image" not in str(error).lower():
                     raise
                 # Somebody tidied the image away.
                 await self.prepare()
-                inspected = await self._call(_create_and_start, body, name, seconds=_START)
+                made = await self._call(_create_and_start, body, name, seconds=_START)
+            inspected = await self._inspect(made)
         sandbox = docker_view.sandbox(inspected)
         if sandbox is None or not sandbox.ready:
             raise RuntimeFailure(f"the sandbox of {config.pod.name} ended at once", reason="CreatePodSandboxError")
@@ -169,7 +169,7 @@ class DockerRuntime:
     async def remove_sandbox(self, sandbox_id: str) -> None:
         """As `Runtime.remove_sandbox`."""
         filters = words.label_filter(words.KIND_CONTAINER, sandbox=sandbox_id)
-        inside = await self._call(_list, filters)
+        inside = await self._list(filters)
         await asyncio.gather(*(self._remove(each["Id"]) for each in inside))
         await self._remove(sandbox_id)
 
@@ -299,7 +299,7 @@ class DockerRuntime:
         answer = await self._http.open("POST", path, query, upgrade=True)
 
         async def result() -> int | None:
-            state = (await self._call(_inspect, container_id))["State"]
+            state = (await self._inspect(container_id))["State"]
             return None if state.get("Running") else int(state.get("ExitCode") or 0)
 
         async def resize(width: int, height: int) -> None:
@@ -309,7 +309,7 @@ class DockerRuntime:
 
     async def logs(self, container_id: str, options: LogOptions) -> AsyncIterator[bytes]:
         """As `Runtime.logs`."""
-        inspected = await self._call(_inspect, container_id)
+        inspected = await self._inspect(container_id)
         path = docker_view.log_of(inspected)
         if path is None:
             return
@@ -323,17 +323,11 @@ class DockerRuntime:
             container = docker_view.container(inspected)
             if container is not None and (pid := docker_view.pid_of(inspected)):
                 running.append((container, pid))
-        loop = asyncio.get_running_loop()
-        read = await loop.run_in_executor(self._pool, _read_usage, [(pid, c.id) for c, pid in running])
-        found = []
-        for (container, _), (numbers, details, moved) in zip(running, read, strict=True):
-            figures = numbers or await self._stats(container.id)
-            if figures is not None:
-                since, image = container.started_at, container.image
-                found.append(
-                    ContainerUsage(container.id, container.pod, container.name, *figures, since, image, details, moved)
-                )
-        return found
+        found = await asyncio.to_thread(usage.from_kernel, running)
+        for container, pid in running:
+            if container.id not in found and (figures := await self._stats(container.id)) is not None:
+                found[container.id] = usage.usage_of(container, pid, *figures)
+        return list(found.values())
 
     async def close(self) -> None:
         """As `Runtime.close`."""
@@ -395,7 +389,7 @@ class DockerRuntime:
 
         runc says only that its child has gone, so the difference between two trials is what tells.
         """
-        for leftover in await self._call(_list, words.label_filter(words.KIND_TRIAL)):
+        for leftover in await self._list(words.label_filter(words.KIND_TRIAL)):
             await self._remove(leftover["Id"])
         parent = self._config.cgroup_parent
         try:
@@ -421,7 +415,7 @@ class DockerRuntime:
 
     async def _sandbox(self, sandbox_id: str) -> dict[str, Any]:
         known = self._seen[words.KIND_SANDBOX].get(sandbox_id)
-        return known if known is not None else await self._call(_inspect, sandbox_id)
+        return known if known is not None else await self._inspect(sandbox_id)
 
     async def _stop(self, container_id: str, grace_seconds: float) -> None:
         path = await self._versioned(f"/containers/{container_id}/stop")
@@ -451,19 +445,38 @@ class DockerRuntime:
                 raise _GoneError(error.status, str(error)) from error
             raise
 
-    async def _inspect_all(self, kind: str) -> list[dict[str, Any]]:
-        listed = await self._call(_list, words.label_filter(kind))
+    async def _get(self, path: str, query: Mapping[str, Any] | None = None) -> Any:
+        """For the reads that follow every change: on the loop they cost a third of what they do through docker-py."""
+        try:
+            return await self._http.call("GET", await self._versioned(path), query, seconds=_QUICK)
+        except RuntimeFailure as failure:
+            if failure.unavailable:
+                self._api = ""
+            raise
+
+    async def _list(self, filters: Mapping[str, Any]) -> list[dict[str, Any]]:
+        return list(await self._get("/containers/json", {"all": 1, "filters": json.dumps(filters)}))
+
+    async def _inspect(self, container_id: str) -> dict[str, Any]:
+        shown = await self._get(f"/containers/{container_id}/json")
+        # The rest, several kilobytes each, is of no use here.
+        config = {key: shown["Config"].get(key) for key in ("Labels", "Tty", "StdinOnce")}
+        return {**{key: shown[key] for key in ("Id", "Created", "Image", "State", "LogPath")}, "Config": config}
+
+    async def _inspect_all(self, kind: str, uid: str = "") -> list[dict[str, Any]]:
+        listed = await self._list(words.label_filter(kind, **({"pod-uid": uid} if uid else {})))
         seen = self._seen[kind]
-        for gone in seen.keys() - {each["Id"] for each in listed}:
-            del seen[gone]
-        return [each for each in await asyncio.gather(*(self._known(kind, each) for each in listed)) if each]
+        if not uid:
+            for gone in seen.keys() - {each["Id"] for each in listed}:
+                del seen[gone]
+        return [known for each in listed if (known := await self._known(kind, each))]
 
     async def _known(self, kind: str, listed: Mapping[str, Any]) -> dict[str, Any] | None:
         known = self._seen[kind].get(listed["Id"])
         if known is not None and known["State"]["Status"] == listed["State"]:
             return known
         try:
-            inspected = await self._call(_inspect, listed["Id"])
+            inspected = await self._inspect(listed["Id"])
         except EngineError as error:
             if error.gone:
                 return None
@@ -528,7 +541,7 @@ class DockerRuntime:
 
     async def _running(self, container_id: str) -> Mapping[str, Any]:
         """The configuration of a container that runs."""
-        found = await self._call(_inspect, container_id)
+        found = await self._inspect(container_id)
         if not found["State"].get("Running"):
             raise RuntimeFailure("the container is not running", reason="NotRunning")
         config: Mapping[str, Any] = found["Config"]
@@ -642,17 +655,6 @@ def _seccomp(profile: str) -> str:
 # What the threads run: one engine call each, but for steps that belong together.
 
 
-def _list(client: APIClient, filters: Mapping[str, Any]) -> list[dict[str, Any]]:
-    return list(client.containers(all=True, filters=dict(filters)))
-
-
-def _inspect(client: APIClient, container_id: str) -> dict[str, Any]:
-    shown = client.inspect_container(container_id)
-    # The rest, several kilobytes each, is of no use here.
-    config = {key: shown["Config"].get(key) for key in ("Labels", "Tty", "StdinOnce")}
-    return {**{key: shown[key] for key in ("Id", "Created", "Image", "State", "LogPath")}, "Config": config}
-
-
 def _create(client: APIClient, body: dict[str, Any], name: str | None) -> str:
     made = client.create_container_from_config(body, name)  # type: ignore[no-untyped-call]
     return str(made["Id"])
@@ -662,11 +664,11 @@ def _start(client: APIClient, container_id: str) -> None:
     client.start(container_id)
 
 
-def _create_and_start(client: APIClient, body: dict[str, Any], name: str) -> dict[str, Any]:
+def _create_and_start(client: APIClient, body: dict[str, Any], name: str) -> str:
     made = _create(client, body, name)
     try:
         client.start(made)
-        return _inspect(client, made)
+        return made
     except APIError:
         # It would keep the name.
         with contextlib.suppress(APIError):
@@ -716,9 +718,3 @@ def _resize_exec(client: APIClient, exec_id: str, width: int, height: int) -> No
 
 def _resize(client: APIClient, container_id: str, width: int, height: int) -> None:
     client.resize(container_id, height=height, width=width)
-
-
-def _read_usage(
-    processes: Sequence[tuple[int, str]],
-) -> list[tuple[tuple[int, int] | None, UsageDetails | None, traffic.Counters | None]]:
-    return [(cgroups.usage(pid, key), cgroups.details(pid), traffic.of_process(pid)) for pid, key in processes]

@@ -171,15 +171,15 @@ class FakeRuntime:
         """As `Runtime.prepare`."""
         self._enter("prepare")
 
-    async def sandboxes(self) -> Sequence[Sandbox]:
+    async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
         """As `Runtime.sandboxes`."""
         self._enter("sandboxes")
-        return list(self._sandboxes.values())
+        return [sandbox for sandbox in self._sandboxes.values() if uid in ("", sandbox.pod.uid)]
 
-    async def containers(self) -> Sequence[Container]:
+    async def containers(self, uid: str = "") -> Sequence[Container]:
         """As `Runtime.containers`."""
         self._enter("containers")
-        return [running.seen for running in self._containers.values()]
+        return [running.seen for running in self._containers.values() if uid in ("", running.seen.pod.uid)]
 
     def events(self) -> AsyncIterator[RuntimeEvent]:
         """As `Runtime.events`."""

@@ -340,12 +340,12 @@ class Runtime(Protocol):
         """Make sure of what sandboxes need (the pause image, built from a static binary when it cannot be pulled)."""
         ...
 
-    async def sandboxes(self) -> Sequence[Sandbox]:
-        """All sandboxes that this agent made, ready or not."""
+    async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
+        """All sandboxes that this agent made, ready or not; with `uid`, those of that pod."""
         ...
 
-    async def containers(self) -> Sequence[Container]:
-        """All containers of pods that this agent made, in any state."""
+    async def containers(self, uid: str = "") -> Sequence[Container]:
+        """All containers of pods that this agent made, in any state; with `uid`, those of that pod."""
         ...
 
     def events(self) -> AsyncIterator[RuntimeEvent]:

@@ -25,7 +25,7 @@ class LinuxMounter:
 
     def mount_tmpfs(self, path: Path, size_bytes: int | None, mode: int) -> None:
         """As `Mounter.mount_tmpfs`."""
-        if path in mount_points():
+        if path.is_mount():
             return
         options = f"mode={mode:o}" + (f",size={size_bytes}" if size_bytes is not None else "")
         arguments = (b"tmpfs", os.fsencode(path), b"tmpfs", _MS_NOSUID | _MS_NODEV, options.encode())
@@ -34,7 +34,7 @@ class LinuxMounter:
 
     def mount(self, source: str, path: Path, kind: str, options: Sequence[str]) -> None:
         """As `Mounter.mount`; the programs for network file systems are the host's (Debian: nfs-common)."""
-        if path in mount_points():
+        if _is_mounted(path):
             return
         command = ["mount", "-t", kind, *(["-o", ",".join(options)] if options else []), "--", source, str(path)]
         try:
@@ -46,7 +46,9 @@ class LinuxMounter:
 
     def unmount_below(self, root: Path) -> None:
         """As `Mounter.unmount_below`; the deepest first."""
-        below = [p for p in mount_points() if p == root or root in p.parents]
+        # The kernel lists real paths. Missing a mount here would let the caller delete what is in it.
+        prefix = f"{root.resolve()}/"
+        below = [Path(point) for point in _points() if f"{point}/".startswith(prefix)]
         for path in sorted(below, key=lambda p: len(p.parts), reverse=True):
             if self._libc.umount2(os.fsencode(path), _MNT_DETACH | _UMOUNT_NOFOLLOW) != 0:
                 raise VolumeError(f"cannot unmount {path}: {os.strerror(ctypes.get_errno())}")
@@ -54,8 +56,17 @@ class LinuxMounter:
 
 def mount_points() -> list[Path]:
     """Where something is mounted, in the order of mounting."""
+    return [Path(point) for point in _points()]
+
+
+def _points() -> list[str]:
     lines = Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="surrogateescape").splitlines()
-    return [Path(_unescape(line.split(" ")[4])) for line in lines]
+    return [_unescape(line.split(" ", 5)[4]) for line in lines]
+
+
+def _is_mounted(path: Path) -> bool:
+    # Without touching the path itself: on a share whose server is down, that would hang.
+    return str(path.parent.resolve() / path.name) in _points()
 
 
 def propagates(path: Path, mountinfo: str | None = None) -> bool:

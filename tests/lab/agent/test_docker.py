@@ -66,6 +66,7 @@ async def test_what_containers_find(node: Node) -> None:
     assert "10.1.2.3\tdb" in await says("cat /etc/hosts")
     assert "search default.svc.cluster.local" in await says("cat /etc/resolv.conf")
     logs = node.config.data_dir / "log"
+    await node.until(lambda: any(logs.glob("containers/*")))
     (link,) = (logs / "containers").iterdir()
     assert link.name == f"web_default_main-{key}.log"
     assert link.readlink() == logs / f"pods/default_web_{uid}/main/0.log"

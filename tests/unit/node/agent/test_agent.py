@@ -284,7 +284,7 @@ def test_pods_that_come_before_the_network_wait_for_it(tmp_path: Path) -> None:
         assert found is not None
         assert {c["status"] for c in found["status"]["conditions"] if c["type"] == "NetworkUnavailable"} == {"True"}
         node.gate.open()
-        assert await node.until(lambda: node.status("early")["phase"] == "Running") < 1
+        assert await node.until(lambda: node.status("early").get("phase") == "Running") < 1
         assert "FailedCreatePodSandBox" not in node.reasons("early")
 
     scenario(tmp_path, steps)

@@ -11,7 +11,7 @@ from kybern.client.informer import Informers
 from kybern.client.interface import Client
 from kybern.client.leader import LeaderElector, Leadership
 from kybern.clock import Clock
-from kybern.config.models import Cluster, SchedulerConfig
+from kybern.config.models import Cluster, ControllersConfig, SchedulerConfig
 from kybern.key import Key
 from kybern.pki import KeyPair
 from master.controllers.autoscaling.figures import Ask, nobody
@@ -40,6 +40,7 @@ class Leading:
         clock: Clock,
         ca_pem: bytes,
         scheduling: SchedulerConfig | None = None,
+        controlling: ControllersConfig | None = None,
         authority: Callable[[], KeyPair | None] = lambda: None,
         ask: Ask = nobody,
     ) -> None:
@@ -50,6 +51,7 @@ class Leading:
         self._clock = clock
         self._ca_pem = ca_pem
         self._scheduling = scheduling
+        self._controlling = controlling
         self._authority = authority
         self._ask = ask
         elector = controllers if CONTROLLERS in components else scheduler
@@ -82,4 +84,6 @@ class Leading:
                 tasks.create_task(run_scheduler(context(self._scheduler), self._scheduling), name=SCHEDULER)
 
     async def _control(self, context: ControllerContext) -> None:
-        await run_controllers(context, ca_pem=self._ca_pem, authority=self._authority, ask=self._ask)
+        await run_controllers(
+            context, ca_pem=self._ca_pem, config=self._controlling, authority=self._authority, ask=self._ask
+        )

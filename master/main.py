@@ -32,6 +32,7 @@ from master.apiserver.server import ApiServer
 from master.auth import users
 from master.auth.tokens import load_signing_key
 from master.controllers.autoscaling.figures import Ask, nobody
+from master.controllers.main import check_controllers
 from master.joining.server import Joining
 from master.leading import CONTROLLERS, SCHEDULER, Leading
 from master.members import follow_members
@@ -62,7 +63,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def check(config: MasterConfig) -> None:
-    """Check certificates and scheduler plugins before anything is opened; `load` has checked the settings.
+    """Check certificates, plugins and controllers before anything is opened; `load` has checked the rest.
 
     Raises:
         StartupError: naming the file or the plugin that is wrong.
@@ -71,6 +72,10 @@ def check(config: MasterConfig) -> None:
         check_profiles(config.scheduler)
     except ValueError as error:
         raise StartupError(f"scheduler: {error}") from error
+    try:
+        check_controllers(config.controllers)
+    except ValueError as error:
+        raise StartupError(f"controllers.{error}") from error
     now = SystemClock().now()
     if APISERVER in config.components:
         if config.encryption is not None:
@@ -168,6 +173,7 @@ def _leading(
         clock=SystemClock(),
         ca_pem=config.client_tls.ca.read_bytes(),
         scheduling=config.scheduler,
+        controlling=config.controllers,
         authority=lambda: authority_beside(config.client_tls.ca),
         ask=ask,
     ).run()

@@ -159,6 +159,24 @@ class SchedulerConfig(_Config):
     rebalance_interval: Seconds | None = None
 
 
+class PowerOffHook(_Config):
+    """A program that switches a lost machine off, so that pods that must never run twice can start elsewhere."""
+
+    # Program and arguments; the node's name is appended. Exit code 0 means that the machine is off and stays off.
+    command: Annotated[list[str], msgspec.Meta(min_length=1)]
+    # How long a lost node has to come back before the program is run.
+    after: Annotated[float, msgspec.Meta(ge=0, le=86400)] = 30.0
+    timeout: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
+
+
+class ControllersConfig(_Config):
+    """The controllers of a master; the same on all masters."""
+
+    # Names of controllers that do not run, such as `cronjob-controller`.
+    disabled: list[str] = msgspec.field(default_factory=list)
+    power_off: PowerOffHook | None = None
+
+
 class Audit(_Config):
     """The audit log of the REST API: lines of JSON, with the policy and the events of Kubernetes (audit.k8s.io/v1)."""
 
@@ -195,6 +213,7 @@ class MasterConfig(_Config):
         default_factory=lambda: ["apiserver", "scheduler", "controllers"]
     )
     scheduler: SchedulerConfig = msgspec.field(default_factory=SchedulerConfig)
+    controllers: ControllersConfig = msgspec.field(default_factory=ControllersConfig)
     # gRPC addresses of API servers, for a process that runs without one of its own.
     api_servers: list[str] = msgspec.field(default_factory=list)
     # Issuers of OpenID Connect whose tokens name users: a file of Kubernetes' kind AuthenticationConfiguration.

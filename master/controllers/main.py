@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+import shutil
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from kybern.api import resources
 from kybern.api.resources import Registry, Resource
 from kybern.backoff import Backoff
 from kybern.client.controller import Controller, ControllerContext
+from kybern.config.models import ControllersConfig, PowerOffHook
 from kybern.pki import KeyPair
 from master.controllers.api_services import ApiServiceController
 from master.controllers.attachments import AttachmentController
@@ -39,6 +41,7 @@ from master.controllers.namespaces import NamespaceController
 from master.controllers.nodes.eviction import TaintEvictionController
 from master.controllers.nodes.health import Vitals
 from master.controllers.nodes.lifecycle import NodeLifecycleController
+from master.controllers.nodes.power_off import PowerOffController
 from master.controllers.pod_gc import PodGarbageCollector
 from master.controllers.protection import ClaimProtectionController, VolumeProtectionController
 from master.controllers.quotas import QuotaController
@@ -66,45 +69,74 @@ class Settings:
     ask: Ask = nobody
     # How nodes' signs of life are known, when not by their Leases.
     vitals: Vitals | None = None
+    power_off: PowerOffHook | None = None
 
 
 Maker = Callable[[ControllerContext, Settings], Controller]
 
-TABLE: tuple[Maker, ...] = (
-    lambda context, _: DeploymentController(context),
-    lambda context, _: ReplicaSetController(context),
-    lambda context, _: ReplicationControllerController(context),
-    lambda context, _: StatefulSetController(context),
-    lambda context, _: DaemonSetController(context),
-    lambda context, _: JobController(context),
-    lambda context, _: CronJobController(context),
-    lambda context, _: EndpointSliceController(context),
-    lambda context, _: EndpointsController(context),
-    lambda context, _: EndpointSliceMirroringController(context),
-    lambda context, _: LoadBalancerController(context),
-    lambda context, _: CloudNodeController(context),
-    lambda context, _: IngressController(context),
-    lambda context, settings: NodeLifecycleController(context, settings.vitals),
-    lambda context, _: TaintEvictionController(context),
-    lambda context, _: PodGarbageCollector(context),
-    lambda context, settings: NamespaceController(context, settings.served),
-    lambda context, settings: GarbageCollector(context, settings.served),
-    lambda context, _: DefinitionController(context),
-    lambda context, _: ApiServiceController(context),
-    lambda context, _: FlowSchemaController(context),
-    lambda context, _: DisruptionController(context),
-    lambda context, settings: HorizontalPodAutoscalerController(context, settings.served, settings.ask),
-    lambda context, _: VolumeController(context),
-    lambda context, _: EphemeralClaimController(context),
-    lambda context, _: ClaimProtectionController(context),
-    lambda context, _: VolumeProtectionController(context),
-    lambda context, _: AttachmentController(context),
-    lambda context, settings: QuotaController(context, Registry(settings.served)),
-    lambda context, _: ServiceAccountController(context),
-    lambda context, _: RoleAggregationController(context),
-    lambda context, settings: CertificateController(context, settings.authority),
-    lambda context, settings: RootCaPublisher(context, settings.ca_pem),
-)
+
+def _plain(*kinds: type[Controller]) -> dict[str, Maker]:
+    """Rows for controllers that need no settings."""
+
+    def maker(kind: type[Controller]) -> Maker:
+        return lambda context, _: kind(context)
+
+    return {kind.name: maker(kind) for kind in kinds}
+
+
+TABLE: Mapping[str, Maker] = {
+    **_plain(
+        DeploymentController,
+        ReplicaSetController,
+        ReplicationControllerController,
+        StatefulSetController,
+        DaemonSetController,
+        JobController,
+        CronJobController,
+        EndpointSliceController,
+        EndpointsController,
+        EndpointSliceMirroringController,
+        LoadBalancerController,
+        CloudNodeController,
+        IngressController,
+        TaintEvictionController,
+        PodGarbageCollector,
+        DefinitionController,
+        ApiServiceController,
+        FlowSchemaController,
+        DisruptionController,
+        VolumeController,
+        EphemeralClaimController,
+        ClaimProtectionController,
+        VolumeProtectionController,
+        AttachmentController,
+        ServiceAccountController,
+        RoleAggregationController,
+    ),
+    NodeLifecycleController.name: lambda context, settings: NodeLifecycleController(context, settings.vitals),
+    NamespaceController.name: lambda context, settings: NamespaceController(context, settings.served),
+    GarbageCollector.name: lambda context, settings: GarbageCollector(context, settings.served),
+    HorizontalPodAutoscalerController.name: lambda context, settings: HorizontalPodAutoscalerController(
+        context, settings.served, settings.ask
+    ),
+    QuotaController.name: lambda context, settings: QuotaController(context, Registry(settings.served)),
+    CertificateController.name: lambda context, settings: CertificateController(context, settings.authority),
+    RootCaPublisher.name: lambda context, settings: RootCaPublisher(context, settings.ca_pem),
+    PowerOffController.name: lambda context, settings: PowerOffController(context, settings.power_off),
+}
+
+
+def check_controllers(config: ControllersConfig) -> None:
+    """Check the settings before the master starts.
+
+    Raises:
+        ValueError: for a name that no controller has, or a power-off hook that cannot be run.
+    """
+    for name in config.disabled:
+        if name not in TABLE:
+            raise ValueError(f"disabled: there is no controller {name!r}; there are {', '.join(sorted(TABLE))}")
+    if config.power_off is not None and shutil.which(config.power_off.command[0]) is None:
+        raise ValueError(f"power_off.command: {config.power_off.command[0]!r} is not an executable program")
 
 
 async def run_controllers(
@@ -112,14 +144,17 @@ async def run_controllers(
     *,
     ca_pem: bytes,
     served: Iterable[Resource] = resources.BUILT_IN,
-    table: Iterable[Maker] = TABLE,
+    config: ControllersConfig | None = None,
     authority: Callable[[], KeyPair | None] = lambda: None,
     ask: Ask = nobody,
     vitals: Vitals | None = None,
 ) -> None:
-    """Run every controller until cancelled; the caller runs `context.informers`."""
-    settings = Settings(ca_pem, tuple(served), authority, ask, vitals)
-    made = [(make, make(context, settings)) for make in table]
+    """Run every controller that is not disabled until cancelled; the caller runs `context.informers`."""
+    config = config or ControllersConfig()
+    if config.disabled:
+        log.info("disabled controllers: %s", ", ".join(config.disabled))
+    settings = Settings(ca_pem, tuple(served), authority, ask, vitals, config.power_off)
+    made = [(make, make(context, settings)) for name, make in TABLE.items() if name not in config.disabled]
     async with asyncio.TaskGroup() as tasks:
         for make, controller in made:
             tasks.create_task(_keep_running(make, controller, context, settings), name=controller.name)

@@ -20,7 +20,8 @@ from master.controllers.nodes import taints
 from master.controllers.nodes.health import Bucket, Vitals, eviction_rate
 
 REGION, ZONE = "topology.kubernetes.io/region", "topology.kubernetes.io/zone"
-Zone = tuple[str, str]
+# Indices of nodes. Every zone's name has a slash, so none is called like `_ANY_ZONE`.
+_IN_ZONE, _READY_IN_ZONE, _ANY_ZONE = "zone", "ready-in-zone", "*"
 
 LEASE_NAMESPACE = "kube-node-lease"
 
@@ -39,7 +40,7 @@ class NodeLifecycleController(Controller):
         super().__init__(context)
         self._vitals = vitals or Vitals(context.cluster.node_grace_period, context.cluster.node_lease_interval)
         self._vitals.attend(lambda name: self.queue.add(Key("", name)))
-        self._buckets: dict[Zone, Bucket] = {}
+        self._buckets: dict[str, Bucket] = {}
         self._disrupted = False
         # Nodes that were allowed to evict; they stay so until they are ready again.
         self._given_up: set[str] = set()
@@ -47,6 +48,8 @@ class NodeLifecycleController(Controller):
         self._leases = self.read(kinds.LEASES)
         self._pods = self.read(kinds.PODS)
         indices.by_node(self._pods)
+        self._nodes.index(_IN_ZONE, lambda n: (zone_of(n),))
+        self._nodes.index(_READY_IN_ZONE, lambda n: () if taints.problem(n) else (zone_of(n), _ANY_ZONE))
         self._endings.append(self._nodes.on_change(lambda _, new: self._note(new.name) if new is not None else None))
         self._endings.append(self._leases.on_change(lambda _, new: self._renewed(new) if new is not None else None))
 
@@ -84,7 +87,9 @@ class NodeLifecycleController(Controller):
         left = self._vitals.left(node.name, now)
         if left is None and not taints.problem(node):
             return None
-        return min(wait, left if left is not None and not lost else self._vitals.interval)
+        if lost:
+            return wait  # a sign of life wakes it earlier
+        return min(wait, self._vitals.interval if left is None else left)
 
     def _sign(self, node: Node, lease: Lease | None) -> tuple[object, ...]:
         ready = conditions.find(node.status.conditions, "Ready")
@@ -172,14 +177,9 @@ class NodeLifecycleController(Controller):
         if node.name in self._given_up:
             return True, otherwise
         zone = zone_of(node)
-        ready = {True: 0, False: 0}
-        lost = 0
-        for each in self._nodes.all():
-            if not taints.problem(each):
-                ready[zone_of(each) == zone] += 1
-            elif zone_of(each) == zone:
-                lost += 1
-        rate = eviction_rate(ready[True] + lost, lost, elsewhere=ready[False] > 0)
+        total, ready = len(self._nodes.indexed(_IN_ZONE, zone)), len(self._nodes.indexed(_READY_IN_ZONE, zone))
+        elsewhere = len(self._nodes.indexed(_READY_IN_ZONE, _ANY_ZONE)) > ready
+        rate = eviction_rate(total, total - ready, elsewhere=elsewhere)
         wait = self._buckets.setdefault(zone, Bucket()).take(rate, self.clock.monotonic())
         if wait > 0:
             return False, wait
@@ -187,9 +187,9 @@ class NodeLifecycleController(Controller):
         return True, otherwise
 
 
-def zone_of(node: Node) -> Zone:
+def zone_of(node: Node) -> str:
     """Region and zone of a node; nodes that say neither are a zone of their own."""
-    return node.metadata.labels.get(REGION, ""), node.metadata.labels.get(ZONE, "")
+    return f"{node.metadata.labels.get(REGION, '')}/{node.metadata.labels.get(ZONE, '')}"
 
 
 def _evicts(node: Node) -> bool:

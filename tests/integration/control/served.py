@@ -14,7 +14,7 @@ from kybern.api.resources import NODES, Resource
 from kybern.client.fake import Document
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import LoopClock
-from kybern.config.models import Cluster
+from kybern.config.models import Cluster, ControllersConfig
 from master.apiserver.bootstrap import Bootstrap
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -59,7 +59,7 @@ class ServedWorld(World):
         await self.client.create(NODES, node(name, self.clock.now(), **more))
 
     @contextlib.asynccontextmanager
-    async def reign(self, identity: str) -> AsyncIterator[None]:
+    async def reign(self, identity: str, controlling: ControllersConfig | None = None) -> AsyncIterator[None]:
         """A master that takes part in the election."""
         leading = Leading(
             ("scheduler", "controllers"),
@@ -69,6 +69,7 @@ class ServedWorld(World):
             cluster=self.cluster,
             clock=self.clock,
             ca_pem=CA,
+            controlling=controlling,
         )
         task = asyncio.create_task(leading.run())
         try:

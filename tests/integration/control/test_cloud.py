@@ -20,10 +20,10 @@ from kybern.client.controller import ControllerContext
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import SystemClock
-from kybern.config.models import Cluster
+from kybern.config.models import Cluster, ControllersConfig
 from master.controllers.cloud.nodes import CloudNodeController
 from master.controllers.load_balancers import LoadBalancerController
-from master.controllers.main import run_controllers
+from master.controllers.main import TABLE, run_controllers
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ async def scenario(folder: Path, state: Path) -> None:
     )
     informers = Informers(client)
     context = ControllerContext(client, informers, Cluster(cloud_provider=f"unix://{folder}/cloud.sock"))
-    table = (lambda c, _: LoadBalancerController(c), lambda c, _: CloudNodeController(c))
+    config = ControllersConfig(sorted(TABLE.keys() - {CloudNodeController.name, LoadBalancerController.name}))
 
     def read(kind: str) -> dict[str, Any]:
         found: dict[str, Any] = json.loads(state.read_text())[kind]
@@ -87,7 +87,7 @@ async def scenario(folder: Path, state: Path) -> None:
         return (service.get("status", {}).get("loadBalancer") or {}).get("ingress")
 
     tasks = [
-        asyncio.create_task(run_controllers(context, ca_pem=b"", table=table)),
+        asyncio.create_task(run_controllers(context, ca_pem=b"", config=config)),
         asyncio.create_task(informers.run()),
     ]
     try:

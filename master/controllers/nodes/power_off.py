@@ -1,0 +1,143 @@
+"""Fences lost nodes: runs the administrator's power-off hook, then marks the node out of service.
+
+Writes Nodes (an annotation and the out-of-service taint). The pod collector removes the pods of such a node, which
+frees their names and volumes. Only nodes with the taint `unreachable:NoExecute` are switched off, so the node
+controller's rate limits apply, and nothing is switched off when it is the masters that are cut off.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import tempfile
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from kybern.api import resources
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.types import Node, Pod, Taint, decode
+from kybern.client import kinds
+from kybern.client.controller import Controller, ControllerContext
+from kybern.client.events import WARNING
+from kybern.clock import rfc3339_micro
+from kybern.config.models import PowerOffHook
+from kybern.key import Key
+from master.controllers import indices
+from master.controllers.attachments import claims_of
+from master.controllers.nodes import taints
+
+# When the hook was last started for a node.
+REQUESTED = "kybern.io/power-off-requested"
+# Tells our out-of-service taint from an administrator's, which is theirs to remove.
+POWERED_OFF = "powered-off"
+# Seconds between two runs of the hook for one node.
+RETRY = 30.0
+# Bytes of a failed hook's output that go into the event.
+_OUTPUT = 400
+
+
+def blocks_replacement(pod: Pod) -> bool:
+    """Whether an evicted pod holds something that its replacement needs: its name or a volume."""
+    stateful = pod.controller is not None and pod.controller.kind == STATEFUL_SETS.kind
+    return pod.deleting and (stateful or any(claims_of(pod)))
+
+
+def needs_fencing(node: Node, pods: Iterable[Pod]) -> bool:
+    """Whether a node has been given up, is not known to be off, and has pods that block their replacements."""
+    present = {(t.key, t.effect) for t in node.spec.taints}
+    return (
+        taints.problem(node) == taints.UNREACHABLE
+        and (taints.UNREACHABLE, taints.NO_EXECUTE) in present
+        and not any(key == taints.OUT_OF_SERVICE for key, _ in present)
+        and any(map(blocks_replacement, pods))
+    )
+
+
+async def run_hook(hook: PowerOffHook, node: str) -> str:
+    """Run the hook; returns why it failed, or an empty string when the machine is off."""
+    # A file, not a pipe: a child that the hook leaves behind would keep a pipe open.
+    with tempfile.TemporaryFile() as output:
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *hook.command, node, stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=output,
+                start_new_session=True,
+            )  # fmt: skip
+        except OSError as error:
+            return f"cannot run {hook.command[0]}: {error.strerror}"
+        try:
+            async with asyncio.timeout(hook.timeout):
+                code = await process.wait()
+        except TimeoutError:
+            return f"timed out after {hook.timeout:g} s"
+        finally:
+            if process.returncode is None:
+                # A hook that lingers could switch the machine off after it has come back.
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+                await process.wait()
+        output.seek(max(0, output.seek(0, os.SEEK_END) - _OUTPUT))
+        last_words = " ".join(output.read(_OUTPUT).decode(errors="replace").split())
+    return f"exit code {code}: {last_words or 'no output'}" if code else ""
+
+
+class PowerOffController(Controller):
+    """One key is one Node."""
+
+    name = "power-off-controller"
+
+    def __init__(self, context: ControllerContext, hook: PowerOffHook | None) -> None:
+        super().__init__(context)
+        self._hook = hook
+        # When the hook is due for each node that needs it, on the monotonic clock.
+        self._due: dict[Key, float] = {}
+        self._nodes = self.watch(kinds.NODES, facts=lambda n: (n.uid, n.spec.taints, taints.problem(n)))
+        self._pods = self.watch(kinds.PODS, _blocked_node) if hook is not None else self.read(kinds.PODS)
+        indices.by_node(self._pods)
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Switch a node off when its time is up; take it back into service when it is ready again."""
+        node = self._nodes.get(key)
+        if node is not None and node.ready and any(map(_is_ours, node.spec.taints)):
+            await self._set_taints(node, [t for t in node.spec.taints if not _is_ours(t)])
+        if self._hook is None or node is None or not needs_fencing(node, indices.on_node(self._pods, node.name)):
+            self._due.pop(key, None)
+            return None
+        now = self.clock.monotonic()
+        left = self._due.setdefault(key, now + self._hook.after) - now
+        if left > 0:
+            return left
+        await self._fence(node, self._hook)
+        self._due[key] = self.clock.monotonic() + RETRY
+        return RETRY
+
+    async def _fence(self, node: Node, hook: PowerOffHook) -> None:
+        # The store refuses this write if we have lost the lead or the node has changed, and then the hook does not run.
+        metadata = {**_unchanged(node), "annotations": {REQUESTED: rfc3339_micro(self.clock.now())}}
+        await self.client.patch(resources.NODES, node.name, {"metadata": metadata})
+        if failure := await run_hook(hook, node.name):
+            self.events.record(node, "PowerOffFailed", f"The power-off hook failed: {failure}", type=WARNING)
+            return
+        self.events.record(node, "PoweredOff", f"The power-off hook has switched {node.name} off", type=WARNING)
+        latest = decode(await self.client.get(resources.NODES, node.name), Node)
+        # A node that has reported in since is not known to be off; if it falls silent again, the hook runs again.
+        if latest.uid == node.uid and latest.status.conditions == node.status.conditions:
+            off = Taint(taints.OUT_OF_SERVICE, POWERED_OFF, taints.NO_EXECUTE, self.clock.now())
+            await self._set_taints(latest, [*latest.spec.taints, off])
+
+    async def _set_taints(self, node: Node, wanted: Sequence[Taint]) -> None:
+        patch = {"metadata": _unchanged(node), "spec": {"taints": [taints.document(t) for t in wanted] or None}}
+        await self.client.patch(resources.NODES, node.name, patch)
+
+
+def _unchanged(node: Node) -> dict[str, Any]:
+    return {"uid": node.uid, "resourceVersion": node.metadata.resource_version}
+
+
+def _blocked_node(pod: Pod) -> Iterable[Key]:
+    return (Key("", pod.spec.node_name),) if blocks_replacement(pod) else ()
+
+
+def _is_ours(taint: Taint) -> bool:
+    return (taint.key, taint.value) == (taints.OUT_OF_SERVICE, POWERED_OFF)

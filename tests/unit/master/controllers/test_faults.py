@@ -181,7 +181,7 @@ def test_a_controller_that_fails_is_started_again_and_the_others_go_on(monkeypat
                     raise RuntimeError("a fault that nobody expected")
                 await super().run()
 
-        monkeypatch.setattr(controllers_main, "ServiceAccountController", Failing)
+        monkeypatch.setitem(controllers_main.TABLE, Failing.name, lambda context, _: Failing(context))
         world = World()
         async with world.running():
             await create(world)

@@ -34,7 +34,8 @@ from node.masters import Masters
 from node.network.interface import PodNetwork
 from node.network.main import NetworkStack
 from node.runtime.interface import Runtime
-from node.runtime.service import FollowedChange, NodeAgentServer
+from node.runtime.service import FollowedChange
+from node.serving.port import serving
 
 NAME = "kybern-node"
 
@@ -115,14 +116,15 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
     clock = SystemClock()
     runtime = runtime_of(config, clock)
     client = GrpcClient(config.masters, config.tls)
-    server = NodeAgentServer(config.agent_address, config.tls, runtime, clock=clock, name=config.name)
-    await server.start()
     try:
         informers = Informers(client)
-        async with network_of(config, client, clock, informers) as network:
+        async with (
+            serving(config.agent_address, config.tls, runtime, client, clock, config.name) as service,
+            network_of(config, client, clock, informers) as network,
+        ):
             agent = Agent(config, client, clock, runtime, network.pods, informers, gate=network.gate)
             network.follow(agent.pods)
-            server.service.routes = network.routes
+            service.routes = network.routes
             node = _Node(
                 config,
                 agent,
@@ -132,7 +134,6 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             )
             await node.run(process)
     finally:
-        await server.stop()
         await runtime.close()
         await client.close()
 

@@ -18,6 +18,8 @@ from kybern.rpc.credentials import KEEPALIVE_OPTIONS, server_credentials
 from kybern.rpc.gone import expect_clients_to_go
 
 HANDSHAKE_SECONDS = 10
+# How the address of an abstract Unix socket begins.
+ABSTRACT = "unix-abstract:"
 
 
 class RpcServer:
@@ -69,7 +71,8 @@ class RpcServer:
         Raises:
             StartupError: when the address cannot be listened on, or a file of the certificate cannot be read.
         """
-        check_address(self.address)
+        if not self.address.startswith(ABSTRACT):
+            check_address(self.address)
         try:
             port = self.grpc.add_secure_port(self.address, server_credentials(self._tls, strangers=self._strangers))
         except RuntimeError as error:

@@ -8,19 +8,20 @@ from __future__ import annotations
 import json
 import os
 import shutil
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import groupby
 from typing import Any
 
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from kybern.clock import Clock, rfc3339
 from node.runtime import cgroups, traffic
-from node.runtime.interface import ContainerUsage, Runtime
+from node.runtime.interface import ContainerState, ContainerUsage, Runtime, RuntimeFailure
 
 _TEXT = "text/plain; version=0.0.4; charset=utf-8"
 _NANO = 1e9
@@ -55,11 +56,18 @@ class Pages:
         self._clock = clock
         self._node = node
         self._before: Reading | None = None
-        self._pages: Mapping[str, Callable[[Reading], Page]] = {
-            "metrics/resource": lambda reading: exposed(resource_metrics(reading)),
-            "metrics/cadvisor": lambda reading: exposed(container_metrics(reading)),
+        self._pages: dict[str, Callable[[], Awaitable[Page]]] = {
+            "healthz": self._health,
+            "metrics": self._agent,
+            "metrics/slis": self._checks,
+            "metrics/resource": lambda: self._usage(resource_metrics),
+            "metrics/cadvisor": lambda: self._usage(container_metrics),
             "stats/summary": self._summary,
         }
+
+    def add(self, path: str, page: Callable[[], Awaitable[Page]]) -> None:
+        """Serve a page that needs more than the runtime."""
+        self._pages[path] = page
 
     async def get(self, path: str) -> Page | None:
         """The page; None when there is none of that path.
@@ -67,11 +75,8 @@ class Pages:
         Raises:
             RuntimeFailure: when the runtime does not answer.
         """
-        if path == "healthz":
-            await self._runtime.version()
-            return Page("text/plain; charset=utf-8", b"ok")
         page = self._pages.get(path)
-        return page(await self.read()) if page is not None else None
+        return await page() if page is not None else None
 
     async def read(self) -> Reading:
         """What is used now."""
@@ -79,7 +84,37 @@ class Pages:
         cpu, memory = cgroups.host_usage(ticks_per_second=os.sysconf("SC_CLK_TCK"))
         return Reading(self._clock.now(), cgroups.host_started(), cpu, memory, used, traffic.of_host())
 
-    def _summary(self, reading: Reading) -> Page:
+    async def _health(self) -> Page:
+        await self._runtime.version()
+        return Page("text/plain; charset=utf-8", b"ok")
+
+    async def _checks(self) -> Page:
+        healthy = 1
+        try:
+            await self._health()
+        except RuntimeFailure:
+            healthy = 0
+        checks = GaugeMetricFamily("kubernetes_healthcheck", "Whether a health check passes", labels=("name", "type"))
+        checks.add_metric(("runtime", "healthz"), healthy)
+        return exposed([checks])
+
+    async def _agent(self) -> Page:
+        containers = await self._runtime.containers()
+        name = GaugeMetricFamily("kubelet_node_name", "The node's name", labels=("node",))
+        name.add_metric((self._node,), 1)
+        states = GaugeMetricFamily("kubelet_running_containers", "Containers by state", labels=("container_state",))
+        counts = Counter(container.state for container in containers)
+        for state in ContainerState:
+            states.add_metric((state.name.lower(),), counts[state])
+        pods = {container.pod for container in containers if container.state is ContainerState.RUNNING}
+        process = ProcessCollector(registry=None).collect()
+        return exposed([name, states, _one(GaugeMetricFamily, "kubelet_running_pods", len(pods)), *process])
+
+    async def _usage(self, metrics: Callable[[Reading], Iterable[Metric]]) -> Page:
+        return exposed(metrics(await self.read()))
+
+    async def _summary(self) -> Page:
+        reading = await self.read()
         disk = shutil.disk_usage("/")
         document = summary(reading, self._before, self._node, (disk.total, disk.free))
         self._before = reading

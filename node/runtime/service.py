@@ -69,7 +69,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         self, runtime: Runtime, *, clock: Clock | None = None, name: str = "", identify: Identify = peer_identity
     ) -> None:
         self._runtime = runtime
-        self._pages = Pages(runtime, clock or SystemClock(), name)
+        self.pages = Pages(runtime, clock or SystemClock(), name)
         self._identify = identify
         # What the node knows of a Service's endpoints; nothing until somebody routes Services here.
         self.routes: Callable[[Key], Sequence[FollowedChange]] = lambda _: ()
@@ -149,7 +149,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         """As the contract says."""
         async with _failing(context):
             self._admit(context)
-            reading = await self._pages.read()
+            reading = await self.pages.read()
             usage = pb.Usage(
                 cpu_nanoseconds=reading.node_cpu_nanoseconds, memory_working_set_bytes=reading.node_memory_bytes
             )
@@ -180,7 +180,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         """As the contract says."""
         async with _failing(context):
             self._admit(context)
-            page = await self._pages.get(request.path)
+            page = await self.pages.get(request.path)
             if page is None:
                 raise StatusError(404, Reason.NOT_FOUND, f"the node has no page {request.path[:200]!r}")
             yield pb.PageResponse(content_type=page.content_type, data=page.data[:_LARGEST])

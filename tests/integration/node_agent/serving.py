@@ -11,13 +11,17 @@ import grpc.aio
 
 from kybern import pki
 from kybern.api.errors import StatusError
+from kybern.client.fake import FakeClient
+from kybern.client.interface import Client
+from kybern.clock import Clock, SystemClock
 from kybern.config.models import Tls
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.credentials import open_channel
 from kybern.rpc.errors import from_rpc
 from node.runtime.interface import ContainerConfig, PodIdentity, Runtime, Sandbox, SandboxConfig
-from node.runtime.service import MASTERS, NodeAgentServer
+from node.runtime.service import MASTERS
+from node.serving.port import serving
 from tests.ports import HOST, free_port
 
 POD = PodIdentity("shop", "web", "uid-1")
@@ -50,19 +54,21 @@ class Agent:
 
 
 @contextlib.asynccontextmanager
-async def serve(runtime: Runtime, folder: Path) -> AsyncIterator[Agent]:
+async def serve(
+    runtime: Runtime, folder: Path, client: Client | None = None, clock: Clock | None = None
+) -> AsyncIterator[Agent]:
     """A server on a free port of loopback."""
     authority = pki.new_authority("test", pki.utc_now())
     authority.write(folder / "ca.crt", folder / "ca.key")
     address = f"{HOST}:{free_port()}"
     agent = Agent(address, folder, authority)
-    server = NodeAgentServer(address, agent.files(pki.Identity("system:node:n1", ("system:nodes",)), "server"), runtime)
-    await server.start()
-    try:
-        yield agent
-    finally:
-        await agent.close()
-        await server.stop(0)
+    tls = agent.files(pki.Identity("system:node:n1", ("system:nodes",)), "server")
+    clock = clock or SystemClock()
+    async with serving(address, tls, runtime, client or FakeClient(clock), clock, "n1"):
+        try:
+            yield agent
+        finally:
+            await agent.close()
 
 
 async def run(runtime: Runtime, *args: str, sandbox: Sandbox | None = None, name: str = "main", **fields: Any) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any
 
@@ -33,6 +33,7 @@ def apply(
     force: bool,
     now: datetime,
     status_isolated: bool = True,
+    default: Callable[[dict[str, Any]], object] = lambda _: None,
 ) -> dict[str, Any]:
     """The object after a manager has applied its configuration; the arguments are not changed.
 
@@ -49,6 +50,7 @@ def apply(
         force: Whether to take over fields that others own.
         now: Time of the write.
         status_isolated: Whether the object has a `status` subresource.
+        default: Fills in a document's defaults.
 
     Raises:
         StatusError: 400 when the configuration sets managedFields, or has list items that cannot be told apart; 409
@@ -80,11 +82,27 @@ def apply(
         return result
     by_kubectl = manager == last_applied.MANAGER and not subresource
     inherited = last_applied.inherited(schema, live) if by_kubectl else {}
-    others = _others_after(others, compared, inherited, force=force)
+    others = _others_after(others, _effective(schema, live, result, compared, default), inherited, force=force)
     if by_kubectl and (compared.changed or compared.removed):
         last_applied.record(result, applied)
     entries.store(result, [*others, _own_entry(own, api_version, fields, last, compared, now)])
     return result
+
+
+def _effective(
+    schema: Schema,
+    live: dict[str, Any],
+    result: dict[str, Any],
+    compared: Comparison,
+    default: Callable[[dict[str, Any]], object],
+) -> Comparison:
+    """Without the changes that defaults undo: an atomic value, such as a fieldRef, may be applied incomplete."""
+    if not compared.changed:
+        return compared
+    complete = copy_json(result)
+    default(complete)
+    lasting = compare(schema, live, complete, frozenset()).changed
+    return Comparison(sets.intersection(compared.changed, lasting), compared.removed)
 
 
 def _listed(schema: Schema, live: dict[str, Any], api_version: str, now: datetime) -> list[Entry]:

@@ -62,6 +62,17 @@ def current(live: Mapping[str, Any] | None, new: Mapping[str, Any], subresource:
     return list(sent) if valid(sent) else list(kept)
 
 
+def keep_times(live: Mapping[str, Any], new: dict[str, Any]) -> None:
+    """Give `new` the entries of `live` if nothing but their times differs, so that nothing is written."""
+    if _timeless(new) == _timeless(live) and "managedFields" in live["metadata"]:
+        new["metadata"]["managedFields"] = live["metadata"]["managedFields"]
+
+
+def _timeless(document: Mapping[str, Any]) -> dict[str, Any]:
+    listed = {manager_of(e): {**e, "time": None} for e in document["metadata"].get("managedFields") or ()}
+    return {**document, "metadata": {**document["metadata"], "managedFields": listed, "resourceVersion": None}}
+
+
 def valid(entries: Any) -> bool:
     """Whether a list of entries can be worked with."""
     return isinstance(entries, list) and all(

@@ -10,6 +10,7 @@ from kybern.api.defaults import apply_defaults
 from kybern.api.errors import Cause, CauseType
 from kybern.api.kinds.kind import Part, Resource
 from kybern.api.managed_fields import apply, track_update
+from kybern.api.managed_fields.entries import keep_times
 from kybern.api.metadata import (
     bump_generation,
     copy_json,
@@ -108,6 +109,7 @@ class Updater:
                 api_version=resource.api_version,
                 subresource=target.subresource,
                 force=force,
+                default=lambda document: apply_defaults(resource, document),
                 now=self._machinery.clock.now(),
                 status_isolated=resource.status_isolated,
             )
@@ -192,6 +194,9 @@ class Updater:
             apply_defaults(resource, new)
         if not target.subresource or _part(target) is not None:
             bump_generation(new, old, resource)
+        if not track:
+            # Defaults and admission may have restored all that a server-side apply changed.
+            keep_times(old, new)
         self._validate(target, new, old)
         await costly.check(resource, new, old)
         if not scaled:

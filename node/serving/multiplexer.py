@@ -73,13 +73,21 @@ class Multiplexer:
                 hello = await reader.readexactly(length)
             protocols = offered(hello)
             path = self._grpc if b"h2" in protocols and b"http/1.1" not in protocols else self._https
-            answers, server = await asyncio.open_unix_connection(path, limit=_PIECE)
+            answers, server = await asyncio.open_unix_connection(sock=_connected(path), limit=_PIECE)
             with contextlib.closing(server):
                 server.write(head + hello)
                 async with asyncio.TaskGroup() as tasks:
                     requests = tasks.create_task(_copy(reader, server))
                     await _copy(answers, writer)
                     requests.cancel()
+
+
+def _connected(path: str) -> socket.socket:
+    """Uvloop cannot connect to abstract addresses. A Unix socket connects at once, or fails."""
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.setblocking(False)
+        connection.connect(path)
+        return connection.dup()
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

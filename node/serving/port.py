@@ -50,7 +50,7 @@ async def serving(
         await agent.start()
         stack.push_async_callback(agent.stop)
         listener = await asyncio.get_running_loop().create_unix_server(
-            pages, f"\0{https}", ssl=context, ssl_handshake_timeout=HANDSHAKE_SECONDS
+            pages, f"\0{https}", backlog=1024, ssl=context, ssl_handshake_timeout=HANDSHAKE_SECONDS
         )
         stack.push_async_callback(pages.shutdown, 1.0)
         stack.callback(pages.pre_shutdown)

@@ -10,6 +10,7 @@ from typing import Protocol
 
 from kybern.api.types import Pod
 from kybern.key import Key
+from node.network import bandwidth
 from node.network.interface import NetworkError, Wiring
 from node.network.local_pods import LocalPods
 
@@ -32,13 +33,26 @@ class GuardedPodNetwork:
         self._wiring = wiring
         self._pods = pods
         self._enforcers = enforcers
+        # Sandboxes between `attach` and `admit`, by address.
+        self._attached: dict[str, tuple[str, Path]] = {}
 
     async def attach(self, sandbox: str, namespace: Path) -> str:
         """As `PodNetwork.attach`."""
-        return await self._wiring.attach(sandbox, namespace)
+        address = await self._wiring.attach(sandbox, namespace)
+        self._attached[address] = (sandbox, namespace)
+        return address
 
     async def admit(self, pod: Pod, address: str) -> None:
         """As `PodNetwork.admit`."""
+        # A pod that a CNI plugin has wired is that plugin's to limit.
+        if address in self._attached:
+            sandbox, namespace = self._attached.pop(address)
+            try:
+                await bandwidth.limit(pod.metadata.annotations, sandbox, namespace)
+            except NetworkError:
+                # A sandbox that has an address counts as finished, and its containers would start without a limit.
+                await self.detach(sandbox)
+                raise
         self._pods.place(pod, IPv4Address(address))
         try:
             async with asyncio.timeout(_LIMIT):

@@ -92,6 +92,9 @@ class Driver:
         address = await self.stack.pod_network.attach(sandbox, Path(namespace))
         return address, time.perf_counter() - started
 
+    async def do_admit(self, pod: dict[str, Any], address: str) -> None:
+        await self.stack.pod_network.admit(kinds.PODS.read(json.dumps(pod).encode()), address)
+
     async def do_detach(self, sandbox: str) -> None:
         await self.stack.pod_network.detach(sandbox)
 

@@ -220,6 +220,10 @@ class Node:
         address, seconds = self._do("attach", sandbox=sandbox, namespace=namespace.path)
         return address, seconds
 
+    def admit(self, pod: dict[str, Any], address: str) -> None:
+        """Put in force what the pod with that address asks for."""
+        self._do("admit", pod=pod, address=address)
+
     def detach(self, sandbox: str) -> None:
         """Take a pod off the network."""
         self._do("detach", sandbox=sandbox)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import socket
 import statistics
+import time
 
 import pytest
 
+from node.network import bandwidth
 from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually, node_document
 
 pytestmark = pytest.mark.lab
@@ -190,3 +192,27 @@ def test_wiring_is_fast(network: Lab, capsys: pytest.CaptureFixture[str]) -> Non
     with capsys.disabled():
         print(f"\nwiring a pod: median {statistics.median(seconds) * 1000:.1f} ms, worst {max(seconds) * 1000:.1f} ms")
     assert len(n2.addresses()) >= 20
+
+
+@pytest.mark.parametrize("annotation", [bandwidth.INGRESS, bandwidth.EGRESS])
+def test_bandwidth_is_limited(network: Lab, annotation: str) -> None:
+    n1 = network.nodes[0]
+    limited, other = (network.pod(f"{name}-{annotation.split('/')[1]}", n1) for name in ("limited", "other"))
+    n1.admit({"metadata": {"name": "limited", "annotations": {annotation: "2M"}}}, limited[1])
+    (sender, _), (receiver, address) = (limited, other) if annotation == bandwidth.EGRESS else (other, limited)
+    with receiver.socket(socket.SOCK_STREAM, (address, 9000)) as server, sender.socket(socket.SOCK_STREAM) as client:
+        server.listen()
+        client.settimeout(60)
+        client.connect((address, 9000))
+        began, received = time.monotonic(), 0
+        with server.accept()[0] as connection:
+            while received < 250_000:
+                client.sendall(bytes(10_000))
+                received += len(connection.recv(10_000, socket.MSG_WAITALL))
+    rate = received * 8 / (time.monotonic() - began)
+    print(f"{rate / 1e6:.2f} Mbit/s")
+    # The first burst is free. A busy machine only makes it slower.
+    assert rate < 2.2e6
+    with pytest.raises(Exception, match=f"{annotation}: must be bits per second"):
+        n1.admit({"metadata": {"name": "other", "annotations": {annotation: "fast"}}}, other[1])
+    assert other[1] not in n1.addresses().values()

@@ -9,9 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
+import msgspec
+
 from kybern.api import resources
 from kybern.api.kinds.core_volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
+from kybern.api.types import gateways
+from kybern.key import Key
 from master.auth import users
 from master.auth.request import ALLOWED, NO_OPINION, Access, Verdict, no_opinion
 from master.storage.entry import Entry
@@ -157,10 +161,27 @@ class NodeAuthorizer:
         plural, name = wanted
         if plural == resources.SECRETS.plural and name in self._certificates(namespace):
             return True
+        if self._for_gateways(plural, Key(namespace, name)):
+            return True
         pods = self._lookup.pods_of_node(node)
         if any(pod.namespace == namespace and wanted in references(pod) for pod in pods):
             return True
         return plural == resources.SECRETS.plural and self._opens_volume(node, namespace, name)
+
+    def _for_gateways(self, plural: str, key: Key) -> bool:
+        """The Gateways' routing table and the certificates that it names: any node may serve those."""
+        if plural != resources.SECRETS.plural:
+            return plural == resources.CONFIG_MAPS.plural and key == gateways.TABLE
+        table = self._lookup.cached(resources.CONFIG_MAPS, *gateways.TABLE)
+        if table is None:
+            return False
+        if table.notes is None:
+            text = (table.document().get("data") or {}).get(gateways.ENTRY, "")
+            try:
+                table.notes = msgspec.json.decode(text, type=gateways.RoutingTable).certificates
+            except msgspec.DecodeError:
+                return False
+        return key in table.notes
 
     def _opens_volume(self, node: str, namespace: str, secret: str) -> bool:
         """Whether a Secret is for the storage driver of a volume that a pod on the node claims."""

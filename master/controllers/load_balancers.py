@@ -13,6 +13,7 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.types import Condition, Node, Service
+from kybern.api.types.ingresses import proxy_ports
 from kybern.api.types.network import PORTS_ERROR, LoadBalancerIngress
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
@@ -148,7 +149,7 @@ class LoadBalancerController(Controller):
 
 
 def _facts(node: Node) -> object:
-    return takes_part(node), node.internal_ip, node.spec.provider_id, node.status.declared_features
+    return takes_part(node), node.internal_ip, node.spec.provider_id, node.status.declared_features, proxy_ports(node)
 
 
 def _lacks(service: Service) -> bool:

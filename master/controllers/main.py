@@ -33,6 +33,7 @@ from master.controllers.endpoints.slices import EndpointSliceController
 from master.controllers.ephemeral_claims import EphemeralClaimController
 from master.controllers.flow_schemas import FlowSchemaController
 from master.controllers.garbage.collector import GarbageCollector
+from master.controllers.gateways.controller import GatewayController
 from master.controllers.ingresses import IngressController
 from master.controllers.jobs.controller import JobController
 from master.controllers.jobs.cron import CronJobController
@@ -99,6 +100,7 @@ TABLE: Mapping[str, Maker] = {
         LoadBalancerController,
         CloudNodeController,
         IngressController,
+        GatewayController,
         TaintEvictionController,
         PodGarbageCollector,
         DefinitionController,

@@ -16,7 +16,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Node
 from kybern.api.types.base import decode
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
-from kybern.api.types.ingresses import SERVING
+from kybern.api.types.ingresses import PORT_LABELS, SERVING
 from kybern.api.types.network import PORT_ERRORS
 from kybern.client.informer import Informer
 from kybern.client.interface import Client, WriteOptions
@@ -100,17 +100,25 @@ class Registration:
             "kubernetes.io/arch": host.architecture(),
             "beta.kubernetes.io/os": "linux",
             "beta.kubernetes.io/arch": host.architecture(),
-            **({SERVING: "true"} if self._config.ingress is not None else {}),
+            **self._proxy_labels(),
             **self._config.labels,
         }
+
+    def _proxy_labels(self) -> dict[str, str]:
+        proxy = self._config.ingress
+        if proxy is None:
+            return {}
+        return {SERVING: "true", PORT_LABELS["HTTP"]: str(proxy.http_port), PORT_LABELS["HTTPS"]: str(proxy.https_port)}
 
     async def _register(self) -> None:
         name = self._config.name
         try:
             document = await self._client.get(resources.NODES, name)
             node = decode(document, Node)
-            if any(node.metadata.labels.get(k) != v for k, v in self.labels().items()):
-                patch = {"metadata": {"labels": self.labels()}}
+            # A node whose proxy was turned off must not be sent any more clients.
+            wanted = dict.fromkeys((SERVING, *PORT_LABELS.values())) | self.labels()
+            if any(node.metadata.labels.get(k) != v for k, v in wanted.items()):
+                patch = {"metadata": {"labels": wanted}}
                 document = await self._client.patch(resources.NODES, name, patch, options=_OPTIONS)
         except StatusError as error:
             if error.reason != Reason.NOT_FOUND:

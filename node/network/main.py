@@ -74,7 +74,9 @@ class NetworkStack:
         self._ingress: IngressServer | None = None
         if config.ingress is not None:
             ports = (config.ingress.http_port, config.ingress.https_port)
-            self._ingress = IngressServer(client, self._informers, config.data_dir / "ingress", ports, clock)
+            self._ingress = IngressServer(
+                client, self._informers, config.data_dir / "ingress", ports, clock, ipv6=settings.second is not None
+            )
         self.pods = LocalPods()
         self._uses_nftables = config.service_routing == "nftables"
         routing = NftablesRouting(settings) if self._uses_nftables else IptablesRouting(settings)
@@ -82,11 +84,12 @@ class NetworkStack:
         self._proxier6: Proxier | None = None
         routing6 = ipv6_routing(settings)
         if routing6 is not None:
-            self._proxier6 = Proxier(settings.node, shared, routing6, NoFlows(), clock, family="IPv6")
+            self._proxier6 = Proxier(settings.node, shared, routing6, NoFlows(), clock, self.pods, settings.second)
         self.policies = PolicyEnforcer(
             self._informers, self.pods, Table("inet", POLICY_TABLE, HOOKS), clock, settings.second
         )
-        self._guarded = GuardedPodNetwork(self._network, self.pods, [self.proxier, self.policies])
+        proxiers = filter(None, (self.proxier, self._proxier6))
+        self._guarded = GuardedPodNetwork(self._network, self.pods, [*proxiers, self.policies])
         try:
             upstreams = Upstreams(config.upstream_dns, settings.dns, clock)
         except ValueError as error:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from ipaddress import IPv4Address
 
 from kybern.api.types import Pod
 from kybern.api.types.pods import ContainerPort
+from kybern.config.families import SecondFamily
 from kybern.key import Key
-from node.network.addresses import parse_address
+from node.network.addresses import Address, parse_any
 from node.network.local_pods import PlacedPod
 from node.proxy.model import PROTOCOLS, PortRoute, Target
 
@@ -17,7 +17,6 @@ log = logging.getLogger(__name__)
 
 # No namespace has this in its name, so a pod is never taken for a Service.
 _PREFIX = "pods/"
-_ANY = IPv4Address("0.0.0.0")
 
 
 def owner_of(pod: Key) -> Key:
@@ -37,13 +36,18 @@ def has_host_ports(pod: Pod) -> bool:
     return any(True for _ in _ports(pod))
 
 
-def host_ports_of(placed: PlacedPod) -> tuple[PortRoute, ...]:
-    """The routes from ports of this host to the pod."""
+def host_ports_of(placed: PlacedPod, second: SecondFamily | None = None) -> tuple[PortRoute, ...]:
+    """The routes from ports of this host to the pod; with `second`, those of IPv6."""
+    own: Address | None = placed.address if second is None else second.address(placed.address)
+    if own is None:
+        return ()
     owner = owner_of(placed.pod.key)
     found = []
     for port in _ports(placed.pod):
         protocol = port.protocol.lower()
-        address = parse_address(port.host_ip) if port.host_ip else _ANY
+        address = parse_any(port.host_ip) if port.host_ip else type(own)(0)
+        if address is not None and address.version != own.version:
+            continue
         if protocol not in PROTOCOLS or address is None or address.is_loopback:
             log.warning(
                 "pod %s: host port %s/%s on %s cannot be served",
@@ -53,19 +57,19 @@ def host_ports_of(placed: PlacedPod) -> tuple[PortRoute, ...]:
                 port.host_ip or "all addresses",
             )
             continue
-        target = (Target(placed.address, port.container_port),)
+        target = (Target(own, port.container_port),)
         found.append(
             PortRoute(
                 # One port may lead to several places, by address.
-                service=owner if address == _ANY else Key(owner.namespace, f"{owner.name}@{address}"),
+                service=owner if address.is_unspecified else Key(owner.namespace, f"{owner.name}@{address}"),
                 name="",
                 protocol=protocol,
                 port=port.host_port,
                 cluster_ips=(),
-                external_ips=() if address == _ANY else (address,),
+                external_ips=() if address.is_unspecified else (address,),
                 ingress_ips=(),
                 sources=None,
-                node_port=port.host_port if address == _ANY else 0,
+                node_port=port.host_port if address.is_unspecified else 0,
                 affinity=0,
                 endpoints=target,
                 local=target,

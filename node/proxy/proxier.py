@@ -8,6 +8,7 @@ from ipaddress import IPv4Address
 
 from kybern.backoff import Backoff
 from kybern.clock import Clock
+from kybern.config.families import SecondFamily
 from kybern.key import Key
 from node.network.addresses import parse_address
 from node.network.informers import NetworkInformers
@@ -40,10 +41,11 @@ class Proxier:
         flows: Flows,
         clock: Clock,
         pods: LocalPods | None = None,
-        family: str = "IPv4",
+        second: SecondFamily | None = None,
     ) -> None:
-        """`family`: of the addresses that it routes. Without `pods` there are no host ports."""
-        self._family = family
+        """With `second` it routes IPv6 instead of IPv4. Without `pods` there are no host ports."""
+        self._second = second
+        self._family = "IPv4" if second is None else "IPv6"
         self.ready = asyncio.Event()
         self._node = node
         self._informers = informers
@@ -146,7 +148,7 @@ class Proxier:
         pod = pod_of(key)
         if pod is not None:
             placed = self._pods.get(pod)
-            return () if placed is None else host_ports_of(placed)
+            return () if placed is None else host_ports_of(placed, self._second)
         service = self._informers.services.get(key)
         return () if service is None else resolve(service, self._informers.slices_of(key), self._node, self._family)
 

@@ -94,6 +94,8 @@ class IngressClass(Object):
 OWN_CLASS = "kybern"
 OWN_CONTROLLER = "kybern.io/ingress"
 SERVING = "kybern.io/ingress"
+# Labels with the ports of a node's proxy, by protocol.
+PORT_LABELS = {"HTTP": "kybern.io/ingress-http-port", "HTTPS": "kybern.io/ingress-https-port"}
 # How a class says that it stands for Ingresses that name none.
 DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
 _OLD_NAME = "kubernetes.io/ingress.class"
@@ -106,3 +108,12 @@ def is_ours(ingress: Ingress, classes: dict[str, IngressClass]) -> bool:
         chosen = [c for c in classes.values() if c.metadata.annotations.get(DEFAULT_CLASS) == "true"]
         return any(c.spec.controller == OWN_CONTROLLER for c in chosen)
     return name in classes and classes[name].spec.controller == OWN_CONTROLLER
+
+
+def proxy_ports(node: Object) -> dict[str, int]:
+    """The ports of a node's proxy by protocol; the usual ones if it names none."""
+    labels = node.metadata.labels
+    if SERVING not in labels:
+        return {}
+    named = {protocol: labels.get(label, "") for protocol, label in PORT_LABELS.items()}
+    return {"HTTP": 80, "HTTPS": 443} | {protocol: int(text) for protocol, text in named.items() if text.isdecimal()}

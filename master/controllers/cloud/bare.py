@@ -7,6 +7,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
 from kybern.api.types import EndpointSlice, Node, Service, ServicePort
+from kybern.api.types.ingresses import proxy_ports
 from kybern.api.types.network import PORT_ERRORS
 from kybern.client.informer import Informer
 from kybern.config import checking
@@ -17,7 +18,7 @@ EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 # Index of all slices by their Service, whoever wrote them.
 BY_SERVICE = "balanced"
 # What a node and a master need themselves: sshd, the store, the API, the agent.
-_KEPT = frozenset({22, 2379, 2380, 6443, 6444, 10250})
+_KEPT = frozenset({22, 2379, 2380, 6443, 6444, 6445, 10250})
 
 
 class NoAddressError(Exception):
@@ -70,7 +71,12 @@ class BareMachines:
         return next_address(self._pool, used, kept)
 
     def _of_nodes(self, service: Service) -> Given:
-        told = {(port.protocol, port.port): self._why_not(service, port) for port in service.spec.ports}
+        # Nodes whose proxy has one of the ports are left out; if that leaves none, the port is refused instead.
+        wanted = {port.port for port in service.spec.ports if port.protocol == "TCP"}
+        nodes = [node for node in self._nodes.all() if EXCLUDED not in node.metadata.labels]
+        nodes = [node for node in nodes if wanted.isdisjoint(proxy_ports(node).values())] or nodes
+        proxied = {port for node in nodes for port in proxy_ports(node).values()}
+        told = {(port.protocol, port.port): self._why_not(service, port, proxied) for port in service.spec.ports}
         refused = {port: reason for port, reason in told.items() if reason}
         if len(refused) == len(told):
             return Given([], refused)
@@ -82,13 +88,15 @@ class BareMachines:
         if service.spec.external_traffic_policy == "Local":
             slices = self._slices.indexed(BY_SERVICE, str(service.key))
             here = {e.node_name for s in slices for e in s.endpoints if e.conditions.ready is not False}
-        chosen = [node for node in self._nodes.all() if takes_part(node) and (here is None or node.name in here)]
+        chosen = [node for node in nodes if takes_part(node) and (here is None or node.name in here)]
         return Given(sorted(IPv4Address(n.internal_ip) for n in chosen if ":" not in n.internal_ip), refused)
 
-    def _why_not(self, service: Service, port: ServicePort) -> str:
+    def _why_not(self, service: Service, port: ServicePort, proxied: set[int]) -> str:
         """Why a port of the nodes cannot be the Service's; empty when it can."""
         if port.port in _KEPT:
             return f"port {port.port} is the nodes' own"
+        if port.protocol == "TCP" and port.port in proxied:
+            return f"port {port.port} of the nodes serves Ingresses"
         for other in self._services.all():
             if other.key == service.key or not is_ours(other):
                 continue

@@ -1,8 +1,8 @@
-"""Ingresses as a configuration of HAProxy. Pure.
+"""Ingresses and Gateways as a configuration of HAProxy. Pure.
 
-What users wrote is only ever in map files and lists of certificates, one checked word each: nothing of it is read as
+An Ingress's text is only ever in map files and lists of certificates, one checked word each: nothing of it is read as
 configuration. A request is looked up by host and path: the whole path first, then the longest beginning; the host
-itself first, then its wildcard, then what holds for all hosts.
+itself first, then its wildcard, then the Gateways' routes, then what holds for all hosts.
 """
 
 from __future__ import annotations
@@ -12,9 +12,12 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kybern.api.types import Service
+from kybern.api.types import EndpointSlice, Service
+from kybern.api.types.gateways import RoutingTable
 from kybern.api.types.ingresses import Ingress, IngressBackend
 from kybern.key import Key
+from node.proxy.ingress.backends import Services, section
+from node.proxy.ingress.gateways import compile_gateways
 
 # The host of rules without one. No host has such a name.
 _EVERYBODY = "_"
@@ -34,7 +37,7 @@ class Files:
 class _Routes:
     exact: dict[str, str] = field(default_factory=dict)
     prefix: dict[str, str] = field(default_factory=dict)
-    backends: dict[str, str] = field(default_factory=dict)
+    backends: dict[str, list[str]] = field(default_factory=dict)
     default: str = "nobody"
 
 
@@ -45,6 +48,9 @@ def compile_ingresses(
     *,
     folder: str,
     ports: tuple[int, int],
+    slices: Callable[[Key], Iterable[EndpointSlice]] = lambda _: (),
+    gateways: RoutingTable | None = None,
+    ipv6: bool = False,
 ) -> Files:
     """The configuration for these Ingresses; of two that want the same, the older one has it.
 
@@ -54,14 +60,22 @@ def compile_ingresses(
         secrets: certificate and key in PEM, by Secret.
         folder: where the files will be.
         ports: for HTTP and HTTPS.
+        slices: finds a Service's endpoints.
+        gateways: the listeners and routes to serve on the same ports.
+        ipv6: whether to listen on IPv6 as well.
     """
     ordered = sorted(ingresses, key=lambda i: (str(i.metadata.creation_timestamp or ""), i.key))
-    routes = _Routes()
+    routes, services, gateways = _Routes(), Services(service, slices), gateways or RoutingTable()
     for ingress in ordered:
-        _add(ingress, service, routes)
-    certificates, lines = _certificates(ordered, secrets, folder)
-    backends = [f"backend {name}\n  server service {address}" for name, address in sorted(routes.backends.items())]
-    text = _FRAME.format(folder=folder, http=ports[0], https=ports[1], default=routes.default, lookups=_lookups(folder))
+        _add(ingress, services, routes)
+    named = [(Key(i.namespace, tls.secret_name), tls.hosts) for i in ordered for tls in i.spec.tls]
+    named += [(key, (listener.hostname,)) for listener in gateways.listeners for key in listener.certificates]
+    certificates, lines = _certificates(named, secrets, folder)
+    rules, backends = compile_gateways(gateways, services)
+    backends += [section(name, servers) for name, servers in sorted(routes.backends.items())]
+    lookups = "\n  ".join([*_lookups(folder, "txn.host", "txn.wild"), *rules, *_lookups(folder, "txn.any")])
+    http, https = (f":{port},:::{port} v6only" if ipv6 else f":{port}" for port in ports)
+    text = _FRAME.format(folder=folder, http=http, https=https, default=routes.default, lookups=lookups)
     return Files(
         {
             "haproxy.cfg": "\n".join([text, *backends, ""]),
@@ -73,55 +87,44 @@ def compile_ingresses(
     )
 
 
-def _add(ingress: Ingress, service: Callable[[Key], Service | None], routes: _Routes) -> None:
+def _add(ingress: Ingress, services: Services, routes: _Routes) -> None:
     if ingress.spec.default_backend is not None and routes.default == "nobody":
-        routes.default = _backend(ingress, ingress.spec.default_backend, service, routes)
+        routes.default = _backend(ingress, ingress.spec.default_backend, services, routes)
     for rule in ingress.spec.rules:
         host = rule.host.lower() or _EVERYBODY
         for path in rule.http.paths if rule.http is not None else ():
             where = path.path or "/"
             if not _HOST.fullmatch(host) or not _WORD.fullmatch(where):
                 continue
-            backend = _backend(ingress, path.backend, service, routes)
+            backend = _backend(ingress, path.backend, services, routes)
             if path.path_type == "Exact":
                 routes.exact.setdefault(host + where, backend)
             else:
                 routes.prefix.setdefault(f"{host}{where.rstrip('/')}/", backend)
 
 
-def _backend(
-    ingress: Ingress, backend: IngressBackend, service: Callable[[Key], Service | None], routes: _Routes
-) -> str:
-    """The name of a backend: the Service's own address, behind which its endpoints are chosen as for everybody."""
+def _backend(ingress: Ingress, backend: IngressBackend, services: Services, routes: _Routes) -> str:
     if backend.service is None:
         return "unavailable"
     wanted = backend.service
-    found = service(Key(ingress.namespace, wanted.name))
-    if found is None or found.spec.cluster_ip in ("", "None") or ":" in found.spec.cluster_ip:
+    servers = services.servers(Key(ingress.namespace, wanted.name), wanted.port.name or wanted.port.number)
+    if not servers:
         return "unavailable"
-    port = next((p for p in found.spec.ports if p.port == wanted.port.number or p.name == wanted.port.name != ""), None)
-    if port is None:
-        return "unavailable"
-    name = f"service-{hashlib.sha256(f'{found.key}:{port.port}'.encode()).hexdigest()[:16]}"
-    routes.backends[name] = f"{found.spec.cluster_ip}:{port.port}"
+    name = f"service-{hashlib.sha256(repr(servers).encode()).hexdigest()[:16]}"
+    routes.backends[name] = servers
     return name
 
 
 def _certificates(
-    ingresses: Sequence[Ingress], secrets: Mapping[Key, str], folder: str
+    named: Iterable[tuple[Key, Sequence[str]]], secrets: Mapping[Key, str], folder: str
 ) -> tuple[dict[str, str], list[str]]:
     found: dict[str, str] = {}
     lines = []
-    for ingress in ingresses:
-        for tls in ingress.spec.tls:
-            key = Key(ingress.namespace, tls.secret_name)
-            pem = secrets.get(key)
-            if not pem:
-                continue
+    for key, hosts in named:
+        if pem := secrets.get(key):
             name = f"{hashlib.sha256(str(key).encode()).hexdigest()[:16]}.pem"
             found[name] = pem
-            hosts = [host.lower() for host in tls.hosts if _HOST.fullmatch(host.lower())]
-            lines.append(" ".join([f"{folder}/{name}", *hosts]))
+            lines.append(" ".join([f"{folder}/{name}", *filter(_HOST.fullmatch, map(str.lower, hosts))]))
     return found, list(dict.fromkeys(lines))
 
 
@@ -136,6 +139,7 @@ _FRAME = """global
 
 defaults
   mode http
+  balance roundrobin
   option forwardfor
   option http-server-close
   option redispatch
@@ -147,8 +151,8 @@ defaults
   timeout tunnel 1h
 
 frontend web
-  bind :{http}
-  bind :{https} ssl crt-list {folder}/certificates.list alpn h2,http/1.1
+  bind {http}
+  bind {https} ssl crt-list {folder}/certificates.list alpn h2,http/1.1
   http-request set-header X-Forwarded-Proto https if {{ ssl_fc }}
   http-request set-header X-Forwarded-Proto http unless {{ ssl_fc }}
   http-request set-header X-Forwarded-Host %[req.hdr(host)]
@@ -157,22 +161,22 @@ frontend web
   http-request set-var(txn.wild) var(txn.host),regsub(^[^.]+,*)
   http-request set-var(txn.any) str(_)
   http-request set-var(txn.path) path
-{lookups}
+  {lookups}
   use_backend %[var(txn.to)] if {{ var(txn.to) -m found }}
   default_backend {default}
 
 backend nobody
-  http-request return status 404 content-type text/plain string "no Ingress has this host and path\\n"
+  http-request return status 404 content-type text/plain string "no Ingress or HTTPRoute has this host and path\\n"
 
 backend unavailable
   http-request return status 503 content-type text/plain string "the Service of this Ingress is not there\\n"
 """
 
 
-def _lookups(folder: str) -> str:
+def _lookups(folder: str, *hosts: str) -> list[str]:
     lines = []
-    for host in ("txn.host", "txn.wild", "txn.any"):
+    for host in hosts:
         for ending, converter in (("", f"map_str({folder}/exact.map)"), ("/", f"map_beg({folder}/prefix.map)")):
             unless = "unless { var(txn.to) -m found }"
-            lines.append(f"  http-request set-var(txn.to) var({host}),concat(,txn.path,{ending}),{converter} {unless}")
-    return "\n".join(lines)
+            lines.append(f"http-request set-var(txn.to) var({host}),concat(,txn.path,{ending}),{converter} {unless}")
+    return lines

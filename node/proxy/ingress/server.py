@@ -1,4 +1,4 @@
-"""Serves Ingresses on this host with HAProxy. Reads informers and Secrets, writes HAProxy's files, and runs it.
+"""Serves Ingresses and Gateways with HAProxy. Reads informers and Secrets, writes HAProxy's files, and runs it.
 
 A change is taken by a reload: new connections meet the new configuration, those that are there end as they began.
 """
@@ -10,50 +10,72 @@ import contextlib
 import logging
 import os
 import signal
-from base64 import b64decode
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from cryptography import x509
-from cryptography.hazmat.primitives import serialization
+import msgspec
 
 from kybern import pki
 from kybern.api.types import Secret
+from kybern.api.types.gateways import ENTRY, TABLE, RoutingTable
 from kybern.api.types.ingresses import Ingress, is_ours
 from kybern.client import kinds
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.key import Key
+from kybern.tls_secrets import pair_of
+from node.network.informers import NetworkInformers
 from node.network.tools import RoutingError, run_tool
+from node.proxy.ingress import process as haproxy
 from node.proxy.ingress.config import Files, compile_ingresses
 
 log = logging.getLogger(__name__)
 
 # Changes that come together are taken together.
 BATCH = 0.2
-_PROGRAM = "haproxy"
+_PATIENCE = 2.0
 
 
 class IngressServer:
     """Run it in a task. `ports` are those for HTTP and HTTPS, on all addresses of the host."""
 
     def __init__(
-        self, client: Client, informers: Informers, folder: Path, ports: tuple[int, int], clock: Clock
+        self,
+        client: Client,
+        informers: Informers,
+        folder: Path,
+        ports: tuple[int, int],
+        clock: Clock,
+        *,
+        ipv6: bool = False,
     ) -> None:
         self._client = client
         self._ingresses = informers.of(kinds.INGRESSES)
         self._classes = informers.of(kinds.INGRESS_CLASSES)
         self._services = informers.of(kinds.SERVICES)
-        self._folder = folder
+        self._shared = NetworkInformers(informers)
+        self._tables = Informer(
+            client, kinds.CONFIG_MAPS, namespace=TABLE.namespace, fields=f"metadata.name={TABLE.name}"
+        )
+        self._table = RoutingTable()
+        self._pairs: dict[tuple[Key, int], str] = {}
+        self._ipv6 = ipv6
+        self._folder = folder.absolute()
         self._ports = ports
         self._clock = clock
         self._secrets: dict[Key, tuple[Informer[Secret], asyncio.Task[None]]] = {}
         self._wake = asyncio.Event()
         self._written: Files | None = None
-        for informer in (self._ingresses, self._classes, self._services):
+        for informer in (self._ingresses, self._classes, self._services, self._tables):
             informer.on_change(lambda old, new: self._wake.set())
+        self._shared.on_service_change(self._on_endpoints)
+
+    def _on_endpoints(self, key: Key) -> None:
+        service = self._services.get(key)
+        if service is not None and service.spec.cluster_ip == "None":
+            self._wake.set()
 
     async def run(self) -> None:
         """Serve until cancelled, or until HAProxy ends by itself."""
@@ -61,11 +83,18 @@ class IngressServer:
             await informer.synced()
         self._prepare()
         process: asyncio.subprocess.Process | None = None
+        tables = asyncio.create_task(self._tables.run(), name="gateways")
         try:
+            # Masters of a version without Gateways refuse to tell; Ingresses are served all the same.
+            await _briefly([self._tables, self._shared.slices])
             while True:
                 self._wake.clear()
-                if await self._write() or process is None:
-                    process = await self._take(process)
+                changed = await self._write()
+                if process is None:
+                    process = await haproxy.start(self._folder)
+                    await haproxy.loaded(process, self._folder)
+                elif changed:
+                    await haproxy.reload(process, self._folder)
                 waits: list[asyncio.Task[Any]] = [
                     asyncio.create_task(self._wake.wait()),
                     asyncio.create_task(process.wait()),
@@ -79,13 +108,13 @@ class IngressServer:
                     raise RoutingError(f"haproxy ended with {process.returncode}; are its ports free?")
                 await asyncio.sleep(BATCH)
         finally:
+            tables.cancel()
             for _, task in self._secrets.values():
                 task.cancel()
             self._secrets.clear()
             self._written = None
-            if process is not None and process.returncode is None:
-                process.terminate()
-                await process.wait()
+            if process is not None:
+                await haproxy.stop(process)
 
     def _prepare(self) -> None:
         """The folder, the certificate for hosts without one, and nobody who still serves for an agent that died."""
@@ -101,8 +130,18 @@ class IngressServer:
         """Write what differs; False when nothing does, or HAProxy would refuse it."""
         classes = {c.name: c for c in self._classes.all()}
         served = [ingress for ingress in self._ingresses.all() if is_ours(ingress, classes)]
+        self._read_table()
         secrets = await self._certificates(served)
-        files = compile_ingresses(served, self._services.get, secrets, folder=str(self._folder), ports=self._ports)
+        files = compile_ingresses(
+            served,
+            self._services.get,
+            secrets,
+            folder=str(self._folder),
+            ports=self._ports,
+            slices=self._shared.slices_of,
+            gateways=self._table,
+            ipv6=self._ipv6,
+        )
         if files == self._written:
             return False
         for name, text in {**files.certificates, **files.texts}.items():
@@ -111,52 +150,63 @@ class IngressServer:
             (self._folder / stale).unlink()
         self._written = files
         try:
-            await run_tool("", _PROGRAM, "-c", "-q", "-f", str(self._folder / "haproxy.cfg"), package=_PROGRAM)
+            await run_tool("", haproxy.PROGRAM, "-c", "-f", str(self._folder / "haproxy.cfg"), package=haproxy.PROGRAM)
         except RoutingError as error:
             log.warning("Ingresses are served as they were: %s", error)
             return False
-        log.info("serving %d Ingresses", len(served))
+        log.info("serving %d Ingresses and %d HTTPRoutes", len(served), len(self._table.routes))
         return True
 
-    async def _take(self, process: asyncio.subprocess.Process | None) -> asyncio.subprocess.Process:
-        if process is not None:
-            process.send_signal(signal.SIGUSR2)
-            return process
-        files = ("-f", str(self._folder / "haproxy.cfg"), "-p", str(self._folder / "haproxy.pid"))
-        return await asyncio.create_subprocess_exec(_PROGRAM, "-W", *files, stdin=asyncio.subprocess.DEVNULL)
+    def _read_table(self) -> None:
+        found = self._tables.get(TABLE)
+        try:
+            self._table = msgspec.json.decode("{}" if found is None else found.data.get(ENTRY, ""), type=RoutingTable)
+        except msgspec.DecodeError as error:
+            log.warning("Gateways are served as they were: ConfigMap %s cannot be read: %s", TABLE, error)
 
     # --- certificates
 
     async def _certificates(self, ingresses: Iterable[Ingress]) -> dict[Key, str]:
-        """The pairs of the Secrets that Ingresses name. Each Secret is followed by itself: a node may not list them."""
+        """The pairs of the Secrets that are named. Each Secret is followed by itself: a node may not list them."""
         wanted = {Key(i.namespace, tls.secret_name) for i in ingresses for tls in i.spec.tls if tls.secret_name}
+        wanted |= self._table.certificates
+        new = wanted - self._secrets.keys()
         for key in self._secrets.keys() - wanted:
             self._secrets.pop(key)[1].cancel()
-        for key in wanted - self._secrets.keys():
+        for key in new:
             informer = Informer(
                 self._client, kinds.SECRETS, namespace=key.namespace, fields=f"metadata.name={key.name}"
             )
             informer.on_change(lambda old, new: self._wake.set())
             self._secrets[key] = (informer, asyncio.create_task(informer.run(), name=f"secret {key}"))
-        found = {}
-        for key, (informer, _) in self._secrets.items():
-            secret = informer.get(key)
-            pem = "" if secret is None else pair_of(secret)
-            if pem:
-                found[key] = pem
-        return found
+        await _briefly(self._secrets[key][0] for key in new)
+        present = (informer.get(key) for key, (informer, _) in self._secrets.items())
+        # Checking an RSA key takes tens of milliseconds, so each version of a Secret is checked once.
+        known, self._pairs = self._pairs, {}
+        for secret in filter(None, present):
+            version = (secret.key, secret.revision)
+            self._pairs[version] = known[version] if version in known else await self._usable(secret)
+        return {key: pem for (key, _), pem in self._pairs.items()}
+
+    async def _usable(self, secret: Secret) -> str:
+        """The pair, or nothing if HAProxy refuses it: one bad certificate must not stop everybody's routes."""
+        trial, config = self._folder / "trial.pem", self._folder / "trial.cfg"
+        try:
+            pem = pair_of(secret)
+            pki.write_private(trial, pem.encode())
+            pki.write_private(config, f"frontend trial\n  timeout client 1s\n  bind :1 ssl crt {trial}\n".encode())
+            await run_tool("", haproxy.PROGRAM, "-c", "-f", str(config), package=haproxy.PROGRAM)
+        except (ValueError, RoutingError) as error:
+            log.warning("the certificate in %s is not served: %s", secret.key, error)
+            return ""
+        finally:
+            trial.unlink(missing_ok=True)
+        return pem
 
 
-def pair_of(secret: Secret) -> str:
-    """Certificate and key of a Secret as HAProxy reads them; empty when they are none, or do not fit each other."""
-    try:
-        certificate, key = (b64decode(secret.data[name]) for name in ("tls.crt", "tls.key"))
-        public = x509.load_pem_x509_certificates(certificate)[0].public_key()
-        private = serialization.load_pem_private_key(key, None)
-    except (KeyError, TypeError, ValueError) as error:
-        log.warning("secret %s holds no certificate with its key: %s", secret.key, error)
-        return ""
-    if private.public_key() != public:
-        log.warning("secret %s holds a certificate with the key of another one", secret.key)
-        return ""
-    return f"{certificate.decode().strip()}\n{key.decode().strip()}\n"
+async def _briefly(informers: Iterable[Informer[Any]]) -> None:
+    """Wait a moment for first lists, so that a proxy does not start with routes or certificates missing."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_PATIENCE):
+            for informer in informers:
+                await informer.synced()

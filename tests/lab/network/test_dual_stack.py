@@ -11,6 +11,7 @@ import pytest
 from kybern.config.families import second_family
 from kybern.config.models import Cluster
 from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually, lab
+from tests.lab.network.test_host_ports import pod_document
 from tests.unit.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
@@ -85,6 +86,24 @@ def test_policies_are_about_both_families(network: Lab) -> None:
         pods["a"][0].ask(target, ECHO_PORT, timeout=0.5)
     network.remove("networkpolicies", "p", "shop")
     network.in_force()
+
+
+def test_host_ports_are_served_on_both_families(network: Lab) -> None:
+    n1 = network.nodes[0]
+    for host, address in ((n1.ns, "fd00:77::1"), (network.outside, "fd00:77::100")):
+        host.run("ip", "address", "add", f"{address}/64", "dev", "eth0", "nodad")
+    _, own = network.pod("ported", n1)
+    hosts = {80: "", 81: "fd00:77::1", 82: "0.0.0.0"}
+    ports = [{"containerPort": ECHO_PORT, "hostPort": port, "hostIP": host} for port, host in hosts.items()]
+    network.put("pods", pod_document("ported", own, ports))
+    network.in_force()
+    for port in (80, 81):
+        assert eventually(partial(ask, network.outside, "fd00:77::1", port), 60) == "ported fd00:77::100"
+    for port in (80, 82):
+        assert ask(network.outside, n1.address, port).startswith("ported ")
+    for address, port in (("fd00:77::1", 82), (n1.address, 81)):
+        with pytest.raises(ConnectionRefusedError):
+            ask(network.outside, address, port)
 
 
 def test_both_families_travel_through_a_tunnel(tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -1,21 +1,26 @@
-"""Ingresses with real requests through HAProxy."""
+"""Ingresses and Gateways with real requests through HAProxy."""
 
 from __future__ import annotations
 
 import base64
+import json
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from kybern import pki
+from kybern.api.types.gateways import ENTRY, TABLE
 from tests.lab.network.hosts import NETWORK, Lab, eventually
 from tests.unit.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
 ROUTING = "iptables ingress"
+CLUSTER = {"pod_cidr_v6": "fd00:10:244::/112", "service_cidr_v6": "fd00:10:96::/112"}
 # Answers with the request that it got, as its body; upgrades a connection that asks for it.
 SERVER = """
 import base64, hashlib, http.server, sys
@@ -68,6 +73,8 @@ def test_requests_find_their_service_by_host_and_path(network: Lab) -> None:
             place = endpoint(address, network.nodes[number].name)
             network.put("endpointslices", slice_document([place], service=name, ports=ports))
             network.put("services", service_document(name, f"10.96.5.{number + 1}"))
+        network.put("endpointslices", slice_document([place], service="headless", ports=ports))
+        network.put("services", service_document("headless", "None"))
         document = {"metadata": {"name": "kybern"}, "spec": {"controller": "kybern.io/ingress"}}
         network.put("ingressclasses", document)
         tls = [{"hosts": ["shop.example"], "secretName": "cert"}]
@@ -75,6 +82,8 @@ def test_requests_find_their_service_by_host_and_path(network: Lab) -> None:
         network.put("ingresses", ingress(*paths, ingressClassName="kybern", tls=tls))
         _check_routes(network, n1.address)
         _check_certificates(network, n1.address)
+        _check_gateways(network, n1.address)
+        assert n1.ns.run("curl", "-s", "-H", "Host: shop.example", "http://[::1]/").startswith("web /")
     finally:
         for server in servers:
             server.kill()
@@ -120,3 +129,40 @@ def _check_certificates(network: Lab, node: str) -> None:
         network.put("secrets", document)
         eventually(lambda wanted=f"CN={common_name}": wanted in issuer(), 20)  # type: ignore[misc]
     assert "x-forwarded-proto: https" in issuer().lower()
+
+
+def _check_gateways(network: Lab, node: str) -> None:
+    def get(path: str, *more: str, host: str = "a.gate.example") -> str:
+        return _curl(network, "-H", f"Host: {host}", *more, f"http://{node}{path}")
+
+    table = json.dumps(yaml.safe_load(Path(__file__).with_name("gateways.yaml").read_text()))
+    network.put("configmaps", {"metadata": TABLE._asdict(), "data": {ENTRY: table}})
+    # The old HAProxy takes a few more connections while the new one starts.
+    eventually(lambda: all(get("/").startswith("web /") for _ in range(10)), 60)
+    for path in ("/apis", "/only/", "/api/web/x", "/?beta=no"):
+        assert get(path).startswith(f"web {path}\n")
+    for path in ("/api", "/api/x", "/only", "/?a=b&beta=yes%20please", "/headless"):
+        assert get(path).startswith(f"api {path}\n")
+    assert get("/", "-H", "x-version: 2, } #x").startswith("api ")
+    assert get("/api/web", host="special.gate.example").startswith("api ")
+    assert get("/", host="Deep.er.gate.example:80").startswith("web ")
+    for host in ("empty.gate.example", "gate.example"):
+        assert "HTTP/1.1 404" in get("/", "-i", host=host)
+    assert "HTTP/1.1 500" in get("/invalid", "-i")
+    split = get("/split/[1-200]")
+    assert 8 < split.count("api /split") == 200 - split.count("web /split") < 80
+
+    for path, rewritten in (("/strip", "/"), ("/strip/", "/"), ("/strip/a?b", "/a?b")):
+        assert get(path).startswith(f"api {rewritten}\n")
+    lines = get("/strip", "-i").splitlines()
+    assert {"x-served: gate", "host: inner.example", 'x-text: %[src] "$HOME" #'} <= set(lines)
+    assert not any(line.startswith("user-agent") for line in lines)
+    for path, answer in (
+        ("/secure/a?b", "301 https://a.gate.example/secure/a?b"),
+        ("/old/a", "302 http://a.gate.example/new/a"),
+        ("/away/a", "302 http://b.example:81/b"),
+    ):
+        assert get(path, "-w", "%{http_code} %{redirect_url}") == answer
+    secure = _curl(network, "-v", "--stderr", "-", "--resolve", f"a.gate.example:443:{node}", "https://a.gate.example/")
+    assert "CN=second" in secure
+    assert "api /" in secure

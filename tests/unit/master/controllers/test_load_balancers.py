@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
+from kybern.api.types.ingresses import PORT_LABELS, SERVING
 from kybern.api.types.network import PORT_ERRORS
 from kybern.clock import run_virtual
 from kybern.config.checking import balancer_ranges
@@ -150,3 +151,27 @@ def test_ingresses_of_our_class_are_reached_at_the_nodes_that_serve_them() -> No
 def test_a_pool_that_cannot_be_is_named(texts: list[str], problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         balancer_ranges(Cluster(load_balancer_addresses=texts))
+
+
+def test_the_ports_of_ingress_proxies_are_not_given_to_services() -> None:
+    async def main() -> None:
+        world = World()
+
+        async def label(node: str, labels: dict[str, str]) -> None:
+            await world.client.patch(resources.NODES, node, {"metadata": {"labels": labels}})
+            await asyncio.sleep(2)
+
+        async with world.running():
+            for number in (1, 2):
+                where = {"status": {"addresses": [{"type": "InternalIP", "address": f"192.168.7.{number}"}]}}
+                await world.client.patch(resources.NODES, f"n{number}", where, subresource="status")
+            await world.client.create(resources.SERVICES, service("web"), NAMESPACE)
+            await label("n1", {SERVING: "true"})
+            assert addresses(world, "web") == ["192.168.7.2"]
+            await label("n2", {SERVING: "true"})
+            assert addresses(world, "web") == []
+            assert "port 80 of the nodes serves Ingresses" in events(world)
+            await label("n1", {PORT_LABELS["HTTP"]: "8080"})
+            assert addresses(world, "web") == ["192.168.7.1"]
+
+    run_virtual(main())

@@ -1,0 +1,27 @@
+"""Reloads of a real HAProxy."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from node.proxy.ingress import process as haproxy
+
+
+async def test_no_reload_is_lost_when_they_follow_each_other(tmp_path: Path) -> None:
+    def configure(version: int) -> Path:
+        (tmp_path / "haproxy.cfg").write_text(f"frontend a\n  timeout client 1s\n  bind unix@version-{version}\n")
+        return tmp_path / f"version-{version}"
+
+    configure(0)
+    process = await haproxy.start(tmp_path)
+    try:
+        await haproxy.loaded(process, tmp_path)
+        for version in (1, 2, 3):
+            bound = configure(version)
+            await haproxy.reload(process, tmp_path)
+        async with asyncio.timeout(60):
+            while not bound.exists():  # noqa: ASYNC110 - another process makes it
+                await asyncio.sleep(0.05)
+    finally:
+        await haproxy.stop(process)

@@ -16,6 +16,7 @@ from kybern.key import Key
 from kybern.pki import KeyPair
 from master.controllers.autoscaling.figures import Ask, nobody
 from master.controllers.main import run_controllers
+from master.controllers.namespaces import Sweep
 from master.scheduler.main import run_scheduler
 
 SCHEDULER, CONTROLLERS = "scheduler", "controllers"
@@ -43,6 +44,7 @@ class Leading:
         controlling: ControllersConfig | None = None,
         authority: Callable[[], KeyPair | None] = lambda: None,
         ask: Ask = nobody,
+        sweep: Sweep | None = None,
     ) -> None:
         self._components = components
         self._scheduler = scheduler
@@ -54,6 +56,7 @@ class Leading:
         self._controlling = controlling
         self._authority = authority
         self._ask = ask
+        self._sweep = sweep
         elector = controllers if CONTROLLERS in components else scheduler
         self._elector = LeaderElector(elector, lease_of(components), identity, clock, duration=cluster.leader_lease)
 
@@ -85,5 +88,10 @@ class Leading:
 
     async def _control(self, context: ControllerContext) -> None:
         await run_controllers(
-            context, ca_pem=self._ca_pem, config=self._controlling, authority=self._authority, ask=self._ask
+            context,
+            ca_pem=self._ca_pem,
+            config=self._controlling,
+            authority=self._authority,
+            ask=self._ask,
+            sweep=self._sweep,
         )

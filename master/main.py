@@ -31,11 +31,13 @@ from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
 from master.auth.tokens import load_signing_key
-from master.controllers.autoscaling.figures import Ask, nobody
+from master.controllers.autoscaling.figures import nobody
 from master.controllers.main import check_controllers
 from master.joining.server import Joining
 from master.leading import CONTROLLERS, SCHEDULER, Leading
 from master.members import follow_members
+from master.rest.aggregation.extensions import Extensions
+from master.rest.aggregation.sweeping import sweep
 from master.rest.server import RestServer
 from master.scheduler.profile import check_profiles
 
@@ -146,8 +148,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     if SCHEDULER in config.components or CONTROLLERS in config.components:
         scheduler = LocalClient(server.handlers, users.SCHEDULER)
         controllers = LocalClient(server.handlers, users.CONTROLLERS)
-        ask = partial(rest.extensions.get, users.AUTOSCALER) if rest.extensions is not None else nobody
-        parts.append(_once(bootstrap.authorized, _leading(config, scheduler, controllers, ask)))
+        parts.append(_once(bootstrap.authorized, _leading(config, scheduler, controllers, rest.extensions)))
     await _until_stopped(process, parts)
 
 
@@ -162,7 +163,7 @@ async def _once(event: asyncio.Event, part: Coroutine[Any, Any, None]) -> None:
 
 
 def _leading(
-    config: MasterConfig, scheduler: Client, controllers: Client, ask: Ask = nobody
+    config: MasterConfig, scheduler: Client, controllers: Client, extensions: Extensions | None = None
 ) -> Coroutine[Any, Any, None]:
     return Leading(
         config.components,
@@ -175,7 +176,8 @@ def _leading(
         scheduling=config.scheduler,
         controlling=config.controllers,
         authority=lambda: authority_beside(config.client_tls.ca),
-        ask=ask,
+        ask=partial(extensions.get, users.AUTOSCALER) if extensions is not None else nobody,
+        sweep=partial(sweep, extensions) if extensions is not None else None,
     ).run()
 
 

@@ -9,7 +9,7 @@ hash of what it is made from, so that the index costs nothing and clients cache 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Any
 
 import msgspec
@@ -53,7 +53,7 @@ def document(registry: Registry, group_version: str) -> bytes | None:
     wanted = _fingerprint(resources)
     known = _documents.get((group, version))
     if known is None or known[0] != wanted:
-        known = _documents[group, version] = (wanted, _build(resources))
+        known = _documents[group, version] = (wanted, msgspec.json.encode(describe(resources)))
     return known[1]
 
 
@@ -71,7 +71,8 @@ def _fingerprint(resources: tuple[Resource, ...]) -> str:
     return hashlib.sha256(text.encode()).hexdigest().upper()
 
 
-def _build(resources: tuple[Resource, ...]) -> bytes:
+def describe(resources: tuple[Resource, ...], known: Container[str] = ()) -> Json:
+    """The document of some resources, without the built-in schemas that are `known`."""
     paths: Json = {}
     changeable = any("delete" in r.verbs for r in resources)
     roots: set[str] = {_META + "Status", _META + "DeleteOptions", _META + "Patch"} if changeable else set()
@@ -80,25 +81,24 @@ def _build(resources: tuple[Resource, ...]) -> bytes:
         paths.update(_paths(resource, roots))
         if resource.published is not None:
             own |= _custom(resource, resource.published())
-    built = {
+    return {
         "openapi": "3.0.0",
         "info": {"title": "Kubernetes", "version": f"v{definitions.VERSION}"},
         "paths": dict(sorted(paths.items())),
-        "components": {"schemas": _schemas(roots, own)},
+        "components": {"schemas": _schemas(roots, own, known)},
     }
-    return msgspec.json.encode(built)
 
 
 # --- schemas
 
 
-def _schemas(roots: Iterable[str], own: Json) -> Json:
+def _schemas(roots: Iterable[str], own: Json, known: Container[str]) -> Json:
     """The definitions that are reachable from some, in OpenAPI's form; those of custom resources are given."""
     result: Json = dict(own)
     waiting = sorted(roots)
     while waiting:
         name = waiting.pop()
-        if name in result:
+        if name in result or name in known:
             continue
         found: list[str] = []
         result[name] = _SPECIAL[name] if name in _SPECIAL else _schema(definitions.read(name), found)

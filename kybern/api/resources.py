@@ -24,6 +24,7 @@ from kybern.api.kinds import (
     extensions,
     flowcontrol,
     metrics,
+    migration,
     networking,
     policy,
     rbac,
@@ -58,8 +59,8 @@ __all__ = [
 
 _GROUPS = (
     core, core_limits, core_volumes, core_workloads, admission, apps, authentication, authorization, autoscaling, batch,
-    certificates, coordination, devices, discovery, events, extensions, flowcontrol, metrics, networking, policy,
-    rbac, registration, scheduling, storage,
+    certificates, coordination, devices, discovery, events, extensions, flowcontrol, metrics, migration, networking,
+    policy, rbac, registration, scheduling, storage,
 )  # fmt: skip
 
 BUILT_IN: tuple[Resource, ...] = tuple(resource for group in _GROUPS for resource in group.SERVED)

@@ -69,14 +69,22 @@ class CertificateRequests:
             kept = [c for c in known if c.get("type") in _DECISIONS]
         _set(status, "conditions", kept + taken if not approval else taken + kept)
         if (status.get("conditions") or []) != known or status.get("certificate") != before.get("certificate"):
-            await self._may(request, "approve" if approval else "sign", (old.get("spec") or {}).get("signerName", ""))
+            signer = (old.get("spec") or {}).get("signerName", "")
+            await check_signer(self._authorizer, request, "approve" if approval else "sign", signer)
 
-    async def _may(self, request: Admission, verb: str, signer: str) -> None:
-        # A right on `example.com/*` is one for every signer of the domain.
-        for name in (signer, f"{signer.partition('/')[0]}/*"):
-            if (await self._authorizer.decide(Access(request.user, verb, _SIGNERS, name=name))).allowed:
-                return
-        raise _forbidden(request, f'user not permitted to {verb} requests with signerName "{signer}"')
+
+async def check_signer(authorizer: Authorizer, request: Admission, verb: str, signer: str) -> None:
+    """Refuse a user who may not approve, sign or attest for a signer.
+
+    Raises:
+        StatusError: 403.
+    """
+    # A right on `example.com/*` is one for every signer of the domain.
+    for name in (signer, f"{signer.partition('/')[0]}/*"):
+        if (await authorizer.decide(Access(request.user, verb, _SIGNERS, name=name))).allowed:
+            return
+    what = "for" if verb == "attest" else "requests with"
+    raise _forbidden(request, f'user not permitted to {verb} {what} signerName "{signer}"')
 
 
 def _set(document: Document, field: str, value: Any) -> None:

@@ -16,6 +16,7 @@ from master.admission.limits import DefaultLimits, Limits
 from master.admission.mutating import Mutations
 from master.admission.namespaces import NamespaceLifecycle
 from master.admission.node_restriction import NodeRestriction
+from master.admission.pod_certificates import PodCertificates
 from master.admission.pod_security import PodSecurity
 from master.admission.policies import Policies
 from master.admission.quotas import Quotas
@@ -104,6 +105,7 @@ def standard(
         ],
         [
             NoEscalation(authorizer),
+            PodCertificates(lookup, authorizer),
             PodSecurity(lookup),
             Limits(lookup),
             Policies(lookup, registry, authorizer),

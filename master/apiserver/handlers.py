@@ -10,11 +10,14 @@ from typing import Any
 import msgspec
 
 from kybern.api import errors
+from kybern.api.kinds.core import BINDINGS, COMPONENT_STATUSES, PODS
 from kybern.api.resources import Registry, Resource
+from kybern.api.schema import load
+from kybern.api.validation.field import required
 from kybern.client.interface import Past, PatchType, WatchEvent
 from master.admission import views
 from master.admission.request import Admission, Verb
-from master.apiserver import metering, versions
+from master.apiserver import components, metering, versions
 from master.apiserver.arrivals import Arrivals
 from master.apiserver.locating import Locator
 from master.apiserver.machinery import Machinery
@@ -82,6 +85,11 @@ class ApiHandlers:
     async def get(self, user: User, target: Target, *, resource_version: str = "") -> bytes:
         """As `Handlers.get`."""
         await self._machinery.authorize(user, "get", target)
+        if target.resource is COMPONENT_STATUSES:
+            for entry in await components.statuses(self._machinery):
+                if entry.name == target.name:
+                    return entry.raw
+            raise errors.not_found(target.resource.plural, "", target.name)
         if target.resource.computed:
             return await self._metering.get(target)
         found = await self._reader.get(versions.stored(target), resource_version)
@@ -91,6 +99,9 @@ class ApiHandlers:
         """As `Handlers.list`."""
         selection = _select(target, options.labels, options.fields)
         await self._machinery.authorize(user, "list", target, selection)
+        if target.resource is COMPONENT_STATUSES:
+            found = await components.statuses(self._machinery)
+            return Listed([e.raw for e in found if selection.matches(e)], self._machinery.cacher.revision)
         if target.resource.computed:
             return await self._metering.list(selection)
         listed = await self._reader.list(selection, options)
@@ -169,10 +180,25 @@ class ApiHandlers:
         answer = None if target.subresource else self._answers.of(target.resource)
         if answer is not None:
             return await self._answers.create(answer, user, target, body, options)
+        if target.resource is BINDINGS:
+            return await self._bind(user, target, body, options)
         if not target.subresource:
             written = await self._creator.create(user, target, body, options)
             self._arrivals.note(target, written.document, asked)
             return await self._shown(target, written)
+        return await self._post(user, target, body, options)
+
+    async def _bind(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
+        """A Binding that names its pod itself, and is its own answer."""
+        binding, _ = bodies.read(body)
+        bodies.conform(BINDINGS, load(BINDINGS), binding, options)
+        name = (binding.get("metadata") or {}).get("name")
+        if not name:
+            raise errors.invalid(BINDINGS.kind, "", "", [required("metadata.name")])
+        bound = await self._post(user, Target(PODS, target.namespace, name, "binding"), body, options)
+        return replace(bound, document=msgspec.json.encode({**binding, "apiVersion": "v1", "kind": BINDINGS.kind}))
+
+    async def _post(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
         post = self._posts.get(target.subresource)
         if post is None:
             raise errors.method_not_allowed(

@@ -131,6 +131,8 @@ class TokenAuthenticator:
             (resources.SERVICE_ACCOUNTS, namespace, subject.account),
             (resources.PODS, namespace, subject.pod),
             (resources.SECRETS, namespace, subject.secret),
+            # In a pod's token the node is only named.
+            (resources.NODES, "", subject.node if subject.pod is None else None),
         )
         for resource, where, bound in checks:
             if bound is None:

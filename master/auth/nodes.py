@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from kybern.api import resources
+from kybern.api.kinds.certificates import POD_CERTIFICATE_REQUESTS
 from kybern.api.kinds.core_volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
 from kybern.api.types import gateways
@@ -45,6 +46,8 @@ _OPEN: Mapping[str, frozenset[str]] = {
     "csidrivers.storage.k8s.io": _READ,
     "clustertrustbundles.certificates.k8s.io": _READ,
     "certificatesigningrequests.certificates.k8s.io": _READ | _CREATE,
+    # Admission holds a request to the node's own pods.
+    POD_CERTIFICATE_REQUESTS.qualified: _CREATE,
     # An agent asks these about whoever asks it; nothing is changed.
     "tokenreviews.authentication.k8s.io": _CREATE,
     "subjectaccessreviews.authorization.k8s.io": _CREATE,
@@ -85,6 +88,10 @@ class NodeAuthorizer:
             return await self._referenced(access, node)
         if name in (_VOLUMES, _ATTACHMENTS):
             return await self._attached(access, node)
+        if name == POD_CERTIFICATE_REQUESTS.qualified and access.verb == "get":
+            found = await self._lookup.get(POD_CERTIFICATE_REQUESTS, access.namespace, access.name)
+            own = found is None or found.document()["spec"]["nodeName"] == node
+            return ALLOWED if own else no_opinion(_UNRELATED.format(node))
         return NO_OPINION
 
     async def _pods(self, access: Access, node: str) -> Verdict:

@@ -17,7 +17,8 @@ from cryptography import x509
 
 from kybern import pki
 from kybern.api.kinds.authorization import SUBJECT_ACCESS_REVIEWS
-from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
+from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS, POD_CERTIFICATE_REQUESTS
+from kybern.api.types import Object
 from kybern.api.types.certificates import CertificateRequest
 from kybern.api.validation.certificates import parsed
 from kybern.client.controller import Controller, ControllerContext
@@ -34,6 +35,7 @@ _LONGEST = timedelta(days=365)
 _ALWAYS = frozenset({"digital signature", "key encipherment"})
 # How long requests are kept, from the moment on that they were made.
 _DECIDED, _UNDECIDED = timedelta(hours=1), timedelta(hours=24)
+_OF_PODS = timedelta(minutes=30)
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +148,28 @@ class CertificateController(Controller):
             "status": {"conditions": conditions},
         }
         await self.client.patch(CERTIFICATE_REQUESTS, it.name, patch, subresource=subresource)
+
+
+class PodCertificateRequestCleaner(Controller):
+    """One key is one PodCertificateRequest. Nodes make one for each renewal, and ask again when theirs is gone."""
+
+    name = "podcertificaterequest-cleaner-controller"
+    workers = 1
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._requests = self.watch(Kind(POD_CERTIFICATE_REQUESTS, Object))
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Delete a request that is old."""
+        it, now = self._requests.get(key), self.clock.now()
+        if it is None or it.deleting:
+            return None
+        left = ((it.metadata.creation_timestamp or now) + _OF_PODS - now).total_seconds()
+        if left > 0:
+            return left
+        await self.client.delete(POD_CERTIFICATE_REQUESTS, it.name, it.namespace, uid=it.uid)
+        return None
 
 
 def _written(it: CertificateRequest) -> list[dict[str, Any]]:

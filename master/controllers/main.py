@@ -21,7 +21,7 @@ from master.controllers.api_services import ApiServiceController
 from master.controllers.attachments import AttachmentController
 from master.controllers.autoscaling.controller import HorizontalPodAutoscalerController
 from master.controllers.autoscaling.figures import Ask, nobody
-from master.controllers.certificates import CertificateController
+from master.controllers.certificates import CertificateController, PodCertificateRequestCleaner
 from master.controllers.cloud.nodes import CloudNodeController
 from master.controllers.daemonsets import DaemonSetController
 from master.controllers.definitions import DefinitionController
@@ -38,7 +38,8 @@ from master.controllers.ingresses import IngressController
 from master.controllers.jobs.controller import JobController
 from master.controllers.jobs.cron import CronJobController
 from master.controllers.load_balancers import LoadBalancerController
-from master.controllers.namespaces import NamespaceController
+from master.controllers.migrations import MigrationController
+from master.controllers.namespaces import NamespaceController, Sweep
 from master.controllers.nodes.eviction import TaintEvictionController
 from master.controllers.nodes.health import Vitals
 from master.controllers.nodes.lifecycle import NodeLifecycleController
@@ -51,6 +52,7 @@ from master.controllers.role_aggregation import RoleAggregationController
 from master.controllers.root_ca import RootCaPublisher
 from master.controllers.service_accounts import ServiceAccountController
 from master.controllers.statefulsets import StatefulSetController
+from master.controllers.token_secrets import TokenSecretController
 from master.controllers.volumes import VolumeController
 
 log = logging.getLogger(__name__)
@@ -71,6 +73,8 @@ class Settings:
     # How nodes' signs of life are known, when not by their Leases.
     vitals: Vitals | None = None
     power_off: PowerOffHook | None = None
+    # Empties a namespace in other API servers.
+    sweep: Sweep | None = None
 
 
 Maker = Callable[[ControllerContext, Settings], Controller]
@@ -114,15 +118,18 @@ TABLE: Mapping[str, Maker] = {
         AttachmentController,
         ServiceAccountController,
         RoleAggregationController,
+        PodCertificateRequestCleaner,
+        MigrationController,
     ),
     NodeLifecycleController.name: lambda context, settings: NodeLifecycleController(context, settings.vitals),
-    NamespaceController.name: lambda context, settings: NamespaceController(context, settings.served),
+    NamespaceController.name: lambda context, settings: NamespaceController(context, settings.served, settings.sweep),
     GarbageCollector.name: lambda context, settings: GarbageCollector(context, settings.served),
     HorizontalPodAutoscalerController.name: lambda context, settings: HorizontalPodAutoscalerController(
         context, settings.served, settings.ask
     ),
     QuotaController.name: lambda context, settings: QuotaController(context, Registry(settings.served)),
     CertificateController.name: lambda context, settings: CertificateController(context, settings.authority),
+    TokenSecretController.name: lambda context, settings: TokenSecretController(context, settings.ca_pem),
     RootCaPublisher.name: lambda context, settings: RootCaPublisher(context, settings.ca_pem),
     PowerOffController.name: lambda context, settings: PowerOffController(context, settings.power_off),
 }
@@ -149,13 +156,14 @@ async def run_controllers(
     config: ControllersConfig | None = None,
     authority: Callable[[], KeyPair | None] = lambda: None,
     ask: Ask = nobody,
+    sweep: Sweep | None = None,
     vitals: Vitals | None = None,
 ) -> None:
     """Run every controller that is not disabled until cancelled; the caller runs `context.informers`."""
     config = config or ControllersConfig()
     if config.disabled:
         log.info("disabled controllers: %s", ", ".join(config.disabled))
-    settings = Settings(ca_pem, tuple(served), authority, ask, vitals, config.power_off)
+    settings = Settings(ca_pem, tuple(served), authority, ask, vitals, config.power_off, sweep)
     made = [(make, make(context, settings)) for name, make in TABLE.items() if name not in config.disabled]
     async with asyncio.TaskGroup() as tasks:
         for make, controller in made:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -23,6 +24,9 @@ from master.controllers import batches, conditions, served
 FINALIZER = "kubernetes"
 # Seconds until a namespace that still has something in it is looked at again.
 AGAIN = 1.0
+
+# Deletes what extension servers store in a namespace; tells what is still there, and what failed.
+Sweep = Callable[[str], Awaitable[tuple[Mapping[Resource, Sequence[Object]], Sequence[StatusError]]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +77,11 @@ class NamespaceController(Controller):
 
     name = "namespace-controller"
 
-    def __init__(self, context: ControllerContext, contents: Iterable[Resource] = resources.BUILT_IN) -> None:
+    def __init__(
+        self, context: ControllerContext, contents: Iterable[Resource] = resources.BUILT_IN, sweep: Sweep | None = None
+    ) -> None:
         super().__init__(context)
+        self._sweep = sweep
         self._contents = tuple(r for r in Registry(contents).stored() if r.namespaced and "delete" in r.verbs)
         self._definitions = self.read(kinds.CUSTOM_RESOURCE_DEFINITIONS)
         self._namespaces = self.watch(kinds.NAMESPACES)
@@ -92,8 +99,7 @@ class NamespaceController(Controller):
         return AGAIN
 
     async def _empty(self, name: str) -> Remaining:
-        objects: dict[Resource, int] = {}
-        finalizers: dict[str, int] = {}
+        left: dict[Resource, Sequence[Object]] = {}
         refused: list[StatusError] = []
         custom = [r for d in list(self._definitions.all()) for r in served.resources_of(d)[:1] if r.namespaced]
         others = (r for r in self._contents if r != resources.PODS)
@@ -103,15 +109,16 @@ class NamespaceController(Controller):
             if not found:
                 continue
             refused += await batches.together(self._delete(resource, o) for o in found if not o.deleting)
-            still = [decode(item, Object) for item in (await self.client.list(resource, name)).items]
-            if still:
-                objects[resource] = len(still)
-            for finalizer in (f for o in still for f in o.metadata.finalizers):
-                finalizers[finalizer] = finalizers.get(finalizer, 0) + 1
-            if still and resource == resources.PODS:
+            left[resource] = [decode(item, Object) for item in (await self.client.list(resource, name)).items]
+            if left[resource] and resource == resources.PODS:
                 # They run on until they have ended, and shall find what they need: policies, secrets, claims.
                 break
-        return Remaining(objects, finalizers, refused)
+        if self._sweep is not None and not left.get(resources.PODS):
+            elsewhere, failures = await self._sweep(name)
+            left.update(elsewhere)
+            refused += failures
+        finalizers = Counter(f for still in left.values() for o in still for f in o.metadata.finalizers)
+        return Remaining({r: len(still) for r, still in left.items() if still}, finalizers, refused)
 
     async def _delete(self, resource: Resource, victim: Object) -> None:
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import platform
 from collections.abc import Callable
@@ -13,7 +14,7 @@ import msgspec
 from aiohttp import web
 
 import kybern
-from kybern.api import discovery
+from kybern.api import discovery, openapi_v2
 from kybern.api.errors import no_such_path
 from kybern.api.resources import Registry, Resource
 from kybern.api.schema.definitions import VERSION
@@ -24,9 +25,6 @@ from master.rest.answers import respond
 from master.rest.negotiation import accepted, wants_aggregated
 from master.rest.paths import GroupPath
 
-# openapi.v2.Document (gnostic's OpenAPIv2.proto): swagger = "2.0", info = {title: "Kybern", version: "v1"}.
-_OPENAPI_V2 = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
-_EMPTY_V2 = b"\x0a\x032.0\x12\x0c\x0a\x06Kybern\x12\x02v1"
 _YEAR = 365 * 24 * 3600
 
 
@@ -34,6 +32,10 @@ _YEAR = 365 * 24 * 3600
 class _Kept:
     body: bytes
     etag: str
+
+
+def _tagged(body: bytes) -> _Kept:
+    return _Kept(body, f'"{hashlib.sha256(body).hexdigest().upper()}"')
 
 
 class ApiDocuments:
@@ -48,6 +50,7 @@ class ApiDocuments:
         self._extensions = extensions
         self._snapshot: tuple[int, tuple[Resource, ...]] = (0, ())
         self._kept: dict[tuple[str, ...], _Kept | None] = {}
+        self._building = asyncio.Lock()
         self._version = msgspec.json.format(msgspec.json.encode(_version()), indent=2) + b"\n"
 
     def version(self, request: web.BaseRequest) -> web.Response:
@@ -93,14 +96,19 @@ class ApiDocuments:
             headers["Expires"] = formatdate(expires, usegmt=True)
         return self._respond(request, kept, headers)
 
-    def openapi_v2(self) -> web.Response:
-        """`/openapi/v2`: a document without paths.
-
-        Everything is in version 3. But kubectl asks here for kinds that it does not find there, and takes a 404 for a
-        broken server; with this it says "no matches for kind" as on any cluster.
-        """
-        headers = {"Content-Type": _OPENAPI_V2, "Cache-Control": "no-cache, private"}
-        return web.Response(body=_EMPTY_V2, headers=headers)
+    async def openapi_v2(self, request: web.BaseRequest) -> web.Response:
+        """`/openapi/v2`. It describes every kind at once, so it is made in a thread, and only when it is asked for."""
+        binary = "protobuf" in request.headers.get("Accept", "")
+        media_type = openapi_v2.MEDIA_TYPE if binary else "application/json"
+        encode = openapi_v2.to_protobuf if binary else msgspec.json.encode
+        async with self._building:
+            served, known = tuple(self._registry()), self._current()
+            kept = known.get(("v2", media_type))
+            if kept is None:
+                body = await asyncio.to_thread(lambda: encode(openapi_v2.document(served)))
+                kept = known["v2", media_type] = _tagged(body)
+        headers = {"Content-Type": media_type, "Vary": "Accept", "Cache-Control": "no-cache, private"}
+        return self._respond(request, kept, headers)
 
     def _others(self) -> list[Extension]:
         return self._extensions.all() if self._extensions is not None else []
@@ -113,21 +121,22 @@ class ApiDocuments:
         paths = msgspec.json.decode(index.body)["paths"]
         return {path: entry["serverRelativeURL"].rpartition("hash=")[2] for path, entry in paths.items()}
 
-    def _keep(self, key: tuple[str, ...], build: Callable[[Registry], Any]) -> _Kept:
-        registry = self._registry()
-        snapshot = self._extensions.generation if self._extensions is not None else 0, tuple(registry)
+    def _current(self) -> dict[tuple[str, ...], _Kept | None]:
+        """The documents that were made of what is served now."""
+        snapshot = self._extensions.generation if self._extensions is not None else 0, tuple(self._registry())
         if snapshot != self._snapshot:
-            self._snapshot = snapshot
-            self._kept.clear()
-        kept = self._kept.get(key)
+            self._snapshot, self._kept = snapshot, {}
+        return self._kept
+
+    def _keep(self, key: tuple[str, ...], build: Callable[[Registry], Any]) -> _Kept:
+        kept = self._current().get(key)
         if kept is None:
-            built = build(registry)
+            built = build(self._registry())
             if built is None:
                 # Not remembered: anybody can ask for any path.
                 raise no_such_path()
             body = built if isinstance(built, bytes) else msgspec.json.encode(built) + b"\n"
-            etag = f'"{hashlib.sha256(body).hexdigest().upper()}"'
-            kept = self._kept[key] = _Kept(body, etag)
+            kept = self._kept[key] = _tagged(body)
         return kept
 
     def _group_document(self, registry: Registry, path: GroupPath, aggregated: bool) -> dict[str, Any] | None:

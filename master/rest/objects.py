@@ -12,9 +12,9 @@ from multidict import MultiMapping
 from kybern.api import errors
 from kybern.api.protobuf import MEDIA_TYPE as PROTOBUF
 from kybern.api.resources import Resource
-from kybern.client.interface import PatchType
+from kybern.client.interface import PatchType, revision_of
 from kybern.clock import Clock
-from master.interface import Body, Deleted, Handlers, Target, User, Written
+from master.interface import Body, Deleted, Handlers, Listed, Target, User, Written
 from master.rest import options
 from master.rest.answers import Shape, respond, shape_of, show, show_list, success, warn
 from master.rest.negotiation import accepted
@@ -139,11 +139,14 @@ class Objects:
         return warn(self._deleted(call, shape, deleted, code), chosen.write.warnings)
 
     async def delete_collection(self, call: Call) -> web.StreamResponse:
-        """DELETE of a collection."""
+        """DELETE of a collection; the answer lists what was deleted, which some clients then wait for."""
+        shape = call.shape()
         selection = options.list_options(call.query)
         chosen = options.delete_options(call.query, await self._delete_body(call))
-        await self._handlers.delete_collection(call.user, call.target, selection, chosen)
-        return respond(success(call.resource, "", b"", 200))
+        deleted = await self._handlers.delete_collection(call.user, call.target, selection, chosen)
+        items = [it.document for it in deleted]
+        listed = Listed(items, max(map(revision_of, items), default=0))
+        return respond(show_list(listed, call.resource, shape, self._clock.now()), warnings=chosen.write.warnings)
 
     async def _delete_body(self, call: Call) -> Body:
         # Clients name all sorts of types for the empty bodies of their deletions.

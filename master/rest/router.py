@@ -191,7 +191,7 @@ class Router:
             return self._documents.openapi(request, path.removeprefix("/openapi/v3").strip("/"))
         if path == "/openapi/v2":
             _only_get(request)
-            return self._documents.openapi_v2()
+            return await self._documents.openapi_v2(request)
         if path == "/metrics":
             await self._handlers.visit(user, "get", path)
             return web.Response(body=self._metrics.render(), headers={"Content-Type": Metrics.media_type})
@@ -271,6 +271,7 @@ def _root() -> web.Response:
         WHY,
         "/livez",
         "/metrics",
+        "/openapi/v2",
         "/openapi/v3",
         "/readyz",
         "/ui/",

@@ -42,6 +42,11 @@ class ApiSources:
     def __init__(self, client: Client) -> None:
         self._client = client
 
+    @property
+    def client(self) -> Client:
+        """As `Sources.client`."""
+        return self._client
+
     async def config_map(self, namespace: str, name: str) -> ConfigMap | None:
         """As `Sources.config_map`."""
         try:

@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from kybern.api.types import Pod
-from kybern.api.types.pods import DownwardFile, KeyToPath, Projection, TokenProjection, Volume
+from kybern.api.types.pods import CertificateProjection, DownwardFile, KeyToPath, Projection, TokenProjection, Volume
 from kybern.clock import Clock
 from node.volumes.atomic import FileEntry
+from node.volumes.certificates import PodCertificate, trust_anchors
 from node.volumes.downward import pod_field, resource_field
 from node.volumes.interface import HostFacts, Sources, Token, VolumeError
 
@@ -48,13 +49,14 @@ class _Held:
 
 
 class FileCollector:
-    """Remembers tokens until they are due for replacement; everything else is read each time."""
+    """Remembers tokens and certificates until they are due for replacement; everything else is read each time."""
 
     def __init__(self, sources: Sources, host: HostFacts, clock: Clock) -> None:
         self._sources = sources
         self._host = host
         self._clock = clock
         self._tokens: dict[str, dict[tuple[str, str], _Held]] = {}
+        self._certificates: dict[str, dict[tuple[str, ...], PodCertificate]] = {}
 
     async def collect(self, pod: Pod, volume: Volume, owner: Owner) -> dict[str, FileEntry]:
         """The files of a volume, by relative path.
@@ -83,8 +85,9 @@ class FileCollector:
         raise VolumeError(f'volume "{volume.name}" is not made of files')
 
     def forget(self, uid: str) -> None:
-        """Drop a pod's tokens."""
+        """Drop a pod's tokens and keys."""
         self._tokens.pop(uid, None)
+        self._certificates.pop(uid, None)
 
     async def _project(
         self, pod: Pod, volume: Volume, source: Projection, mode: int, owner: Owner
@@ -102,6 +105,12 @@ class FileCollector:
             return _pick(found, named.items, mode, named.optional, owner, f'secret "{named.name}"')
         if source.downward_api is not None:
             return self._downward(pod, source.downward_api.items, mode, owner)
+        if source.cluster_trust_bundle is not None:
+            anchors = await trust_anchors(self._sources.client, source.cluster_trust_bundle)
+            return {source.cluster_trust_bundle.path: owner.entry(anchors, mode)}
+        if source.pod_certificate is not None:
+            files = await self._certificate(pod, volume.name, source.pod_certificate)
+            return {path: owner.secret_entry(data, mode) for path, data in files.items() if path}
         raise VolumeError(f'volume "{volume.name}" has a projection of a kind that this node does not know')
 
     async def _config_map(self, namespace: str, name: str, optional: bool) -> dict[str, bytes] | None:
@@ -132,6 +141,13 @@ class FileCollector:
                 raise VolumeError(f"the file {item.path!r} has neither fieldRef nor resourceFieldRef")
             files[item.path] = owner.entry(text.encode(), mode if item.mode is None else item.mode)
         return files
+
+    async def _certificate(self, pod: Pod, volume: str, wanted: CertificateProjection) -> dict[str, bytes]:
+        paths = wanted.key_path, wanted.certificate_chain_path, wanted.credential_bundle_path
+        held = self._certificates.setdefault(pod.uid, {})
+        certificate = held.setdefault((volume, *paths), PodCertificate(self._sources.client, pod, wanted))
+        issued = await certificate.current(self._clock.now())
+        return dict(zip(paths, (issued.key, issued.chain, issued.key + issued.chain), strict=True))
 
     async def _token(self, pod: Pod, volume: str, wanted: TokenProjection) -> Token:
         held = self._tokens.setdefault(pod.uid, {})

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 from kybern.api.types import ConfigMap, Pod, Secret
+from kybern.client.interface import Client
 from kybern.config.families import SecondFamily
 
 T = TypeVar("T")
@@ -54,6 +55,11 @@ class HostFacts:
 
 class Sources(Protocol):
     """Reads what volumes and variables are made from. Raises StatusError when the API does not answer."""
+
+    @property
+    def client(self) -> Client:
+        """The API itself, for certificates, which take more than one read."""
+        ...
 
     async def config_map(self, namespace: str, name: str) -> ConfigMap | None:
         """The ConfigMap; None when there is none."""

@@ -1,10 +1,16 @@
-"""The group `certificates.k8s.io`: requests for certificates, their approval and their issue."""
+"""The group `certificates.k8s.io`: requests for certificates, of users and of pods, and trust bundles."""
 
 from __future__ import annotations
 
-from kybern.api import printers
-from kybern.api.kinds.kind import STATUS, Kind, Resource, Subresource
-from kybern.api.validation import certificates
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any
+
+from kybern.api import names, printers
+from kybern.api.kinds.kind import STATUS, Document, Kind, Resource, Subresource
+from kybern.api.printers.base import NAME, NONE, Cell, Column, table
+from kybern.api.validation import certificates, pod_certificates
+from kybern.api.validation.field import same_spec
 
 CERTIFICATE_REQUESTS = Resource(
     "certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests", namespaced=False,
@@ -16,4 +22,34 @@ CERTIFICATE_REQUESTS = Resource(
     ),
 )  # fmt: skip
 
-SERVED: tuple[Resource, ...] = (CERTIFICATE_REQUESTS,)
+TRUST_BUNDLES = Resource(
+    "certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles", namespaced=False,
+    selectable_fields=("spec.signerName",),
+    definition=Kind(
+        name=names.path_segment, validate=pod_certificates.bundle, validate_change=pod_certificates.bundle_update,
+        printer=table((NAME, Column("SignerName")), lambda it, _: (it["spec"].get("signerName", NONE),)),
+    ),
+)  # fmt: skip
+
+_SHOWN = ("podName", "serviceAccountName", "nodeName", "signerName")
+
+
+def _default_lifetime(document: Document) -> None:
+    document.setdefault("spec", {}).setdefault("maxExpirationSeconds", pod_certificates.DEFAULT_SECONDS)
+
+
+def _request_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    return *(it["spec"][field] for field in _SHOWN), pod_certificates.outcome(it).get("type", "Pending")
+
+
+POD_CERTIFICATE_REQUESTS = Resource(
+    "certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests", status_isolated=True,
+    subresources=(STATUS,), selectable_fields=("spec.signerName", "spec.podName", "spec.nodeName"),
+    definition=Kind(
+        default=_default_lifetime, validate_new=pod_certificates.request, validate_change=same_spec,
+        validate_status=pod_certificates.request_status, status_annotations=False,
+        printer=table((NAME, *(Column(f[0].upper() + f[1:]) for f in _SHOWN), Column("State")), _request_row),
+    ),
+)  # fmt: skip
+
+SERVED: tuple[Resource, ...] = (CERTIFICATE_REQUESTS, POD_CERTIFICATE_REQUESTS, TRUST_BUNDLES)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 
 from kybern.api import names, printers
@@ -12,6 +13,7 @@ from kybern.api.defaults import network as network_defaults
 from kybern.api.defaults import pods as pod_defaults
 from kybern.api.kinds.kind import STATUS, Document, Kind, Part, Resource, Subresource, proxy
 from kybern.api.metadata import qos_class
+from kybern.api.printers.base import NAME, Cell, Column, table
 from kybern.api.validation import cluster, config, endpoints, network, pod_parts, pod_updates, pods, status
 
 
@@ -157,6 +159,22 @@ EVENTS = Resource(
     ),
 )  # fmt: skip
 
+# Another path to `pods/binding`.
+BINDINGS = Resource("", "v1", "Binding", "bindings", verbs=("create",), definition=Kind(validate=cluster.binding))
+
+
+def _component_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    (condition,) = it["conditions"]
+    return "Healthy" if condition["status"] == "True" else "Unhealthy", condition["message"], ""
+
+
+COMPONENT_STATUSES = Resource(
+    "", "v1", "ComponentStatus", "componentstatuses", namespaced=False, short_names=("cs",), verbs=("get", "list"),
+    computed=True, deprecation="v1 ComponentStatus is deprecated in v1.19+",
+    definition=Kind(printer=table((NAME, Column("Status"), Column("Message"), Column("Error")), _component_row)),
+)  # fmt: skip
+
 SERVED: tuple[Resource, ...] = (
-    CONFIG_MAPS, ENDPOINTS, EVENTS, NAMESPACES, NODES, PODS, SECRETS, SERVICE_ACCOUNTS, SERVICES,
+    BINDINGS, COMPONENT_STATUSES, CONFIG_MAPS, ENDPOINTS, EVENTS, NAMESPACES, NODES, PODS, SECRETS, SERVICE_ACCOUNTS,
+    SERVICES,
 )  # fmt: skip

@@ -6,16 +6,12 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
+from kybern.api import names
 from kybern.api.kinds.kind import STATUS, Causes, Document, Kind, Resource
 from kybern.api.printers.base import AGE, NAME, Cell, Column, table
-from kybern.api.validation.field import IMMUTABLE, invalid, required
+from kybern.api.validation.field import invalid, one_of, required, same_spec
 
 _GROUP = "resource.k8s.io"
-
-
-def _same_spec(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    if new.get("spec") != old.get("spec"):
-        out.append(invalid("spec", new.get("spec"), IMMUTABLE))
 
 
 def _default_requests(document: Document) -> None:
@@ -46,13 +42,13 @@ RESOURCE_CLAIMS = Resource(
     _GROUP, "v1", "ResourceClaim", "resourceclaims", status_isolated=True, delete_returns_object=True,
     subresources=(STATUS,),
     definition=Kind(
-        default=_default_requests, validate_change=_same_spec, status_annotations=False,
+        default=_default_requests, validate_change=same_spec, status_annotations=False,
         printer=table((NAME, Column("State"), AGE), _claim_row),
     ),
 )  # fmt: skip
 RESOURCE_CLAIM_TEMPLATES = Resource(
     _GROUP, "v1", "ResourceClaimTemplate", "resourceclaimtemplates", delete_returns_object=True,
-    definition=Kind(default=_default_requests, validate_change=_same_spec),
+    definition=Kind(default=_default_requests, validate_change=same_spec),
 )  # fmt: skip
 
 
@@ -74,4 +70,30 @@ RESOURCE_SLICES = Resource(
     ),
 )  # fmt: skip
 
-SERVED: tuple[Resource, ...] = (DEVICE_CLASSES, RESOURCE_CLAIM_TEMPLATES, RESOURCE_CLAIMS, RESOURCE_SLICES)
+
+def _taint_rule(document: Mapping[str, Any], out: Causes) -> None:
+    taint = (document.get("spec") or {}).get("taint") or {}
+    for field, rule in (("key", names.qualified), ("value", names.label_value)):
+        out += [invalid(f"spec.taint.{field}", taint.get(field, ""), text) for text in rule(taint.get(field, ""))]
+    one_of("spec.taint.effect", taint.get("effect"), frozenset({"None", "NoSchedule", "NoExecute"}), out)
+
+
+def _taint_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    return tuple(it["spec"]["taint"].get(field, "") for field in ("key", "value", "effect"))
+
+
+DEVICE_TAINT_RULES = Resource(
+    _GROUP, "v1", "DeviceTaintRule", "devicetaintrules", namespaced=False, status_isolated=True, has_generation=True,
+    delete_returns_object=True, subresources=(STATUS,),
+    definition=Kind(
+        validate=_taint_rule, printer=table((NAME, Column("Key"), Column("Value"), Column("Effect"), AGE), _taint_row)
+    ),
+)  # fmt: skip
+
+SERVED: tuple[Resource, ...] = (
+    DEVICE_CLASSES,
+    DEVICE_TAINT_RULES,
+    RESOURCE_CLAIM_TEMPLATES,
+    RESOURCE_CLAIMS,
+    RESOURCE_SLICES,
+)

@@ -383,6 +383,28 @@ class DownwardProjection(View):
     items: tuple[DownwardFile, ...] = ()
 
 
+class TrustBundleProjection(View):
+    """A file with the certificates of a ClusterTrustBundle by name, or of a signer's by label."""
+
+    path: str = ""
+    name: str = ""
+    signer_name: str = ""
+    label_selector: dict[str, Any] | None = None
+    optional: bool = False
+
+
+class CertificateProjection(View):
+    """Files with a key that the node makes for the pod, and the certificate that a signer issues for it."""
+
+    signer_name: str = ""
+    key_type: str = ""
+    max_expiration_seconds: int | None = None
+    user_annotations: dict[str, str] = {}
+    credential_bundle_path: str = ""
+    key_path: str = ""
+    certificate_chain_path: str = ""
+
+
 class Projection(View):
     """One source of a projected volume; one of the fields is set."""
 
@@ -390,6 +412,8 @@ class Projection(View):
     config_map: NamedProjection | None = None
     secret: NamedProjection | None = None
     downward_api: DownwardProjection | None = msgspec.field(default=None, name="downwardAPI")
+    cluster_trust_bundle: TrustBundleProjection | None = None
+    pod_certificate: CertificateProjection | None = None
 
 
 class ProjectedSource(View):

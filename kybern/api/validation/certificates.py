@@ -26,7 +26,7 @@ _SHORTEST = 600
 def request(document: Mapping[str, Any], out: Causes) -> None:
     """Complain about a CertificateSigningRequest."""
     spec = document.get("spec") or {}
-    _signer(spec.get("signerName") or "", out)
+    signer(spec.get("signerName") or "", "spec.signerName", out)
     try:
         parsed(spec)
     except ValueError as error:
@@ -62,8 +62,8 @@ def parsed(spec: Mapping[str, Any]) -> x509.CertificateSigningRequest:
     return found
 
 
-def _signer(name: str, out: Causes) -> None:
-    path = "spec.signerName"
+def signer(name: str, path: str, out: Causes) -> None:
+    """Complain about the name of a signer."""
     domain, slash, rest = name.partition("/")
     if not name:
         out.append(required(path))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
@@ -79,3 +79,9 @@ def one_of(path: str, value: Any, supported: frozenset[str], out: Causes, *, nee
             out.append(required(path))
     elif value not in supported:
         out.append(not_supported(path, value, supported))
+
+
+def same_spec(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
+    """Complain about any change of an object's spec."""
+    if new.get("spec") != old.get("spec"):
+        out.append(invalid("spec", new.get("spec"), IMMUTABLE))

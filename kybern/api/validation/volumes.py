@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from kybern.api import names, quantity
+from kybern.api.validation import certificates, pod_certificates, selectors
 from kybern.api.validation.containers import relative_path, validate_field_reference, validate_source
 from kybern.api.validation.field import (
     Causes,
@@ -14,6 +15,7 @@ from kybern.api.validation.field import (
     in_range,
     invalid,
     not_supported,
+    one_of,
     required,
 )
 
@@ -163,6 +165,10 @@ def _projection(kind: str, source: Mapping[str, Any], path: str, out: Causes) ->
             _items(source, path, out)
         case "downwardAPI":
             _downward_items(source, path, out)
+        case "clusterTrustBundle":
+            _trust_bundle(source, path, out)
+        case "podCertificate":
+            _pod_certificate(source, path, out)
         case "serviceAccountToken":
             seconds = source.get("expirationSeconds", _LEAST_TOKEN_SECONDS)
             if seconds < _LEAST_TOKEN_SECONDS:
@@ -177,6 +183,34 @@ def _projection(kind: str, source: Mapping[str, Any], path: str, out: Causes) ->
                 out.append(required(f"{path}.path"))
             else:
                 relative_path(source["path"], f"{path}.path", out)
+
+
+def _trust_bundle(source: Mapping[str, Any], path: str, out: Causes) -> None:
+    if source.get("name"):
+        others = (field for field in ("signerName", "labelSelector") if field in source)
+        out += [forbidden(f"{path}.{field}", "may not be set together with name") for field in others]
+    elif source.get("signerName"):
+        certificates.signer(source["signerName"], f"{path}.signerName", out)
+        selectors.validate(source.get("labelSelector"), f"{path}.labelSelector", out)
+    else:
+        out.append(required(path, "either name or signerName must be specified"))
+    _file_paths(source, ("path",), path, out)
+
+
+def _pod_certificate(source: Mapping[str, Any], path: str, out: Causes) -> None:
+    pod_certificates.terms(source, "userAnnotations", path, out)
+    one_of(f"{path}.keyType", source.get("keyType"), pod_certificates.KEY_TYPES, out)
+    _file_paths(source, ("credentialBundlePath", "keyPath", "certificateChainPath"), path, out)
+
+
+def _file_paths(source: Mapping[str, Any], fields: tuple[str, ...], path: str, out: Causes) -> None:
+    given = [field for field in fields if source.get(field)]
+    if not given:
+        out.append(required(path, f"specify {' or '.join(fields)}"))
+    for index, field in enumerate(given):
+        relative_path(source[field], f"{path}.{field}", out)
+        if any(source[earlier] == source[field] for earlier in given[:index]):
+            out.append(invalid(f"{path}.{field}", source[field], "conflicting duplicate paths"))
 
 
 def _claim(source: Mapping[str, Any], path: str, out: Causes) -> None:

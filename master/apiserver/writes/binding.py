@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from kybern.api import errors, resources
+from kybern.api.kinds.core import BINDINGS
 from kybern.api.managed_fields import track_update
 from kybern.api.metadata import copy_json
-from kybern.api.resources import Kind, Resource
 from kybern.api.schema import load, load_kind
-from kybern.api.validation import cluster, validate
+from kybern.api.validation import validate
 from kybern.clock import rfc3339
 from master.apiserver.machinery import Machinery
 from master.apiserver.writes import bodies
@@ -19,8 +19,6 @@ from master.apiserver.writes.updating import check_preconditions
 from master.interface import Body, Target, User, WriteOptions, Written
 
 Document = dict[str, Any]
-
-BINDING = Resource("", "v1", "Binding", "bindings", definition=Kind(validate=cluster.binding))
 
 
 class Binder:
@@ -34,11 +32,11 @@ class Binder:
         """Bind the pod that `target` names to the node that the Binding names; answers with the pod."""
         binding, complaints = bodies.read(body)
         binding.setdefault("metadata", {}).setdefault("name", target.name)
-        warnings = bodies.conform(BINDING, load_kind("", "v1", "Binding"), binding, options, complaints)
+        warnings = bodies.conform(BINDINGS, load_kind("", "v1", "Binding"), binding, options, complaints)
         bodies.check_name(target, binding)
-        causes = validate(BINDING, {**binding, "metadata": {"name": target.name, "namespace": target.namespace}}, None)
+        causes = validate(BINDINGS, {**binding, "metadata": {"name": target.name, "namespace": target.namespace}}, None)
         if causes:
-            raise errors.invalid(BINDING.kind, BINDING.group, target.name, causes)
+            raise errors.invalid(BINDINGS.kind, BINDINGS.group, target.name, causes)
 
         async def transform(old: Document) -> Next:
             check_preconditions(target, binding["metadata"], old["metadata"])

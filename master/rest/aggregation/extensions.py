@@ -238,16 +238,23 @@ class Extensions:
         Raises:
             StatusError: 404 when no extension server answers for it; another one when that fails.
         """
+        return await self._ask(self._behind(path), path, user)
+
+    async def delete(self, user: User, path: str) -> None:
+        """As `get`, for a DELETE."""
+        await self._ask(self._behind(path), path, user, "DELETE")
+
+    def _behind(self, path: str) -> Extension:
         _, _, group, version, *_ = [*path.split("/"), "", "", ""]
         extension = self.of(group, version)
         if extension is None:
             raise no_such_path()
-        return await self._ask(extension, path, user)
+        return extension
 
-    async def _ask(self, extension: Extension, path: str, user: User = _ASKING) -> bytes:
+    async def _ask(self, extension: Extension, path: str, user: User = _ASKING, method: str = "GET") -> bytes:
         try:
             async with asyncio.timeout(_ANSWER_SECONDS):
-                return await self._way.ask(extension.spec, user, path)
+                return await self._way.ask(extension.spec, user, path, method)
         except TimeoutError:
             text = f"no answer within {_ANSWER_SECONDS:g} s"
             raise StatusError(504, Reason.TIMEOUT, text) from None

@@ -48,8 +48,8 @@ class Way:
         self._tls = tls
         self._contexts: dict[tuple[str, bool, Stamp], ssl.SSLContext] = {}
 
-    async def ask(self, spec: Spec, user: User, path: str) -> bytes:
-        """The body of the answer to a GET.
+    async def ask(self, spec: Spec, user: User, path: str, method: str = "GET") -> bytes:
+        """The body of the answer to a request that has none.
 
         Raises:
             StatusError: when it is no success; whatever a lost connection raises.
@@ -63,14 +63,14 @@ class Way:
             aiohttp.ClientSession(
                 connector=OneConnection(wire, context, host), cookie_jar=aiohttp.DummyCookieJar()
             ) as session,
-            session.get(url, headers=headers, allow_redirects=False) as answer,
+            session.request(method, url, headers=headers, allow_redirects=False) as answer,
         ):
             body = bytearray()
             async for piece in answer.content.iter_any():
                 body += piece
                 if len(body) > _MOST_ANSWER:
                     raise unavailable(f"its answer is longer than {_MOST_ANSWER >> 20} MiB")
-            if answer.status != 200:
+            if answer.status not in (200, 202, 204):
                 raise unavailable(f"it answers {answer.status}: {bytes(body[:200]).decode(errors='replace')}")
             return bytes(body)
 

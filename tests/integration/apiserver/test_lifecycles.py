@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import base64
 from typing import Any
 
 import pytest
 
+from kybern import pki
 from kybern.api import resources
 from kybern.api.kinds.kind import Resource
 from kybern.api.metadata import copy_json
 from master.interface import DeleteOptions, ListOptions, Target
+from node.volumes.certificates import new_key
 from tests.integration.apiserver.api import ADMIN, Api
 
 LABELS = {"matchLabels": {"app": "web"}}
 CONTAINERS = [{"name": "c", "image": "i"}]
 TEMPLATE = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": CONTAINERS}}
+WEB = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}
 ONCE = {"spec": {"containers": CONTAINERS, "restartPolicy": "Never"}}
 WORKLOAD = {"spec": {"selector": LABELS, "template": TEMPLATE}}
 RULE = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["CREATE"]}
@@ -67,7 +71,7 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
     "Deployment": WORKLOAD,
     "ReplicaSet": WORKLOAD,
     "StatefulSet": {"spec": {**WORKLOAD["spec"], "serviceName": "web"}},
-    "HorizontalPodAutoscaler": {"spec": {"maxReplicas": 3, "scaleTargetRef": {"kind": "Deployment", "name": "web"}}},
+    "HorizontalPodAutoscaler": {"spec": {"maxReplicas": 3, "scaleTargetRef": WEB}},
     "CronJob": {"spec": {"schedule": "@daily", "jobTemplate": {"spec": {"template": ONCE}}}},
     "Job": {"spec": {"template": ONCE}},
     "ResourceClaimTemplate": {"spec": DEVICES},
@@ -91,6 +95,15 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
     "ClusterRole": ROLE,
     "RoleBinding": bound("ClusterRole"),
     "ClusterRoleBinding": bound("ClusterRole"),
+    "ClusterTrustBundle": {"spec": {"trustBundle": pki.new_authority("ca", pki.utc_now()).cert_pem.decode()}},
+    "PodCertificateRequest": {
+        "spec": {
+            "signerName": "mesh.example/pods", "stubPKCS10Request": base64.b64encode(new_key("ED25519")[1]).decode(),
+            **{f"{kind}{part}": "a" for kind in ("pod", "serviceAccount", "node") for part in ("Name", "UID")},
+        }
+    },
+    "DeviceTaintRule": {"spec": {"taint": {"key": "broken", "effect": "NoSchedule"}}},
+    "StorageVersionMigration": {"spec": {"resource": {"group": "shop.example", "resource": "ones"}}},
     "CSIDriver": {"spec": {}},
     "PriorityClass": {"value": 1},
     "RuntimeClass": {"handler": "runc"},

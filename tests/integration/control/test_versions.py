@@ -10,11 +10,13 @@ import pytest
 
 from kybern.api.errors import StatusError
 from kybern.api.kinds.admission import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
+from kybern.api.kinds.migration import MIGRATIONS
 from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS, Resource
 from kybern.client.interface import EventType
 from kybern.clock import run_virtual
 from tests.integration.apiserver.api import Api, Document, read
 from tests.integration.control.served import ServedWorld, serving
+from tests.integration.control.test_custom_resources import conditions
 from tests.integration.control.test_webhooks import answers, hook, register
 
 GROUP, NAME = "shop.example", "boxes.shop.example"
@@ -139,5 +141,21 @@ def test_a_stricter_schema_applies_to_what_changes() -> None:
             assert changed["spec"] == {"size": 9, "ports": [443]}
             with pytest.raises(StatusError, match="less than or equal to 5"):
                 await shop.patch(v1, "a", box(size=8))
+
+    run_virtual(main())
+
+
+def test_a_migration_rewrites_what_is_stored() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            (v1,) = await shop.define(version("v1", True, size=NUMBER))
+            await shop.create(v1, box(size=1))
+            await shop.define(version("v1", False, size=NUMBER), version("v2", True, litres=NUMBER))
+            await shop.create(MIGRATIONS, box("secrets", resource={"group": "", "resource": "secrets"}))
+            await shop.create(MIGRATIONS, box("boxes", resource={"group": GROUP, "resource": "boxes"}))
+            await shop.world.until(lambda: conditions(shop.world, "boxes", MIGRATIONS) == {"Succeeded": "True"})
+            assert [it["spec"] for it in shop.world.client.all(v1)] == [{"litres": 1}]
+            assert (await shop.get(CUSTOM_RESOURCE_DEFINITIONS, NAME))["status"]["storedVersions"] == ["v2"]
+            await shop.world.until(lambda: conditions(shop.world, "secrets", MIGRATIONS) == {"Failed": "True"})
 
     run_virtual(main())

@@ -9,6 +9,7 @@ import json
 import ssl
 from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,12 +22,16 @@ from kybern import pki
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.registration import API_SERVICES
+from kybern.client.controller import ControllerContext
+from kybern.client.informer import Informers
 from kybern.client.memory_store import MemoryStore
 from master.apiserver.bootstrap import Bootstrap
 from master.apiserver.front_proxy import TrustedProxy
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
+from master.controllers.namespaces import NamespaceController
+from master.rest.aggregation.sweeping import sweep
 from master.rest.server import RestServer
 from tests.integration.rest.agent import FakeAgent, start_agent
 from tests.integration.rest.serving import Served, make_config, tls
@@ -37,7 +42,7 @@ AUTHORITY = pki.new_authority("extensions", NOW)
 GROUP = "tastes.example.com"
 BASE = f"/apis/{GROUP}/v1"
 RESOURCES = [
-    {"name": "fruits", "kind": "Fruit", "namespaced": True, "verbs": ["get", "list", "watch"], "shortNames": ["fr"]},
+    {"name": "fruits", "kind": "Fruit", "namespaced": True, "verbs": ["get", "list", "delete"], "shortNames": ["fr"]},
     {"name": "fruits/peel", "kind": "Peel", "namespaced": True, "verbs": ["create"]},
 ]
 
@@ -47,6 +52,8 @@ class Extension:
 
     def __init__(self) -> None:
         self.certificates: set[str] = set()
+        # What it stores in the namespace `bowl`, with finalizers.
+        self.bowl: dict[str, list[str]] = {"kiwi": [], "plum": ["stone"]}
 
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
         assert request.transport is not None
@@ -60,6 +67,12 @@ class Extension:
                 return web.json_response({"paths": {BASE.strip("/"): where}})
             case "/openapi/v3/apis/tastes.example.com/v1":
                 return web.json_response({"openapi": "3.0.0", "components": {"schemas": {"Fruit": {}}}})
+        if request.path.startswith(f"{BASE}/namespaces/bowl/fruits"):
+            if request.method == "DELETE" and not self.bowl[request.url.name]:
+                del self.bowl[request.url.name]
+            return web.json_response(
+                {"items": [{"metadata": {"name": n, "finalizers": f}} for n, f in self.bowl.items()]}
+            )
         if request.query.get("watch"):
             stream = web.StreamResponse(headers={"Content-Type": "application/json"})
             await stream.prepare(request)
@@ -272,3 +285,32 @@ async def test_the_autoscaler_asks_in_its_own_name(world: World) -> None:
     )
     assert answer["path"] == f"{BASE}/namespaces/team/pods/*/hits?labelSelector=a%3Db"
     assert ["X-Remote-User", "system:serviceaccount:kube-system:horizontal-pod-autoscaler"] in answer["headers"]
+
+
+async def test_its_objects_go_with_their_namespace(world: World) -> None:
+    assert world.served.server.extensions is not None
+    await world.register()
+    await world.register(group="custom.metrics.k8s.io")
+    await world.condition("EndpointsNotFound")
+    await world.client.create(resources.NAMESPACES, {"metadata": {"name": "bowl"}})
+    await world.client.delete(resources.NAMESPACES, "bowl")
+    context = ControllerContext(world.client, Informers(world.client))
+    controller = NamespaceController(context, sweep=partial(sweep, world.served.server.extensions))
+
+    async def namespaces_say(text: str, *, present: bool = True) -> None:
+        while True:
+            if (text in json.dumps(await world.get("/api/v1/namespaces"))) == present:
+                return
+            await asyncio.sleep(0.1)
+
+    async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+        tasks = [group.create_task(context.informers.run()), group.create_task(controller.run())]
+        await namespaces_say(f"APIService v1.{GROUP} does not answer")
+        await world.expose()
+        await namespaces_say("stone in 1 resource instances")
+        world.extension.bowl["plum"].clear()
+        # The metrics server, which never answers, does not hold it up.
+        await namespaces_say("bowl", present=False)
+        assert world.extension.bowl == {}
+        for task in tasks:
+            task.cancel()

@@ -274,7 +274,7 @@ async def test_what_deletions_answer_with(handlers: DoubleHandlers, served: Serv
         async with session.delete("/api/v1/namespaces/default/pods/p?gracePeriodSeconds=0") as response:
             assert (response.status, (await response.json())["kind"]) == (200, "Pod")
         async with session.delete(f"{MAPS}?labelSelector=l=held") as response:
-            assert (await response.json())["status"] == "Success"
+            assert (await response.json())["kind"] == "ConfigMapList"
         wrong = {"preconditions": {"uid": "other"}}
         async with session.delete("/api/v1/namespaces/ns", json=wrong) as response:
             assert response.status == 409

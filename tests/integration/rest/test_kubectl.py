@@ -337,3 +337,22 @@ async def test_proxy_serves_the_api(cluster: Cluster, tmp_path: Path) -> None:
         finally:
             process.terminate()
             await process.wait()
+
+
+async def test_what_older_clients_ask_for(cluster: Cluster) -> None:
+    kubectl = cluster.kubectl
+    assert "imagePullPolicy\t<string>" in await kubectl("explain", "pod.spec.containers", "-o=plaintext-openapiv2")
+    health = await kubectl.run("get", "componentstatuses", "--no-headers")
+    assert [line.split()[1] for line in health.out.splitlines()] == ["Unhealthy", "Healthy", "Unhealthy"]
+    assert "deprecated" in health.err
+    await cluster.api.create(resources.PODS, pod("p"))
+    async with kubectl.served.session() as session:
+        async with session.get("/openapi/v2") as response:
+            assert "io.k8s.api.core.v1.Pod" in (await response.json())["definitions"]
+        binding = {"metadata": {"name": "p"}, "target": {"name": "n1"}}
+        async with session.post("/api/v1/namespaces/default/bindings", json=binding) as response:
+            assert response.status == 201
+        async with session.get("/api/v1/watch/namespaces/default/pods/p") as response:
+            assert json.loads(await response.content.readline())["object"]["spec"]["nodeName"] == "n1"
+        async with session.delete("/api/v1/namespaces/default/pods") as response:
+            assert [it["metadata"]["name"] for it in (await response.json())["items"]] == ["p"]

@@ -26,16 +26,16 @@ READ, WRITE = ("get", "list", "watch"), ("create", "update", "patch", "delete", 
 UNSEEN = {
     "secrets", "roles.rbac.authorization.k8s.io", "rolebindings.rbac.authorization.k8s.io",
     # No role for people mentions these.
-    "podtemplates", "csistoragecapacities.storage.k8s.io", "events.events.k8s.io",
+    "podtemplates", "csistoragecapacities.storage.k8s.io",
     "localsubjectaccessreviews.authorization.k8s.io", "leases.coordination.k8s.io",
-    "podgroups.scheduling.k8s.io",
+    "podcertificaterequests.certificates.k8s.io",
 }  # fmt: skip
 # `edit` reads and writes these besides what `view` reads.
 EDITED = {"secrets", "leases.coordination.k8s.io"}
 # "It does not allow write access to resource quota or to the namespace itself", nor to where Services lead.
 KEPT = {
     "limitranges", "resourcequotas", "namespaces", "endpoints", "endpointslices.discovery.k8s.io",
-    "controllerrevisions.apps",
+    "controllerrevisions.apps", "bindings",
 }  # fmt: skip
 GIVEN_ON = {"roles.rbac.authorization.k8s.io", "rolebindings.rbac.authorization.k8s.io"}
 
@@ -57,6 +57,11 @@ class Feed:
 
 @pytest.fixture(scope="module")
 def authorizer() -> RoleAuthorizer:
+    return default_authorizer()
+
+
+def default_authorizer() -> RoleAuthorizer:
+    """Each default cluster role is bound to a user of its name, in the namespace `team`."""
     feed = Feed()
     result = RoleAuthorizer(feed)  # type: ignore[arg-type]
     objects = list(standard())
@@ -84,7 +89,7 @@ def expected(role: str, verb: str, resource: Resource) -> bool:
     name = resource.qualified
     if role == "cluster-admin":
         return True
-    if resource.computed:
+    if resource.group == "metrics.k8s.io":
         # As metrics-server's manifest has it.
         return verb in READ
     if not resource.namespaced and name != "namespaces":

@@ -40,6 +40,8 @@ def test_references_are_expanded(text: str, expected: str) -> None:
 
 
 class Sources:
+    client: Any = None
+
     async def config_map(self, namespace: str, name: str) -> ConfigMap | None:
         return msgspec.convert({"data": {"k": "v", "other": "w"}}, ConfigMap) if name == "c" else None
 

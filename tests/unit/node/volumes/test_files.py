@@ -34,6 +34,8 @@ class Sources:
         self.away = False
         self.clock = Clock()
 
+    client: Any = None
+
     async def config_map(self, namespace: str, name: str) -> ConfigMap | None:
         self._reach()
         return msgspec.convert(self.config[name], ConfigMap) if name in self.config else None

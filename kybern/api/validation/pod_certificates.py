@@ -1,0 +1,177 @@
+"""Rules for trust bundles and for requests of pods' certificates."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Any
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+
+from kybern.api import names
+from kybern.api.validation import metadata
+from kybern.api.validation.certificates import signer
+from kybern.api.validation.field import (
+    IMMUTABLE,
+    Causes,
+    forbidden,
+    in_range,
+    invalid,
+    not_supported,
+    one_of,
+    required,
+    too_long,
+)
+
+KEY_TYPES = frozenset({"RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"})
+OUTCOMES = ("Issued", "Denied", "Failed")
+DEFAULT_SECONDS = 24 * 3600
+_SHORTEST, _LONGEST = 3600, 91 * 24 * 3600
+_MOST_BYTES = 1024 * 1024
+# How far from both ends of a certificate's life its renewal must begin.
+_MARGIN = timedelta(minutes=10)
+_ISSUED = ("certificateChain", "notBefore", "beginRefreshAt", "notAfter")
+_BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]*-----END CERTIFICATE-----")
+
+
+def certificates(text: str) -> list[x509.Certificate]:
+    """The certificates in a PEM text; what stands between its blocks is ignored.
+
+    Raises:
+        ValueError: when there are none, or there is any other block, such as a private key.
+    """
+    blocks = _BLOCK.findall(text)
+    if not blocks or len(blocks) != text.count("-----BEGIN "):
+        raise ValueError("must consist of one or more PEM blocks of type CERTIFICATE, without headers")
+    try:
+        return [x509.load_pem_x509_certificate(block.encode()) for block in blocks]
+    except (ValueError, x509.InvalidVersion) as error:
+        raise ValueError("has a block that is not an X.509 certificate") from error
+
+
+def _is_authority(certificate: x509.Certificate) -> bool:
+    try:
+        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return False
+
+
+def bundle(document: Mapping[str, Any], out: Causes) -> None:
+    """Complain about a ClusterTrustBundle."""
+    spec, name = document.get("spec") or {}, document["metadata"].get("name", "")
+    prefix = ""
+    if spec.get("signerName"):
+        signer(spec["signerName"], "spec.signerName", out)
+        prefix = spec["signerName"].replace("/", ":") + ":"
+    wrong = names.subdomain(name[len(prefix) :]) if name.startswith(prefix) else [f"must begin with {prefix}"]
+    out += [invalid("metadata.name", name, text) for text in wrong]
+    path, text = "spec.trustBundle", spec.get("trustBundle") or ""
+    if len(text) > _MOST_BYTES:
+        out.append(too_long(path, _MOST_BYTES))
+        return
+    try:
+        anchors = certificates(text)
+    except ValueError as error:
+        out.append(invalid(path, "<value omitted>", str(error)))
+        return
+    if not all(map(_is_authority, anchors)):
+        out.append(invalid(path, "<value omitted>", "every certificate must have the CA bit set"))
+    if len(set(anchors)) != len(anchors):
+        out.append(invalid(path, "<value omitted>", "must not hold a certificate twice"))
+
+
+def bundle_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
+    """Complain about a bundle that goes to another signer."""
+    after, before = ((it.get("spec") or {}).get("signerName", "") for it in (new, old))
+    if after != before:
+        out.append(invalid("spec.signerName", after, IMMUTABLE))
+
+
+def terms(asked: Mapping[str, Any], annotations: str, path: str, out: Causes) -> None:
+    """Complain about what a request takes over from a pod's volume; `annotations` is their field there."""
+    signer(asked.get("signerName") or "", f"{path}.signerName", out)
+    seconds = asked.get("maxExpirationSeconds", DEFAULT_SECONDS)
+    in_range(f"{path}.maxExpirationSeconds", seconds, _SHORTEST, _LONGEST, out)
+    path, values = f"{path}.{annotations}", asked.get(annotations) or {}
+    metadata.validate_annotations(values, path, out)
+    out += [invalid(path, key, "must be a domain-prefixed key") for key in values if "/" not in key]
+
+
+def _public_key(spec: Mapping[str, Any]) -> CertificatePublicKeyTypes | None:
+    """The key of a request that is signed with it."""
+    try:
+        stub = x509.load_der_x509_csr(base64.b64decode(spec.get("stubPKCS10Request") or ""))
+        return stub.public_key() if stub.is_signature_valid else None
+    except Exception:
+        return None
+
+
+def _key_type(key: CertificatePublicKeyTypes) -> str:
+    if isinstance(key, rsa.RSAPublicKey):
+        return f"RSA{key.key_size}"
+    if isinstance(key, ec.EllipticCurvePublicKey):
+        return f"ECDSAP{key.key_size}" if key.curve.name == f"secp{key.key_size}r1" else key.curve.name
+    return "ED25519" if isinstance(key, ed25519.Ed25519PublicKey) else type(key).__name__
+
+
+def request(document: Mapping[str, Any], out: Causes) -> None:
+    """Complain about a new PodCertificateRequest."""
+    spec = document.get("spec") or {}
+    terms(spec, "unverifiedUserAnnotations", "spec", out)
+    fields = (f"{kind}{part}" for kind in ("pod", "serviceAccount", "node") for part in ("Name", "UID"))
+    out += [required(f"spec.{field}") for field in fields if not spec.get(field)]
+    path, key = "spec.stubPKCS10Request", _public_key(spec)
+    if key is None:
+        out.append(invalid(path, "<request>", "must be a PKCS#10 request in DER, signed with its key"))
+    else:
+        one_of(path, _key_type(key), KEY_TYPES, out)
+
+
+def outcome(document: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The condition with which a signer has answered; empty while it has not."""
+    conditions = (document.get("status") or {}).get("conditions") or ()
+    return next((c for c in conditions if c.get("type") in OUTCOMES), {})
+
+
+def request_status(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
+    """Complain about a second answer, and about a certificate that is not what was asked for."""
+    status = new.get("status") or {}
+    if outcome(old):
+        if status != old["status"]:
+            out.append(forbidden("status", "is immutable once the request is issued, denied or failed"))
+        return
+    answers = [c for c in status.get("conditions") or () if c.get("type") in OUTCOMES]
+    if len(answers) > 1:
+        out.append(forbidden("status.conditions", "may have only one of Issued, Denied and Failed"))
+    out += [not_supported("status.conditions", c.get("status"), ["True"]) for c in answers if c.get("status") != "True"]
+    if outcome(new).get("type") != "Issued":
+        out += [forbidden(f"status.{f}", "may only be set with the condition Issued") for f in _ISSUED if f in status]
+    elif missing := [required(f"status.{f}") for f in _ISSUED if not status.get(f)]:
+        out += missing
+    else:
+        _issued(new["spec"], status, out)
+
+
+def _issued(spec: Mapping[str, Any], status: Mapping[str, Any], out: Causes) -> None:
+    path = "status.certificateChain"
+    try:
+        leaf = certificates(status["certificateChain"])[0]
+    except ValueError as error:
+        out.append(invalid(path, "<value omitted>", str(error)))
+        return
+    if leaf.public_key() != _public_key(spec):
+        out.append(invalid(path, "<value omitted>", "the first certificate must be for the requested key"))
+    begin, end, most = leaf.not_valid_before_utc, leaf.not_valid_after_utc, spec["maxExpirationSeconds"]
+    if not _SHORTEST <= (end - begin).total_seconds() <= most:
+        out.append(invalid(path, "<value omitted>", f"must be valid for {_SHORTEST} to {most} seconds"))
+    for field, moment in (("notBefore", begin), ("notAfter", end)):
+        if datetime.fromisoformat(status[field]) != moment:
+            out.append(invalid(f"status.{field}", status[field], "must be that of the first certificate"))
+    refresh = datetime.fromisoformat(status["beginRefreshAt"])
+    if min(refresh - begin, end - refresh) < _MARGIN:
+        text = "must be at least 10 minutes after notBefore and before notAfter"
+        out.append(invalid("status.beginRefreshAt", status["beginRefreshAt"], text))

@@ -1,6 +1,6 @@
 """Installs the programs of the system that are missing. Needs nothing but Python's own library: it runs first of all.
 
-python3 lab/system.py run|test
+python3 lab/system.py run|test|emulation
 """
 
 from __future__ import annotations
@@ -37,11 +37,25 @@ PACKAGES: dict[str, dict[str, str]] = {
         "wg": "wireguard-tools",
         "wireguard-go": "wireguard-go",
         "rsync": "rsync",
+        "curl": "curl",
         "systemd-analyze": "systemd",
         "systemd-nspawn": "systemd-container",
         "sshd": "openssh-server",
         "vagrant": "vagrant vagrant-libvirt",
         "chromium": "chromium",
+    },
+    # For vagrant/emulate.sh.
+    "emulation": {
+        "vagrant": "vagrant vagrant-libvirt",
+        "libvirtd": "libvirt-daemon-system",
+        "qemu-system-x86_64": "qemu-system-x86",
+        "qemu-img": "qemu-utils",
+        "dnsmasq": "dnsmasq-base",
+        "mmdebstrap": "mmdebstrap",
+        "mkfs.ext4": "e2fsprogs",
+        "rsync": "rsync",
+        "curl": "curl",
+        "ip": "iproute2",
     },
 }
 # Where programs are that are not on everybody's path; the last folder has network plugins.
@@ -56,7 +70,7 @@ def missing(purposes: list[str]) -> list[str]:
     wanted = {program: package for p in purposes for program, package in PACKAGES[p].items()}
     absent = (packages for program, packages in wanted.items() if shutil.which(program, path=path) is None)
     found = {package for packages in absent for package in packages.split()}
-    if "run" in purposes and not _has_venv():
+    if {"run", "emulation"} & set(purposes) and not _has_venv():
         found.add("python3-venv")
     return sorted(found)
 

@@ -1,5 +1,6 @@
 // Is it all right? Judges of objects and table rows: pure functions that give {tone, word, why?}.
 // Tones: "good", "busy" (on its way), "bad", "idle" (nothing is expected of it).
+// `working`: busy as it should be, for however long, like a Job whose pods run.
 
 const PASSING = /^(Pending|ContainerCreating|PodInitializing|Terminating|Init:\d|SchedulingGated|NotReady)/;
 const ENDED = /^(Completed|Succeeded)$/;
@@ -72,7 +73,7 @@ function judgeJob(job) {
   const failed = condition(job, "Failed");
   if (failed?.status === "True") return { tone: "bad", word: "Failed", why: failed.message };
   if (condition(job, "Complete")?.status === "True") return { tone: "idle", word: "Complete" };
-  return job.spec.suspend ? { tone: "idle", word: "Suspended" } : { tone: "busy", word: "Running" };
+  return job.spec.suspend ? { tone: "idle", word: "Suspended" } : { tone: "busy", word: "Running", working: job.status?.ready > 0 };
 }
 
 const fits = (wanted, labels) => Object.entries(wanted).every(([key, value]) => labels[key] === value);
@@ -111,7 +112,7 @@ export function judgeClaim({ spec, status }, classes = null) {
 
 function judgeCronJob({ spec, status = {} }) {
   if (spec.suspend) return { tone: "idle", word: "Suspended" };
-  return status.active?.length ? { tone: "busy", word: "Running" } : { tone: "good", word: "Scheduled" };
+  return status.active?.length ? { tone: "busy", word: "Running", working: true } : { tone: "good", word: "Scheduled" };
 }
 
 const WORDS = {

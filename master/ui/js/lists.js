@@ -158,6 +158,11 @@ function leave(key, list) {
   }, LINGER);
 }
 
+/** Load every list again: its watch may be dead without knowing it. */
+export function refreshAll() {
+  for (const list of open.values()) list.start();
+}
+
 /** End every list: another user sees other things. */
 export function closeAll() {
   for (const list of open.values()) list.stop();

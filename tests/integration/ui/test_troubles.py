@@ -1,11 +1,15 @@
-"""A new user with five broken applications, who has the dashboard alone."""
+"""What the overview says when something is wrong: five broken applications, a lost master, a revoked token."""
 
 from __future__ import annotations
+
+import asyncio
+import re
 
 import pytest
 from playwright.async_api import Route, expect
 
-from tests.integration.ui.cluster import Shown
+from kybern.api import resources
+from tests.integration.ui.cluster import Shown, token
 from tests.integration.ui.conftest import PATIENCE, Opened
 from tests.integration.ui.faults import FAULTS, NAMESPACE
 
@@ -47,3 +51,57 @@ async def test_the_page_of_the_broken_thing_says_the_same(browse: Opened, cluste
         await page.locator(".problems").get_by_role("link", name=name, exact=True).click()
         for text in texts:
             await expect(page.get_by_role("region", name="Why")).to_contain_text(text)
+
+
+async def test_a_lost_master_is_announced_and_the_page_catches_up(browse: Opened, cluster: Shown) -> None:
+    window = await browse()
+    window.refusals.add(500)
+    # Watches stay open and silent, like those to a machine that lost power.
+    await window.page.route_web_socket(re.compile("watch=1"), lambda _: None)
+    page = await window.open("/list/configmaps?ns=kube-public")
+    await expect(page.get_by_role("link", name="kube-root-ca.crt")).to_be_visible()
+    await page.route("**/readyz", lambda route: route.fulfill(status=500))
+    await expect(page.get_by_role("alert")).to_contain_text("This master is not ready")
+    assert await window.complaints() == []
+    await cluster.world.client.create(resources.CONFIG_MAPS, {"metadata": {"name": "missed"}}, "kube-public")
+    await page.unroute_all(behavior="wait")
+    await expect(page.get_by_role("link", name="missed")).to_be_visible()
+    await expect(page.get_by_role("alert")).to_have_count(0)
+
+
+async def test_a_revoked_token_ends_the_session_of_an_idle_page(browse: Opened, cluster: Shown) -> None:
+    window = await browse(await token(cluster.world, "leaver", "view"))
+    window.refusals.add(401)
+    watching = asyncio.Event()
+    window.page.on("websocket", lambda it: "configmaps" in it.url and it.on("framereceived", lambda _: watching.set()))
+    page = await window.open("/list/configmaps?ns=kube-public")
+    await watching.wait()
+    await cluster.world.client.delete(resources.SERVICE_ACCOUNTS, "leaver", "kube-system")
+    await expect(page.get_by_text("Your session has ended")).to_be_visible()
+
+
+async def test_all_is_well_only_after_the_whole_list_and_despite_a_long_job(browse: Opened) -> None:
+    window = await browse()
+    asked, rest = asyncio.Event(), asyncio.Event()
+    job = {
+        "metadata": {"name": "nightly", "namespace": "kube-public", "creationTimestamp": "2020-01-01T00:00:00Z"},
+        "spec": {},
+        "status": {"active": 1, "ready": 1},
+    }
+
+    async def in_two_pieces(route: Route) -> None:
+        if "continue=" not in route.request.url:
+            await route.fulfill(json={"metadata": {"continue": "more"}, "items": [job]})
+            return
+        asked.set()
+        await rest.wait()
+        await route.fulfill(json={"metadata": {}, "items": []})
+
+    await window.page.route("**/jobs?*", in_two_pieces)
+    page = await window.open("/?ns=kube-public")
+    await asked.wait()
+    await expect(page.locator(".tile", has_text="Nodes")).to_contain_text("2 of 2")
+    await expect(page.locator(".tile", has_text="Workloads")).to_contain_text("1 on the way")
+    await expect(page.get_by_role("heading", level=1)).to_have_text("Looking…")
+    rest.set()
+    await expect(page.get_by_role("heading", level=1)).to_have_text("All is well")

@@ -38,9 +38,11 @@ export function Overview() {
   if (broken) return html`<h1>Overview</h1><${ListNote} list=${broken} />${!namespace && html`<${Note}>Choose a namespace above.<//>`}`;
   const waiting = loading || [nodes, pods, services, claims].some((list) => list.state.value === "loading");
   const problems = worst(found);
+  // The first piece of a long list can show that something is wrong, but not that all is well.
+  const partial = [...lists, nodes, pods, services, claims].some((list) => list.state.value === "filling");
   const warnings = events.rows.filter((row) => row.type === "Warning");
   return html`
-    <${Verdict} waiting=${waiting} problems=${problems} />
+    <${Verdict} waiting=${waiting || (partial && !problems.length)} problems=${problems} />
     <div class="tiles">
       ${mayNodes && html`<${Tile} name="Nodes" rows=${found.nodes} to=${linkToList("nodes")} />`}
       <${Tile} name="Workloads" rows=${found.workloads} to=${link(["workloads"])} />
@@ -89,7 +91,7 @@ function latest(rows) {
 /** What is bad, or has been on its way for too long; a workload speaks for its pods. */
 function worst({ nodes, workloads, pods, services, claims }) {
   const old = (row) => Date.now() - Date.parse(row.created) > PATIENCE;
-  const wrong = (row) => row.judged.tone === "bad" || (row.judged.tone === "busy" && old(row));
+  const wrong = (row) => row.judged.tone === "bad" || (row.judged.tone === "busy" && !row.judged.working && old(row));
   const told = workloads.filter(wrong);
   const silent = pods.filter((pod) => wrong(pod) && !told.some((row) => speaksFor(row, pod)));
   return [...nodes.filter(wrong), ...told, ...[...services, ...claims].filter(wrong), ...silent];

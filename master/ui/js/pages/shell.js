@@ -1,5 +1,6 @@
 // The frame around every page: the menu, the namespace, who is logged in; and the keys that work everywhere.
 import { html, signal, useEffect } from "../../vendor/preact.js";
+import { useOutage } from "../connection.js";
 import { byId, kinds } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Note, Sayings } from "../parts/basics.js";
@@ -46,8 +47,15 @@ export function Shell() {
       <button class="quiet" onClick=${() => logOut()}>Log out</button>
     </header>
     <${Menu} place=${place} />
-    <main id="main" tabindex="-1"><${Place} path=${path} /></main>
+    <main id="main" tabindex="-1"><${Outage} /><${Place} path=${path} /></main>
     <${Dialogs} /><${Sayings} />`;
+}
+
+function Outage() {
+  const outage = useOutage();
+  if (!outage) return null;
+  return html`<div class="outage"><${Note} tone="bad">${outage.cause}. This page shows the cluster as of ${outage.since.toLocaleTimeString()} and
+    ${" "}catches up when the master is back. The other masters serve the same page.<//></div>`;
 }
 
 function skip(event) {

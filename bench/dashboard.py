@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import shutil
 import statistics
 import tempfile
 import time
@@ -24,7 +25,7 @@ from playwright.async_api import CDPSession, Page, async_playwright
 from bench.machinery import pod
 from kybern.api import resources
 from kybern.client.memory_store import MemoryStore
-from kybern.client.store import Put
+from kybern.client.store import Delete, Put
 from master.apiserver.bootstrap import Bootstrap
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -32,6 +33,8 @@ from master.auth import users
 from tests.integration.rest.serving import serve
 from tests.integration.ui.cluster import token
 
+# Changes come in bursts, as in a rollout.
+_BURST = 20
 # Tells the moment at which a row has a word, without asking for it again and again.
 _SEEN = """word => new Promise(done => {
   const grid = document.querySelector('.grid');
@@ -44,12 +47,14 @@ def _say(name: str, value: float, unit: str) -> None:
     print(json.dumps({"name": name, "value": round(value, 3), "unit": unit}), flush=True)
 
 
-async def _fill(store: MemoryStore, count: int) -> None:
+def _key(number: int) -> bytes:
+    return f"/registry/pods/default/web-{number:05}".encode()
+
+
+async def _put(store: MemoryStore, number: int, uid: str) -> None:
     document: dict[str, Any] = pod()
-    for number in range(count):
-        name = f"web-{number:05}"
-        document["metadata"] |= {"name": name, "namespace": "default", "uid": f"uid-{number}"}
-        await store.txn([], [Put(f"/registry/pods/default/{name}".encode(), msgspec.json.encode(document))])
+    document["metadata"] |= {"name": f"web-{number:05}", "namespace": "default", "uid": uid}
+    await store.txn([], [Put(_key(number), msgspec.json.encode(document))])
 
 
 async def _busy(session: CDPSession) -> float:
@@ -65,7 +70,7 @@ async def _heap(session: CDPSession) -> float:
     return next(float(one["value"]) for one in metrics if one["name"] == "JSHeapUsedSize") / 2**20
 
 
-async def _measure(page: Page, url: str, client: LocalClient, count: int, changes: int) -> None:
+async def _measure(page: Page, url: str, client: LocalClient, count: int) -> None:
     session = await page.context.new_cdp_session(page)
     await session.send("Performance.enable", {"timeDomain": "threadTicks"})
     server, began = time.process_time(), time.monotonic()
@@ -87,14 +92,28 @@ async def _measure(page: Page, url: str, client: LocalClient, count: int, change
         times.append(await seen / 1000 - began)
     _say("a change is visible, median", statistics.median(times), "s")
     _say("a change is visible, longest", max(times), "s")
+
+
+async def _soak(page: Page, store: MemoryStore, client: LocalClient, count: int, changes: int, minutes: float) -> None:
+    """Change and replace pods, evenly over `minutes`, and report the page's memory six times on the way."""
+    session = await page.context.new_cdp_session(page)
+    await session.send("Performance.enable")
     _say("memory before changes", await _heap(session), "MiB")
-    random = Random(1)
-    for part in range(1, 4):
-        for number in range(changes // 3):
-            await _change(client, random.randrange(count), f"Change{number}")
-            await asyncio.sleep(0)
-        await asyncio.sleep(1)
-        _say(f"memory after {part * (changes // 3)} changes", await _heap(session), "MiB")
+    random, began = Random(1), time.monotonic()
+    for done in range(1, changes + 1):
+        number = random.randrange(count)
+        if done % 3:
+            await _change(client, number, f"Change{done}")
+        else:
+            await store.txn([], [Delete(_key(number))])
+            await _put(store, number, f"replacement-{done}")
+        if done % _BURST == 0:
+            await asyncio.sleep(max(0, began + minutes * 60 * done / changes - time.monotonic()))
+        if done % max(1, changes // 6) == 0:
+            # A page that has stopped following would have flat memory too.
+            await _change(client, 0, f"Caught{done}")
+            await page.evaluate(_SEEN, f"Caught{done}")
+            _say(f"memory after {done} changes", await _heap(session), "MiB")
 
 
 async def _change(client: LocalClient, number: int, reason: str) -> None:
@@ -103,10 +122,11 @@ async def _change(client: LocalClient, number: int, reason: str) -> None:
     )
 
 
-async def main(count: int, changes: int) -> None:
+async def main(count: int, changes: int, minutes: float) -> None:
     """Measure with `count` pods."""
     store = MemoryStore()
-    await _fill(store, count)
+    for number in range(count):
+        await _put(store, number, f"uid-{number}")
     key = ec.generate_private_key(ec.SECP256R1())
     with tempfile.TemporaryDirectory() as folder:
         async with ApiServer(store, signing_key=key, rng=Random(1)) as server:
@@ -114,11 +134,13 @@ async def main(count: int, changes: int) -> None:
             await Bootstrap(client, store, server.cluster).make()
             text = await token(SimpleNamespace(client=client), "admin", "cluster-admin")  # type: ignore[arg-type]
             async with serve(server.handlers, server.authenticator, Path(folder)) as served, async_playwright() as tool:
-                browser = await tool.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+                browser = await tool.chromium.launch(executable_path=shutil.which("chromium"))
                 context = await browser.new_context(ignore_https_errors=True)
                 context.set_default_timeout(300_000)
                 await context.add_init_script(f"sessionStorage.setItem('kybern.token', '{text}')")
-                await _measure(await context.new_page(), served.url, client, count, changes)
+                page = await context.new_page()
+                await _measure(page, served.url, client, count)
+                await _soak(page, store, client, count, changes, minutes)
                 await browser.close()
     await store.close()
 
@@ -127,5 +149,6 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--pods", type=int, default=10_000)
     parser.add_argument("--changes", type=int, default=9_000)
+    parser.add_argument("--minutes", type=float, default=0, help="spread the changes over so many minutes")
     given = parser.parse_args()
-    asyncio.run(main(given.pods, given.changes))
+    asyncio.run(main(given.pods, given.changes, given.minutes))

@@ -15,6 +15,7 @@ from kybern.backoff import Backoff
 from kybern.client.store import Change, Compacted, StoreUnavailable, prefix_end
 from kybern.clock import Clock, SystemClock
 from master.storage import keys
+from master.storage.cache import history
 from master.storage.cache.resource import Listener, ResourceCache
 from master.storage.entry import Entry, UnreadableError, from_store
 from master.storage.store import Storage
@@ -28,6 +29,8 @@ FRESH_TIMEOUT = 5.0
 PROGRESS_INTERVAL = 0.1
 # Keys per question when the cache is filled.
 _PAGE = 2000
+# Changes between two checks of the memory that all histories take together.
+_TRIM_EVERY = 100
 
 
 class Cacher:
@@ -43,6 +46,7 @@ class Cacher:
         self._waiters: list[tuple[int, int, asyncio.Future[None]]] = []
         self._numbers = itertools.count()
         self._nudge = asyncio.Event()
+        self._changes = itertools.count(1)
         # How often the cache was filled, and what happens to resources while they are added.
         self._fills = 0
         self._missed: dict[bytes, list[Change]] = {}
@@ -236,6 +240,8 @@ class Cacher:
                 # It is there, so nobody must take it for gone.
                 continue
             cache.apply(change.value.key, entry, change.value.mod_revision, now)
+            if next(self._changes) % _TRIM_EVERY == 0:
+                history.trim([each.recent for each in self._caches.values()])
 
     def _cache_of(self, key: bytes) -> ResourceCache | None:
         parts = key.split(b"/", 4)

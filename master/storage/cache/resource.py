@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -13,13 +11,10 @@ from kybern.api import errors
 from kybern.api.resources import Resource
 from kybern.client.store import prefix_end
 from master.storage import keys
+from master.storage.cache.history import History
 from master.storage.cache.selection import Selection
 from master.storage.cache.watcher import CacheEvent, Watcher
 from master.storage.entry import Entry, UnreadableError
-
-# Bounds of the changes that are kept for watches that resume: as many, and as many bytes, per resource.
-RING_EVENTS = 10_000
-RING_BYTES = 16 * 1024 * 1024
 
 
 class _NodeSpec(msgspec.Struct, rename="camel"):
@@ -57,10 +52,7 @@ class ResourceCache:
         self.entries: SortedDict[bytes, Entry] = SortedDict()
         # What cannot be decrypted, by key.
         self.unreadable: dict[bytes, UnreadableError] = {}
-        # Changes up to this revision cannot be replayed.
-        self.floor = 0
-        self._ring: deque[CacheEvent] = deque()
-        self._ring_bytes = 0
+        self.recent = History()
         self._watchers: set[Watcher] = set()
         self.listeners: list[Listener] = []
         self._indexed = _INDEXED.get((resource.group, resource.kind))
@@ -116,10 +108,10 @@ class ResourceCache:
         Raises:
             StatusError: 410 when changes after `since` are no longer kept.
         """
-        if since < self.floor:
-            raise errors.expired(f"too old resource version: {since} ({self.floor})")
+        if since < self.recent.floor:
+            raise errors.expired(f"too old resource version: {since} ({self.recent.floor})")
         watcher = Watcher(selection, since, revision)
-        for event in self._since(since):
+        for event in self.recent.since(since):
             watcher.offer(event)
         watched = self._watched_value(selection)
         if watched:
@@ -146,18 +138,10 @@ class ResourceCache:
     def _watched_value(self, selection: Selection) -> str:
         return (selection.exact(self._indexed[0]) or "") if self._indexed is not None else ""
 
-    def _since(self, since: int) -> Iterator[CacheEvent]:
-        newer = 0
-        for event in reversed(self._ring):
-            if event.revision <= since:
-                break
-            newer += 1
-        return islice(self._ring, len(self._ring) - newer, None)
-
     def history(self, selection: Selection) -> Iterator[CacheEvent]:
         """The changes that are still kept of objects that are selected, or were."""
         namespace = selection.namespace
-        for event in self._ring:
+        for event in self.recent.events:
             entry = event.new or event.old
             if entry is not None and (not namespace or entry.namespace == namespace) and selection.matches(entry):
                 yield event
@@ -174,7 +158,7 @@ class ResourceCache:
         else:
             self.entries[key] = new
         event = CacheEvent(revision, old, new, seen)
-        self._remember(event)
+        self.recent.append(event)
         for listener in self.listeners:
             listener(old, new)
         touched = self._reindex(key, old, new)
@@ -197,14 +181,6 @@ class ResourceCache:
             self._entries_at.setdefault(after, {})[key] = new
         return {v for v in (before, after) if v}
 
-    def _remember(self, event: CacheEvent) -> None:
-        self._ring.append(event)
-        self._ring_bytes += event.size
-        while len(self._ring) > RING_EVENTS or self._ring_bytes > RING_BYTES:
-            dropped = self._ring.popleft()
-            self._ring_bytes -= dropped.size
-            self.floor = dropped.revision
-
     def reset(self, entries: Iterable[Entry], revision: int) -> None:
         """Begin anew from a list; watches end, since nobody knows what happened in between."""
         for watcher in list(self.watchers()):
@@ -215,10 +191,8 @@ class ResourceCache:
                 listener(entry, None)
             for entry in self.entries.values():
                 listener(None, entry)
-        self._ring.clear()
-        self._ring_bytes = 0
         self._entries_at.clear()
-        self.floor = revision
+        self.recent = History(revision)
         if self._indexed is not None:
             for entry in self.entries.values():
                 self._reindex(entry.key, None, entry)

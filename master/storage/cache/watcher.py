@@ -13,6 +13,8 @@ from master.storage.entry import Entry
 
 # So many changes may wait for a client; one that is slower is told to list again rather than fill the memory.
 MOST_WAITING = 20_000
+# About the bytes of the Python objects around a change's document.
+_OVERHEAD = 600
 
 
 @dataclass(slots=True)
@@ -28,8 +30,10 @@ class CacheEvent:
 
     @property
     def size(self) -> int:
-        """Bytes that it keeps in memory."""
-        return len(self.new.raw) if self.new is not None else 200
+        """Bytes that only this change keeps in memory: the replaced version, and for a deletion its copy in `gone`."""
+        if self.old is None:
+            return _OVERHEAD
+        return _OVERHEAD + len(self.old.raw) * (2 if self.new is None else 1)
 
     def gone(self) -> bytes:
         """The object as it last was, with this change's revision."""

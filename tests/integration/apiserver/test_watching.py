@@ -10,7 +10,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.client.interface import EventType, revision_of
 from kybern.client.memory_store import MemoryStore
-from master.storage.cache import cacher, resource, watcher
+from master.storage.cache import cacher, history, watcher
 from tests.integration.apiserver.api import Api, config_map, pod, read
 from tests.integration.apiserver.conftest import api_server
 
@@ -94,7 +94,7 @@ async def test_initial_events_end_with_a_bookmark(api: Api) -> None:
 
 
 async def test_a_version_that_is_not_kept_is_expired(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resource, "RING_EVENTS", 3)
+    monkeypatch.setattr(history, "RING_EVENTS", 3)
     first = await api.create(resources.CONFIG_MAPS, config_map("one"))
     for number in range(5):
         await api.create(resources.CONFIG_MAPS, config_map(f"c{number}"))

@@ -13,7 +13,7 @@ from kybern.api.errors import StatusError
 from kybern.client.interface import EventType
 from kybern.client.store import KeyValue
 from master.storage import keys
-from master.storage.cache import resource as caching
+from master.storage.cache import history
 from master.storage.cache.resource import ResourceCache
 from master.storage.cache.selection import Selection, select
 from master.storage.entry import Entry, from_store
@@ -87,11 +87,31 @@ async def test_a_watcher_replays_what_it_has_missed(cache: ResourceCache) -> Non
 async def test_what_is_dropped_from_the_ring_cannot_be_replayed(
     cache: ResourceCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(caching, "RING_BYTES", 1000)
+    monkeypatch.setattr(history, "RING_BYTES", 4000)
     for revision in range(11, 31):
         put(cache, entry("c", revision, text="x" * 50))
-    assert 20 < cache.floor < 30
-    assert len(await cache.watch(PODS, cache.floor, 30).next()) == 30 - cache.floor
+    floor = cache.recent.floor
+    assert 20 < floor < 30
+    assert len(await cache.watch(PODS, floor, 30).next()) == 30 - floor
+
+
+def test_busy_resources_share_one_budget_and_leave_quiet_ones_their_history() -> None:
+    quiet, *busy = caches = [ResourceCache(resources.PODS) for _ in range(4)]
+    put(quiet, entry("a", 1))
+    for revision in range(2, 400):
+        put(busy[revision % 3], entry("a", revision, text="x" * 100_000))
+    history.trim([each.recent for each in caches])
+    assert history.TOTAL_BYTES - 110_000 < sum(each.recent.size for each in caches) <= history.TOTAL_BYTES
+    floors = [each.recent.floor for each in busy]
+    assert max(floors) - min(floors) == 2, "the oldest changes go first, whichever resource has them"
+    assert [event.revision for event in quiet.recent.since(0)] == [1]
+
+
+def test_events_match_field_selectors_again_from_their_packed_values() -> None:
+    document = {"metadata": {"name": "e"}, "involvedObject": {"name": "web"}, "type": "Warning"}
+    event = Entry(b"key", "default", "e", msgspec.json.encode(document), 1)
+    asked = ("type=Warning", "involvedObject.name=web,type!=Normal", "involvedObject.name=e", "reason=")
+    assert [select(resources.EVENTS, "", "", text).matches(event) for text in asked] == [True, True, False, True]
 
 
 async def test_selectors_turn_changes_into_appearance_and_disappearance(cache: ResourceCache) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -40,6 +40,22 @@ class ActingClient:
         self._manager = manager
         self._fence = fence
         self.written: dict[Resource, int] = {}
+        # By resource and namespace: the last error after which a write may or may not have been stored.
+        self._in_doubt: dict[tuple[Resource, str], StatusError] = {}
+
+    async def resolve(self, resource: Resource) -> None:
+        """Make `written` cover writes whose answers were lost, so that a pod is not created twice.
+
+        Raises:
+            StatusError: the API cannot be asked.
+        """
+        for (kind, namespace), error in tuple(self._in_doubt.items()):
+            if kind == resource:
+                # Not the list's own revision: an idle cache would reach that only with its next bookmark.
+                listed = await self._client.list(resource, namespace)
+                self.written[resource] = max([self.written.get(resource, 0), *map(revision_of, listed.items)])
+                if self._in_doubt.get((kind, namespace)) is error:
+                    del self._in_doubt[kind, namespace]
 
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:
         """As `Client.get`."""
@@ -66,9 +82,10 @@ class ActingClient:
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
         """As `Client.create`, fenced."""
-        return self._note(
+        return await self._write(
             resource,
-            await self._client.create(
+            namespace,
+            self._client.create(
                 resource, document, namespace, name=name, subresource=subresource, options=self._options(options)
             ),
         )
@@ -84,9 +101,10 @@ class ActingClient:
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
         """As `Client.update`, fenced."""
-        return self._note(
+        return await self._write(
             resource,
-            await self._client.update(
+            namespace,
+            self._client.update(
                 resource, name, document, namespace, subresource=subresource, options=self._options(options)
             ),
         )
@@ -104,9 +122,10 @@ class ActingClient:
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
         """As `Client.patch`, fenced."""
-        return self._note(
+        return await self._write(
             resource,
-            await self._client.patch(
+            namespace,
+            self._client.patch(
                 resource,
                 name,
                 patch,
@@ -131,9 +150,10 @@ class ActingClient:
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
         """As `Client.delete`, fenced."""
-        return self._note(
+        return await self._write(
             resource,
-            await self._client.delete(
+            namespace,
+            self._client.delete(
                 resource,
                 name,
                 namespace,
@@ -149,6 +169,12 @@ class ActingClient:
         fence = self._fence() if self._fence is not None else options.fence
         return replace(options, field_manager=options.field_manager or self._manager, fence=fence)
 
-    def _note(self, resource: Resource, document: bytes) -> bytes:
+    async def _write(self, resource: Resource, namespace: str, call: Awaitable[bytes]) -> bytes:
+        try:
+            document = await call
+        except StatusError as error:
+            if error.transient:
+                self._in_doubt[resource, namespace] = error
+            raise
         self.written[resource] = max(self.written.get(resource, 0), revision_of(document))
         return document

@@ -59,6 +59,7 @@ class Controller(ABC):
 
     name: ClassVar[str]
     workers: ClassVar[int] = 4
+    cache_wait: ClassVar[float] = CACHE_WAIT
 
     def __init__(self, context: ControllerContext) -> None:
         self.context = context
@@ -156,10 +157,11 @@ class Controller(ABC):
 
     async def _caught_up(self) -> None:
         for informer in self._informers:
+            await self.client.resolve(informer.kind.resource)
             revision = self.client.written.get(informer.kind.resource, 0)
             if informer.revision < revision:
                 try:
-                    async with asyncio.timeout(CACHE_WAIT):
+                    async with asyncio.timeout(self.cache_wait):
                         await informer.reached(revision)
                 except TimeoutError:
                     log.info("%s: the cache of %s has not reached %d", self.name, informer.kind, revision)

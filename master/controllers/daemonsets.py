@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -20,15 +21,19 @@ from kybern.api.types import Node, Pod, PodSpec
 from kybern.api.types.workloads import ControllerRevision, DaemonSet
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
+from kybern.client.events import WARNING
 from kybern.client.kinds import Kind
 from kybern.key import Key
 from master.controllers import history, indices, ownership, pods
-from master.controllers.deployments.scaling import share
-from master.controllers.hands import Hands, pod_of
+from master.controllers.deployments.scaling import Bounds, share
+from master.controllers.hands import BURST, COUNTING_CACHE_WAIT, Hands, pod_of
 
 Document = dict[str, Any]
 
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+# Seconds that a failed pod stays before it is replaced: the first time, and at most. A node that rejects a daemon does
+# so every time.
+_FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 900.0
 # Daemons look after nodes that are in trouble, and after cordoned ones.
 _TOLERATED = (
     ("node.kubernetes.io/not-ready", "NoExecute"), ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -65,71 +70,83 @@ def new_pod(owner: DaemonSet, node: str, revision: str) -> Document:
     return document
 
 
-@dataclass
+@dataclass(frozen=True, slots=True)
 class Places:
-    """Where pods should be and are: `wanted` nodes, live pods by node, and what is to be done."""
+    """Nodes that should have a pod, nodes that may keep the one they have, and the pods by node, oldest first."""
 
     wanted: frozenset[str]
+    allowed: frozenset[str]
     there: Mapping[str, Sequence[Pod]]
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The next step: nodes that get a pod, and pods to delete."""
+
     create: list[str] = field(default_factory=list)
     delete: list[Pod] = field(default_factory=list)
 
 
 def places(owner: DaemonSet, owned: Collection[Pod], nodes: Collection[Node]) -> Places:
-    """Compare nodes with pods; a pod that failed, or whose node does not want it, goes."""
+    """Where a DaemonSet's pods belong, and where they are."""
     sample = Pod(spec=msgspec.convert(new_pod(owner, "", "")["spec"], PodSpec, strict=False))
     plain = Pod(spec=msgspec.convert(owner.spec.template.get("spec") or {}, PodSpec, strict=False))
-    fitting = [n for n in nodes if chosen(plain, n) and not n.deleting]
-    wanted = frozenset(n.name for n in fitting if tolerates(sample, n, "NoSchedule", "NoExecute"))
-    stays = frozenset(n.name for n in fitting if tolerates(sample, n, "NoExecute"))
+    fitting = [n for n in nodes if plain.spec.node_name in ("", n.name) and chosen(plain, n) and not n.deleting]
+    allowed = [n for n in fitting if tolerates(sample, n, "NoExecute")]
     there: dict[str, list[Pod]] = {}
-    for pod in owned:
+    for pod in sorted(owned, key=lambda p: (str(p.metadata.creation_timestamp), p.name)):
         there.setdefault(node_of(pod), []).append(pod)
-    result = Places(wanted, there)
-    for node, found in there.items():
-        result.delete += [p for p in found if not p.deleting and (p.finished or node not in stays | wanted)]
-    result.create = [n for n in sorted(wanted) if not there.get(n)]
-    return result
+    wanted = frozenset(n.name for n in allowed if tolerates(sample, n, "NoSchedule"))
+    return Places(wanted, frozenset(n.name for n in allowed), there)
 
 
-def update(owner: DaemonSet, where: Places, newest: str, now: datetime) -> None:
-    """Add to `where` what brings older pods one step towards the newest revision, within the strategy's bounds."""
-    strategy = owner.spec.update_strategy
-    if strategy.type != "RollingUpdate":
-        return
-    rolling, count = strategy.rolling_update, len(where.wanted)
-    surge = share(rolling.max_surge or 0, count, up=True)
-    most = share(1 if rolling.max_unavailable is None else rolling.max_unavailable, count, up=True)
-    mark = newest.removeprefix(f"{owner.name}-")
+def bounds(owner: DaemonSet, nodes: int) -> Bounds:
+    """On how many nodes a rollout may run two pods, and on how many none that is available."""
+    if owner.spec.update_strategy.type != "RollingUpdate":
+        return Bounds(0, 0)
+    rolling = owner.spec.update_strategy.rolling_update
+    surge = share(rolling.max_surge or 0, nodes, up=True)
+    return Bounds(surge, 0 if surge else max(1, share(rolling.max_unavailable or 1, nodes, up=True)))
 
-    def serves(pod: Pod) -> bool:
-        return not pod.deleting and pods.available(pod, owner.spec.min_ready_seconds, now)
 
-    missing = sum(not any(serves(p) for p in where.there.get(n, ())) for n in where.wanted)
-    doubled = sum(len([p for p in where.there.get(n, ()) if not p.deleting]) > 1 for n in where.wanted)
-    for node in sorted(where.wanted):
-        alive = [p for p in where.there.get(node, ()) if not p.deleting and p not in where.delete]
-        old = [p for p in alive if p.metadata.labels.get(history.HASH) != mark]
-        new = [p for p in alive if p not in old]
-        if not old:
+def plan(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Plan:
+    """One step towards one pod of the newest revision on each wanted node, within the strategy's bounds."""
+    limits, mark = bounds(owner, len(where.wanted)), newest.removeprefix(f"{owner.name}-")
+    rolling = owner.spec.update_strategy.type == "RollingUpdate"
+
+    def serves(pod: Pod | None) -> bool:
+        return pod is not None and pods.available(pod, owner.spec.min_ready_seconds, now)
+
+    step, unavailable, doubled = Plan(), 0, 0
+    outdated: list[Pod] = []
+    for node in sorted(where.wanted | where.there.keys()):
+        found = where.there.get(node, ())
+        alive = sorted((p for p in found if pods.live(p) and node in where.allowed), key=lambda p: not serves(p))
+        new = next((p for p in alive if p.metadata.labels.get(history.HASH) == mark), None)
+        old = next((p for p in alive if p.metadata.labels.get(history.HASH) != mark), None)
+        # An old pod goes once its successor serves, or at once if it does not serve itself.
+        if serves(new) or (rolling and node in where.wanted and not serves(old)):
+            old = None
+        step.delete.extend(p for p in found if not p.deleting and p is not old and p is not new)
+        doubled += old is not None and new is not None
+        if node not in where.wanted:
             continue
-        if new:
-            where.delete += old if any(serves(p) for p in new) or not any(serves(p) for p in old) else []
-        elif not any(serves(p) for p in old):
-            where.delete += old  # costs nothing
-        elif surge:
-            if doubled < surge:
-                doubled += 1
-                where.create.append(node)
-        elif missing < most:
-            missing += 1
-            where.delete += old
+        unavailable += not serves(old) and not serves(new)
+        if all(p.finished and p.deleting for p in found):
+            step.create.append(node)
+        elif old is not None and all(p is old or p.deleting for p in found):
+            outdated.append(old)
+        elif old is not None and new is None:
+            doubled += 1  # until the extra pod is deleted
+    step.create.extend(node_of(p) for p in outdated[: max(0, limits.surge - doubled)])
+    step.delete.extend(outdated[: max(0, limits.unavailable - unavailable)])
+    return step
 
 
 def status(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Document:
     """The status that fits what there is."""
     mark = newest.removeprefix(f"{owner.name}-")
-    on = {n: [p for p in where.there.get(n, ()) if not p.deleting] for n in where.wanted}
+    on = {n: [p for p in where.there.get(n, ()) if pods.live(p)] for n in where.wanted}
     available = sum(any(pods.available(p, owner.spec.min_ready_seconds, now) for p in found) for found in on.values())
     return {
         "observedGeneration": owner.metadata.generation or None,
@@ -138,7 +155,7 @@ def status(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Docum
         "numberMisscheduled": sum(bool(found) for n, found in where.there.items() if n not in where.wanted),
         "numberReady": sum(any(p.ready for p in found) for found in on.values()),
         "updatedNumberScheduled": sum(
-            any(p.metadata.labels.get(history.HASH) == mark for p in found) for found in on.values()
+            {p.metadata.labels.get(history.HASH) for p in found} == {mark} for found in on.values()
         )
         or None,
         "numberAvailable": available or None,
@@ -150,6 +167,7 @@ class DaemonSetController(Controller):
     """One key is one DaemonSet."""
 
     name = "daemonset-controller"
+    cache_wait = COUNTING_CACHE_WAIT
 
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
@@ -161,6 +179,8 @@ class DaemonSetController(Controller):
         indices.by_controller(self._pods)
         indices.by_controller(self._revisions)
         self._hands = Hands(self.client, self.events)
+        # By DaemonSet: its generation, and for each node the length and the end of the pause after a failed pod.
+        self._pauses: dict[Key, tuple[int, dict[str, tuple[float, float]]]] = {}
 
     def _owner(self, pod: Pod) -> Iterable[Key]:
         above = pod.controller
@@ -173,24 +193,43 @@ class DaemonSetController(Controller):
         owner = self._sets.get(key)
         selector = selectors.from_label_selector(owner.spec.selector) if owner is not None else None
         if owner is None or owner.deleting or selector is None or selector.empty:
+            self._pauses.pop(key, None)
             return None
         owned, changed = await ownership.claim(self.client, DAEMON_SETS, owner, selector, self._pods)
-        if changed:
-            return None
-        known = list(indices.controlled(self._revisions, owner.uid))
+        known, adopted = await ownership.claim(
+            self.client, DAEMON_SETS, owner, selector, self._revisions, partial(history.named_after, owner)
+        )
+        if changed or adopted:
+            return 0.0
         used = {f"{owner.name}-{p.metadata.labels.get(history.HASH, '')}" for p in owned}
         todo = history.plan(owner, owner.spec.template, known, used, owner.spec.revision_history_limit)
         await history.keep(self.client, owner, todo)
         now = self.clock.now()
         where = places(owner, owned, list(self._nodes.all()))
-        said = status(owner, where, todo.name, now)
-        update(owner, where, todo.name, now)
-        documents = [new_pod(owner, node, todo.name) for node in where.create]
-        refused = await self._hands.create(owner, documents) or await self._hands.delete(owner, where.delete)
-        await self._say(owner, said)
+        step = plan(owner, where, todo.name, now)
+        waits = {p.uid: self._pause(owner, p) for p in step.delete[:BURST] if p.finished}
+        refused = await self._hands.delete(owner, [p for p in step.delete[:BURST] if not waits.get(p.uid)])
+        if not refused:
+            refused = await self._hands.create(owner, [new_pod(owner, n, todo.name) for n in step.create[:BURST]])
+        await self._say(owner, status(owner, where, todo.name, now))
         if refused:
             raise refused[0]
-        return pods.next_available(owned, owner.spec.min_ready_seconds, now)
+        available_in = pods.next_available(owned, owner.spec.min_ready_seconds, now)
+        return min(filter(None, (available_in, *waits.values())), default=None)
+
+    def _pause(self, owner: DaemonSet, failed: Pod) -> float:
+        """Seconds until a failed pod may be replaced; when that is 0, the next one on its node waits twice as long."""
+        now, node = self.clock.monotonic(), node_of(failed)
+        generation, pauses = self._pauses.get(owner.key, (-1, {}))
+        if generation != owner.metadata.generation:
+            self._pauses[owner.key] = owner.metadata.generation, (pauses := {})
+        length, end = pauses.get(node, (0.0, now))
+        if now < end:
+            return end - now
+        length = min(2 * length, _LONGEST_PAUSE) if length and now - end < _LONGEST_PAUSE else _FIRST_PAUSE
+        pauses[node] = length, now + length
+        self.events.record(owner, "FailedDaemonPod", f"Replacing the daemon pod that ended on {node}", type=WARNING)
+        return 0.0
 
     async def _say(self, owner: DaemonSet, new: Document) -> None:
         old = msgspec.to_builtins(owner.status)

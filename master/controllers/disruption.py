@@ -6,24 +6,29 @@ from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
+import msgspec
+
 from kybern.api import selectors
-from kybern.api.kinds.apps import DEPLOYMENTS, REPLICA_SETS, STATEFUL_SETS
+from kybern.api.errors import StatusError
+from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
 from kybern.api.kinds.core_workloads import REPLICATION_CONTROLLERS
 from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
-from kybern.api.types import Condition, Object, Pod, ReplicaSet
-from kybern.api.types.workloads import StatefulSet
+from kybern.api.types import Condition, Object, OwnerReference, Pod, ReplicaSet
+from kybern.api.types.workloads import DaemonSet, StatefulSet
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
-from kybern.client.informer import Informer
+from kybern.client.events import WARNING
 from kybern.client.kinds import Kind
 from kybern.key import Key
-from master.controllers import conditions, indices
+from master.controllers import conditions, indices, served
 from master.controllers.deployments.scaling import share
 
 Document = dict[str, Any]
 
 # An eviction that was allowed and never happened is forgotten after this.
 _FORGET = 120.0
+# Seconds between two looks at the scale of custom resources, which are not watched.
+_POLL = 30.0
 
 
 class Budget(Object):
@@ -31,6 +36,15 @@ class Budget(Object):
 
     spec: dict[str, Any] = {}
     status: dict[str, Any] = {}
+
+
+class UnknownScaleError(Exception):
+    """A pod's controller does not say how many pods it wants."""
+
+
+def needs_scale(spec: Mapping[str, Any]) -> bool:
+    """Whether a budget is relative to how many pods there should be."""
+    return "maxUnavailable" in spec or isinstance(spec.get("minAvailable"), str)
 
 
 def assess(spec: Mapping[str, Any], pods: Collection[Pod], expected: int, evicted: Mapping[str, Any]) -> Document:
@@ -61,17 +75,20 @@ class DisruptionController(Controller):
         super().__init__(context)
         self._budgets = self.watch(Kind(POD_DISRUPTION_BUDGETS, Budget))
         indices.by_namespace(self._budgets)
-        self._pods = self.watch(kinds.PODS, self._concerned, facts=lambda p: (p.ready, p.deleting, p.metadata.labels))
+        self._pods = self.watch(kinds.PODS, self._concerned, facts=_facts)
         indices.by_namespace(self._pods)
-        self._scaled: dict[str, Informer[Any]] = {
-            REPLICA_SETS.kind: self.read(kinds.REPLICA_SETS),
-            STATEFUL_SETS.kind: self.read(Kind(STATEFUL_SETS, StatefulSet)),
-            REPLICATION_CONTROLLERS.kind: self.read(Kind(REPLICATION_CONTROLLERS, ReplicaSet)),
+        scaled: tuple[Kind[Any], ...] = (
+            kinds.DEPLOYMENTS, kinds.REPLICA_SETS, Kind(STATEFUL_SETS, StatefulSet),
+            Kind(REPLICATION_CONTROLLERS, ReplicaSet), Kind(DAEMON_SETS, DaemonSet),
+        )  # fmt: skip
+        self._scaled = {
+            (k.resource.group, k.resource.kind): self.watch(k, self._concerned, facts=lambda o: (o.uid, _replicas(o)))
+            for k in scaled
         }
-        self._deployments = self.read(kinds.DEPLOYMENTS)
+        self._definitions = self.read(kinds.CUSTOM_RESOURCE_DEFINITIONS)
 
-    def _concerned(self, pod: Pod) -> Iterable[Key]:
-        return [b.key for b in indices.in_namespace(self._budgets, pod.namespace)]
+    def _concerned(self, changed: Object) -> Iterable[Key]:
+        return [b.key for b in indices.in_namespace(self._budgets, changed.namespace)]
 
     async def reconcile(self, key: Key) -> float | None:
         """Count the budget's pods."""
@@ -91,48 +108,84 @@ class DisruptionController(Controller):
             for name, moment in (budget.status.get("disruptedPods") or {}).items()
             if name in there and datetime.fromisoformat(moment) > now - timedelta(seconds=_FORGET)
         }
-        counts = assess(budget.spec, pods, self._expected(pods), evicted)
-        await self._say(budget, counts, evicted, now)
-        return _FORGET if evicted else None
+        owners = self._owners(budget, pods) if needs_scale(budget.spec) else ()
+        expected, failure = 0, ""
+        try:
+            expected = sum([await self._scale(budget.namespace, owner) for owner in owners])
+        except UnknownScaleError as error:
+            # With no pods expected no eviction is allowed, which is the safe side.
+            failure = str(error)
+        await self._say(budget, assess(budget.spec, pods, expected, evicted), evicted, failure, now)
+        return _POLL if evicted or any(_kind_of(o) not in self._scaled for o in owners) else None
 
-    def _expected(self, pods: Collection[Pod]) -> int:
-        """How many pods the owners want; pods without one count themselves."""
-        total, seen = 0, set()
-        for pod in pods:
-            above = pod.controller
-            if above is None or above.kind not in self._scaled:
-                total += 1
-                continue
-            if above.uid in seen:
-                continue
-            seen.add(above.uid)
-            owner: Any = self._scaled[above.kind].get(Key(pod.namespace, above.name))
+    def _owners(self, budget: Budget, pods: Collection[Pod]) -> Collection[OwnerReference]:
+        """The workloads that the pods belong to; a Deployment stands for its ReplicaSets."""
+        if any(p.controller is None for p in pods):
+            text = "Pods without a controller are not expected back; to protect them, set minAvailable to a number"
+            self.events.record(budget, "UnmanagedPods", text, type=WARNING)
+        found: dict[str, OwnerReference] = {}
+        for above in {p.controller for p in pods if p.controller is not None}:
+            owner = self._cached(budget.namespace, above)
             higher = owner.controller if owner is not None else None
-            if higher is not None and higher.kind == DEPLOYMENTS.kind:
-                if higher.uid in seen:
-                    continue
-                seen.add(higher.uid)
-                owner = self._deployments.get(Key(pod.namespace, higher.name)) or owner
-            total += owner.spec.replicas if owner is not None else 1
-        return total
+            top = higher if higher is not None and higher.kind == DEPLOYMENTS.kind else above
+            found[top.uid] = top
+        return [found[uid] for uid in sorted(found)]
 
-    async def _say(self, budget: Budget, counts: Document, evicted: Mapping[str, Any], now: datetime) -> None:
+    def _cached(self, namespace: str, reference: OwnerReference) -> Object | None:
+        informer = self._scaled.get(_kind_of(reference))
+        owner: Object | None = informer.get(Key(namespace, reference.name)) if informer is not None else None
+        return owner if owner is not None and owner.uid == reference.uid else None
+
+    async def _scale(self, namespace: str, reference: OwnerReference) -> int:
+        """How many pods a workload wants."""
+        if (owner := self._cached(namespace, reference)) is not None:
+            return _replicas(owner)
+        unknown = f"cannot tell how many pods {reference.kind} {reference.name} wants; set minAvailable to a number"
+        resource = served.find(self._definitions.all(), *_kind_of(reference))
+        if resource is None:
+            raise UnknownScaleError(unknown)
+        try:
+            scale = await self.client.get(resource, reference.name, namespace, subresource="scale")
+        except StatusError as error:
+            if error.transient:
+                raise
+            raise UnknownScaleError(unknown) from error
+        return int((msgspec.json.decode(scale).get("spec") or {}).get("replicas") or 0)
+
+    async def _say(
+        self, budget: Budget, counts: Document, evicted: Mapping[str, Any], failure: str, now: datetime
+    ) -> None:
         enough = counts["disruptionsAllowed"] > 0
-        told = Condition(
-            "DisruptionAllowed", "True" if enough else "False", "SufficientPods" if enough else "InsufficientPods"
-        )
+        reason = "SyncFailed" if failure else "SufficientPods" if enough else "InsufficientPods"
+        told = Condition("DisruptionAllowed", str(enough), reason, failure, budget.metadata.generation)
+        old = msgspec.convert(budget.status.get("conditions") or (), tuple[Condition, ...])
+        new = conditions.with_condition(old, told, now)
         before = budget.status
         same = all(before.get(k) == v for k, v in counts.items()) and (before.get("disruptedPods") or {}) == evicted
-        if same and before.get("observedGeneration") == budget.metadata.generation and before.get("conditions"):
+        if same and before.get("observedGeneration") == budget.metadata.generation and new == old:
             return
         gone = dict.fromkeys((before.get("disruptedPods") or {}).keys() - evicted.keys())
-        (condition,) = conditions.with_condition((), told, now)
         status = {
             **counts,
             "observedGeneration": budget.metadata.generation,
             "disruptedPods": {**gone, **evicted} or None,
-            "conditions": [conditions.document(condition)],
+            "conditions": [{"message": "", **conditions.document(c)} for c in new],
         }
         meta = {"uid": budget.uid, "resourceVersion": budget.metadata.resource_version}
         patch = {"metadata": meta, "status": status}
         await self.client.patch(POD_DISRUPTION_BUDGETS, budget.name, patch, budget.namespace, subresource="status")
+
+
+def _kind_of(reference: OwnerReference) -> tuple[str, str]:
+    return reference.api_version.rpartition("/")[0], reference.kind
+
+
+def _replicas(owner: Any) -> int:
+    if isinstance(owner, DaemonSet):
+        # A pod on a lost node counts as misscheduled, and is missed all the same.
+        return owner.status.desired_number_scheduled + owner.status.number_misscheduled
+    return int(owner.spec.replicas)
+
+
+def _facts(pod: Pod) -> object:
+    return pod.uid, pod.ready, pod.finished, pod.deleting, pod.metadata.labels, pod.controller

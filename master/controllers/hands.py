@@ -14,6 +14,11 @@ from master.controllers import batches
 
 Document = dict[str, Any]
 
+# Creations or deletions in one reconciliation; the next one goes on.
+BURST = 500
+# The `cache_wait` of controllers that count pods: going on with a cache that lacks their writes would repeat them.
+COUNTING_CACHE_WAIT = 300.0
+
 
 def pod_of(owner: Object, template: Mapping[str, Any], *, name: str = "", labels: Mapping[str, str] = {}) -> Document:
     """The document of a pod from a template; without a name, one is made up after the owner's."""

@@ -14,6 +14,7 @@ from kybern.client.acting import ActingClient
 from master.controllers.deployments.revisions import same_template, template_hash
 
 HASH = "controller-revision-hash"
+CHANGE_CAUSE = "kubernetes.io/change-cause"
 
 Template = Mapping[str, Any]
 
@@ -32,6 +33,11 @@ def template_of(revision: ControllerRevision) -> Template:
     """The template that a revision holds."""
     template = ((revision.data.get("spec") or {}).get("template")) or {}
     return {k: v for k, v in template.items() if k != "$patch"}
+
+
+def named_after(owner: Object, revision: ControllerRevision) -> bool:
+    """Whether a revision was made for a workload of this name, such as one deleted with `--cascade=orphan`."""
+    return revision.name.rpartition("-")[0] == owner.name
 
 
 def plan(
@@ -58,6 +64,7 @@ def plan(
 
 def _document(owner: Object, name: str, template: Template, number: int) -> dict[str, Any]:
     labels = (template.get("metadata") or {}).get("labels") or {}
+    cause = owner.metadata.annotations.get(CHANGE_CAUSE)
     return {
         "apiVersion": CONTROLLER_REVISIONS.api_version,
         "kind": CONTROLLER_REVISIONS.kind,
@@ -65,6 +72,7 @@ def _document(owner: Object, name: str, template: Template, number: int) -> dict
             "name": name,
             "namespace": owner.namespace,
             "labels": {**labels, HASH: name.removeprefix(f"{owner.name}-")},
+            **({"annotations": {CHANGE_CAUSE: cause}} if cause else {}),
             "ownerReferences": [owner.owner_reference()],
         },
         "data": {"spec": {"template": {**template, "$patch": "replace"}}},

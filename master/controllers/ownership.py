@@ -5,7 +5,7 @@ Writes metadata.ownerReferences of the controlled objects, with their resourceVe
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
@@ -44,13 +44,19 @@ def plan(owner: Object, selector: Selector, owned: Collection[T], orphans: Colle
 
 
 async def claim(
-    client: ActingClient, resource: Resource, owner: Object, selector: Selector, informer: Informer[T]
+    client: ActingClient,
+    resource: Resource,
+    owner: Object,
+    selector: Selector,
+    informer: Informer[T],
+    adoptable: Callable[[T], bool] = lambda _: True,
 ) -> tuple[list[T], bool]:
     """Adopt and release as `plan` says; returns what the owner has for certain, and whether anything was written.
 
     The caller does nothing more when something was: the caches must see it first.
     """
-    todo = plan(owner, selector, indices.controlled(informer, owner.uid), indices.orphans(informer, owner.namespace))
+    orphans = [o for o in indices.orphans(informer, owner.namespace) if adoptable(o)]
+    todo = plan(owner, selector, indices.controlled(informer, owner.uid), orphans)
     if todo.adopt and not await _still_there(client, resource, owner):
         return list(todo.owned), False
     for orphan in todo.adopt:

@@ -109,15 +109,18 @@ class PodGarbageCollector(Controller):
 
     async def _remove(self, pod: Pod, reason: str = "", message: str = "") -> None:
         try:
-            if reason and not pod.finished:
-                await self._fail(pod, Condition("DisruptionTarget", "True", reason, message))
+            # A Job may hold on to the pod until it has a final phase, and no node is going to write one.
+            if not pod.finished:
+                await self._fail(pod, Condition("DisruptionTarget", "True", reason, message) if reason else None)
             await self.client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid, grace_seconds=0)
         except StatusError as error:
             if isinstance(error, LeadershipLost) or error.reason != Reason.NOT_FOUND:
                 raise
 
-    async def _fail(self, pod: Pod, why: Condition) -> None:
-        stated = conditions.with_condition(pod.status.conditions, why, self.clock.now())
+    async def _fail(self, pod: Pod, why: Condition | None) -> None:
+        stated = pod.status.conditions
+        if why is not None:
+            stated = conditions.with_condition(stated, why, self.clock.now())
         patch = {
             "metadata": {"uid": pod.uid, "resourceVersion": pod.metadata.resource_version},
             "status": {"phase": "Failed", "conditions": [conditions.document(c) for c in stated]},

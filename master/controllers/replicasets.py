@@ -10,22 +10,17 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, ClassVar
 
-from kybern.api import resources, selectors
+from kybern.api import selectors
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.core_workloads import REPLICATION_CONTROLLERS
 from kybern.api.selectors import Selector
 from kybern.api.types import Condition, Pod, ReplicaSet
 from kybern.client import kinds
-from kybern.client.acting import LeadershipLost
 from kybern.client.controller import Controller, ControllerContext
-from kybern.client.events import WARNING
 from kybern.client.kinds import Kind
 from kybern.key import Key
-from master.controllers import batches, conditions, indices, ownership, pods
-from master.controllers.hands import namespace_ends, pod_of, refusal
-
-# Creations or deletions in one reconciliation; the next one goes on.
-BURST = 500
+from master.controllers import conditions, indices, ownership, pods
+from master.controllers.hands import BURST, COUNTING_CACHE_WAIT, Hands, pod_of, refusal
 
 _FAILURE = "ReplicaFailure"
 _PHASES = {"Pending": 0, "Unknown": 1, "Running": 2}
@@ -100,6 +95,7 @@ class ReplicaSetController(Controller):
     """One key is one ReplicaSet."""
 
     name = "replicaset-controller"
+    cache_wait = COUNTING_CACHE_WAIT
     kind: ClassVar[Kind[ReplicaSet]] = kinds.REPLICA_SETS
 
     def __init__(self, context: ControllerContext) -> None:
@@ -109,6 +105,7 @@ class ReplicaSetController(Controller):
         self._pods = self.watch(kinds.PODS, self._concerned)
         indices.by_controller(self._sets)
         indices.by_controller(self._pods)
+        self._hands = Hands(self.client, self.events)
 
     def _concerned(self, pod: Pod) -> Iterable[Key]:
         controller = pod.controller
@@ -142,45 +139,13 @@ class ReplicaSetController(Controller):
         if not changed and not owner.deleting:
             step = plan(owner.spec.replicas, owned, self._neighbours(owner), now)
             creating = step.create > 0
-            refused = await self._create(owner, step.create) or await self._delete(owner, step.delete)
+            refused = await self._hands.create(owner, [pod_of(owner, owner.spec.template)] * step.create)
+            refused += await self._hands.delete(owner, step.delete)
         failure = _failure(refused, owner, creating) if refused else None
         await self._say(owner, status(owner, owned, failure, now))
         if refused:
             raise refused[0]
         return pods.next_available([p for p in owned if pods.live(p)], owner.spec.min_ready_seconds, now)
-
-    async def _create(self, owner: ReplicaSet, count: int) -> list[StatusError]:
-        document = pod_of(owner, owner.spec.template)
-
-        async def create() -> None:
-            try:
-                created = self._pods.kind.read(await self.client.create(resources.PODS, document, owner.namespace))
-            except StatusError as error:
-                if not isinstance(error, LeadershipLost) and not namespace_ends(error):
-                    said = refusal(error, document["metadata"]["generateName"])
-                    self.events.record(owner, "FailedCreate", f"Error creating: {said}", type=WARNING)
-                raise
-            self.events.record(owner, "SuccessfulCreate", f"Created pod: {created.name}")
-
-        refused = await batches.slow_start(count, create)
-        if any(e.transient for e in refused):
-            # The pod may exist although its answer was lost: count again from a cache that is newer than this moment.
-            listed = await self.client.list(resources.PODS, owner.namespace, fields=f"metadata.name={owner.name}")
-            self.client.written[resources.PODS] = max(self.client.written.get(resources.PODS, 0), listed.revision)
-        return [e for e in refused if not namespace_ends(e)]
-
-    async def _delete(self, owner: ReplicaSet, surplus: Sequence[Pod]) -> list[StatusError]:
-        async def delete(pod: Pod) -> None:
-            try:
-                await self.client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid)
-            except StatusError as error:
-                if error.reason in (Reason.NOT_FOUND, Reason.CONFLICT) and not isinstance(error, LeadershipLost):
-                    return  # gone already, or another pod of that name by now
-                self.events.record(owner, "FailedDelete", f"Error deleting: {error}", type=WARNING)
-                raise
-            self.events.record(owner, "SuccessfulDelete", f"Deleted pod: {pod.name}")
-
-        return await batches.together(delete(pod) for pod in surplus)
 
     async def _say(self, owner: ReplicaSet, new: Mapping[str, Any]) -> None:
         if differs(owner, new):

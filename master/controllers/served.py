@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from kybern.api.kinds.extensions import ESTABLISHED
 from kybern.api.resources import Resource
 from kybern.api.types.extensions import CustomResourceDefinition
@@ -27,3 +29,9 @@ def resources_of(definition: CustomResourceDefinition) -> list[Resource]:
         )
         for version in served
     ]
+
+
+def find(definitions: Iterable[CustomResourceDefinition], group: str, kind: str) -> Resource | None:
+    """The custom resource of a kind, in whichever version is served."""
+    matching = (d for d in definitions if (d.spec.group, d.spec.names.kind) == (group, kind))
+    return next((r for d in matching for r in resources_of(d)), None)

@@ -5,29 +5,36 @@ A pod's name is free again only when the old one's object is gone, which its nod
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
+from itertools import islice
 from typing import Any
 
+import msgspec
+
 from kybern.api import selectors
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.api.kinds.apps import CONTROLLER_REVISIONS, STATEFUL_SETS
 from kybern.api.kinds.core_volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.api.types import Pod
+from kybern.api.types import Object, Pod
 from kybern.api.types.workloads import ControllerRevision, StatefulSet
 from kybern.client import kinds
+from kybern.client.acting import LeadershipLost
 from kybern.client.controller import Controller, ControllerContext
+from kybern.client.events import WARNING
 from kybern.client.kinds import Kind
 from kybern.key import Key
 from master.controllers import history, indices, ownership, pods
 from master.controllers.deployments.scaling import share
-from master.controllers.hands import Hands, pod_of
+from master.controllers.hands import BURST, COUNTING_CACHE_WAIT, Hands, namespace_ends, pod_of
 
 Document = dict[str, Any]
 
 NAME_LABEL = "statefulset.kubernetes.io/pod-name"
 INDEX_LABEL = "apps.kubernetes.io/pod-index"
+_STEM = "claim-stem"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,64 +56,65 @@ def revision_of(pod: Pod) -> str:
     return pod.metadata.labels.get(history.HASH, "")
 
 
+def wanted_ordinals(owner: StatefulSet) -> range:
+    """The numbers of the pods that the set should have."""
+    return range(owner.spec.ordinals.start, owner.spec.ordinals.start + owner.spec.replicas)
+
+
 def plan(owner: StatefulSet, owned: Collection[Pod], current: str, newest: str, now: datetime) -> Plan:
     """One step towards the wanted pods. `current` and `newest` are the revisions before and after a rollout."""
-    spec, first = owner.spec, owner.spec.ordinals.start
-    there = {ordinal(owner, p): p for p in owned if ordinal(owner, p) >= 0}
-    wanted = range(first, first + spec.replicas)
-    partition = spec.update_strategy.rolling_update.partition
-    parallel = spec.pod_management_policy == "Parallel"
-
-    def healthy(pod: Pod) -> bool:
-        return not pod.deleting and pods.available(pod, spec.min_ready_seconds, now)
-
-    ended = tuple(p for n, p in there.items() if n in wanted and p.finished and not p.deleting)
-    missing = tuple((n, current if n < first + partition else newest) for n in wanted if n not in there)
+    spec, wanted = owner.spec, wanted_ordinals(owner)
+    there = {number: p for p in owned if (number := ordinal(owner, p)) >= 0}
+    boundary = wanted.start + spec.update_strategy.rolling_update.partition
+    unhealthy = {n for n, p in there.items() if not pods.live(p) or not pods.available(p, spec.min_ready_seconds, now)}
+    missing = tuple(islice(((n, current if n < boundary else newest) for n in wanted if n not in there), BURST))
     surplus = [there[n] for n in sorted(there, reverse=True) if n not in wanted]
-    if parallel:
-        step = Plan(missing, (*ended, *(p for p in surplus if not p.deleting)))
-        if step != Plan():
-            return step
-    else:
-        for number in wanted:
-            pod = there.get(number)
-            if pod is None:
-                return Plan(create=missing[:1])
-            if pod.finished and not pod.deleting:
-                return Plan(delete=(pod,))
-            if not healthy(pod) and revision_of(pod) == newest:
-                return Plan()
-            if pod.deleting:
-                return Plan()
-        if surplus:
-            # The last one first, and one at a time.
-            return Plan() if surplus[0].deleting else Plan(delete=(surplus[0],))
-    return _update(owner, [there[n] for n in reversed(wanted) if n in there], newest, healthy)
+    members = {n: there[n] for n in sorted(there) if n in wanted}
+    outdated = _outdated(owner, members, unhealthy, newest)
+    if spec.pod_management_policy == "Parallel":
+        unneeded = (*(p for p in members.values() if p.finished), *surplus)
+        return Plan(missing, tuple(p for p in unneeded if not p.deleting) or outdated)
+    blocker = next((n for n in members if n in unhealthy), None)
+    if missing and (blocker is None or missing[0][0] < blocker):
+        return Plan(create=missing[:1])
+    if blocker is not None:
+        pod = members[blocker]
+        return Plan(delete=(pod,)) if (pod.finished or pod in outdated) and not pod.deleting else Plan()
+    if surplus:
+        # The last one first, and one at a time.
+        return Plan() if surplus[0].deleting else Plan(delete=(surplus[0],))
+    return Plan(delete=outdated)
 
 
-def _update(owner: StatefulSet, ordered: Sequence[Pod], newest: str, healthy: Any) -> Plan:
-    """Replace pods of older revisions, the last one first, with as many missing as the strategy allows."""
-    strategy = owner.spec.update_strategy
+def _outdated(owner: StatefulSet, members: Mapping[int, Pod], unhealthy: Set[int], newest: str) -> tuple[Pod, ...]:
+    """The pods of older revisions to replace next: the last ones, as many as `maxUnavailable` allows."""
+    spec, strategy = owner.spec, owner.spec.update_strategy
     if strategy.type != "RollingUpdate":
-        return Plan()
-    most = max(1, share(strategy.rolling_update.max_unavailable or 1, owner.spec.replicas, up=False))
-    from_number = owner.spec.ordinals.start + strategy.rolling_update.partition
-    missing = sum(not healthy(p) for p in ordered)
-    gone: list[Pod] = []
-    for pod in ordered:
-        if ordinal(owner, pod) < from_number:
-            break
+        return ()
+    most = max(1, share(strategy.rolling_update.max_unavailable or 1, spec.replicas, up=False))
+    boundary = spec.ordinals.start + strategy.rolling_update.partition
+    unavailable = spec.replicas - len(members.keys() - unhealthy)
+    # Pods further up that are not done yet: they are in line before this one.
+    ahead = 0
+    chosen: list[Pod] = []
+    for number in sorted((n for n in members if n >= boundary), reverse=True):
+        pod = members[number]
         if revision_of(pod) == newest or pod.deleting:
+            ahead += number in unhealthy
             continue
-        # One that is not healthy anyway costs nothing.
-        if healthy(pod):
-            if missing >= most:
-                break
-            missing += 1
-        gone.append(pod)
-        if len(gone) == most:
-            break
-    return Plan(delete=tuple(gone))
+        if number not in unhealthy and unavailable < most:
+            unavailable += 1
+            chosen.append(pod)
+        # Replacing an unhealthy pod costs no availability. One that cannot start jumps the line, or it would block the
+        # very update that repairs it.
+        elif number in unhealthy and (ahead < most or not _started(pod)):
+            chosen.append(pod)
+        ahead += 1
+    return tuple(chosen)
+
+
+def _started(pod: Pod) -> bool:
+    return pod.status.phase == "Running" and all(c.state.waiting is None for c in pod.status.container_statuses)
 
 
 def new_pod(owner: StatefulSet, template: Mapping[str, Any], number: int, revision: str) -> Document:
@@ -148,6 +156,43 @@ def new_claims(owner: StatefulSet, number: int) -> list[Document]:
     return result
 
 
+def claim_owners(owner: StatefulSet, claim: Object, number: int, pod: Pod | None) -> list[Document] | None:
+    """The owner references that the retention policy wants on a claim; None when they need no change.
+
+    The garbage collector does the deleting: a claim belongs to its pod while that is scaled away with
+    `whenScaled: Delete`, otherwise to the set with `whenDeleted: Delete`, otherwise to nobody.
+    """
+    policy, present = owner.spec.persistent_volume_claim_retention_policy, claim.metadata.owner_references
+    ours = [r for r in present if r.uid == owner.uid or (pod is not None and r.uid == pod.uid)]
+    others = [r for r in present if r not in ours]
+    # That includes a pod that is gone: its claim is about to be collected.
+    if claim.deleting or any(r.controller for r in others):
+        return None
+    holder: Object | None = owner if policy.when_deleted == "Delete" else None
+    if pod is not None and policy.when_scaled == "Delete" and number not in wanted_ordinals(owner):
+        holder = pod
+    wanted = [holder.owner_reference()] if holder is not None else []
+    if [r.uid for r in ours] == [r["uid"] for r in wanted]:
+        return None
+    return [*msgspec.to_builtins(others), *wanted]
+
+
+def _doomed(owner: StatefulSet, claim: Object) -> bool:
+    """Whether the claim of a pod that is yet to be created is on its way out, with an earlier pod or set."""
+    above = claim.controller
+    return claim.deleting or (above is not None and above.kind in ("Pod", owner.kind) and above.uid != owner.uid)
+
+
+def _stem(claim: Object) -> str:
+    """What the claims of one template of one set have in common: all of their key but the number."""
+    return f"{claim.namespace}/{claim.name.rpartition('-')[0]}"
+
+
+def _stems(owner: StatefulSet) -> list[str]:
+    names = ((t.get("metadata") or {}).get("name", "") for t in owner.spec.volume_claim_templates)
+    return [f"{owner.namespace}/{name}-{owner.name}" for name in names]
+
+
 def status(owner: StatefulSet, owned: Collection[Pod], newest: str, now: datetime) -> Document:
     """The status that fits what there is. A rollout is over when every pod is of the newest revision and ready."""
     alive = [p for p in owned if not p.finished]
@@ -173,20 +218,26 @@ class StatefulSetController(Controller):
     """One key is one StatefulSet."""
 
     name = "statefulset-controller"
+    cache_wait = COUNTING_CACHE_WAIT
 
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
         self._sets = self.watch(Kind(STATEFUL_SETS, StatefulSet))
         self._pods = self.watch(kinds.PODS, self._owner)
         self._revisions = self.read(Kind(CONTROLLER_REVISIONS, ControllerRevision))
+        self._sets.index(_STEM, _stems)
+        self._claims = self.watch(
+            Kind(PERSISTENT_VOLUME_CLAIMS, Object), lambda c: [s.key for s in self._sets.indexed(_STEM, _stem(c))]
+        )
+        self._claims.index(_STEM, lambda claim: (_stem(claim),))
         indices.by_controller(self._pods)
         indices.by_controller(self._revisions)
         self._hands = Hands(self.client, self.events)
 
     def _owner(self, pod: Pod) -> Iterable[Key]:
         above = pod.controller
-        if above is not None:
-            return (Key(pod.namespace, above.name),) if above.kind == STATEFUL_SETS.kind else ()
+        if above is not None and above.kind == STATEFUL_SETS.kind:
+            return (Key(pod.namespace, above.name),)
         name, _, number = pod.name.rpartition("-")
         key = Key(pod.namespace, name)
         return (key,) if number.isdecimal() and self._sets.get(key) is not None else ()
@@ -197,54 +248,69 @@ class StatefulSetController(Controller):
         selector = selectors.from_label_selector(owner.spec.selector) if owner is not None else None
         if owner is None or owner.deleting or selector is None or selector.empty:
             return None
-        owned, changed = await ownership.claim(self.client, STATEFUL_SETS, owner, selector, self._pods)
-        if changed:
-            return None
-        known = list(indices.controlled(self._revisions, owner.uid))
+        owned, changed = await ownership.claim(
+            self.client, STATEFUL_SETS, owner, selector, self._pods, lambda p: ordinal(owner, p) >= 0
+        )
+        known, adopted = await ownership.claim(
+            self.client, STATEFUL_SETS, owner, selector, self._revisions, partial(history.named_after, owner)
+        )
+        if changed or adopted:
+            return 0.0
         used = {revision_of(p) for p in owned} | {owner.status.current_revision}
         todo = history.plan(owner, owner.spec.template, known, used, owner.spec.revision_history_limit)
         await history.keep(self.client, owner, todo)
         now = self.clock.now()
         current = owner.status.current_revision or todo.name
         step = plan(owner, owned, current, todo.name, now)
-        refused = await self._create(owner, step, known) or await self._hands.delete(owner, step.delete)
-        await self._forget_claims(owner, owned)
+        # Before any pod is deleted, so that its claims go with it even if this process does not get further.
+        await self._apply_retention(owner, owned)
+        refused = await self._create(owner, step, owned, known) + await self._hands.delete(owner, step.delete)
         await self._say(owner, status(owner, owned, todo.name, now))
         if refused:
             raise refused[0]
         return pods.next_available(owned, owner.spec.min_ready_seconds, now)
 
-    async def _create(self, owner: StatefulSet, step: Plan, known: Sequence[ControllerRevision]) -> list[StatusError]:
-        documents = []
-        for number, revision in step.create:
-            for claim in new_claims(owner, number):
-                try:
-                    await self.client.create(PERSISTENT_VOLUME_CLAIMS, claim, owner.namespace)
-                except StatusError as error:
-                    if error.reason != Reason.ALREADY_EXISTS:
-                        return [error]
-            template = history.template_by_name(known, revision, owner.spec.template)
-            documents.append(new_pod(owner, template, number, revision))
-        return await self._hands.create(owner, documents)
+    async def _create(
+        self, owner: StatefulSet, step: Plan, owned: Collection[Pod], known: Sequence[ControllerRevision]
+    ) -> list[StatusError]:
+        documents, refused = [], []
+        try:
+            # A pod whose claim was deleted before it had a node would wait for ever.
+            for pod in owned:
+                if pods.live(pod) and not pod.spec.node_name and ordinal(owner, pod) in wanted_ordinals(owner):
+                    await self._ensure_claims(owner, ordinal(owner, pod))
+            for number, revision in step.create:
+                if await self._ensure_claims(owner, number):
+                    template = history.template_by_name(known, revision, owner.spec.template)
+                    documents.append(new_pod(owner, template, number, revision))
+        except StatusError as error:
+            if not isinstance(error, LeadershipLost) and not namespace_ends(error):
+                self.events.record(owner, "FailedCreate", f"Error creating: {error}", type=WARNING)
+            refused.append(error)
+        return refused + await self._hands.create(owner, documents)
 
-    async def _forget_claims(self, owner: StatefulSet, owned: Collection[Pod]) -> None:
-        """Delete the claims of pods that were scaled away, when the set says so."""
-        spec = owner.spec
-        if spec.persistent_volume_claim_retention_policy.when_scaled != "Delete" or not spec.volume_claim_templates:
-            return
-        if owner.status.replicas <= spec.replicas and len(owned) <= spec.replicas:
-            return
-        last = spec.ordinals.start + spec.replicas
-        there = {p.name for p in owned}
-        for number in range(last, last + owner.status.replicas):
-            if f"{owner.name}-{number}" in there:
+    async def _ensure_claims(self, owner: StatefulSet, number: int) -> bool:
+        """Create the missing claims of a number; False while an earlier one has to go first."""
+        for document in new_claims(owner, number):
+            claim = self._claims.get(Key(owner.namespace, document["metadata"]["name"]))
+            if claim is None:
+                await self.client.create(PERSISTENT_VOLUME_CLAIMS, document, owner.namespace)
+            elif _doomed(owner, claim):
+                return False
+        return True
+
+    async def _apply_retention(self, owner: StatefulSet, owned: Collection[Pod]) -> None:
+        by_number = {ordinal(owner, p): p for p in owned}
+        for claim in [c for stem in _stems(owner) for c in self._claims.indexed(_STEM, stem)]:
+            digits = claim.name.rpartition("-")[2]
+            pod = by_number.get(int(digits)) if digits.isdecimal() else None
+            # A name alone does not make a claim ours.
+            if not digits.isdecimal() or (pod is None and claim.controller is None):
                 continue
-            for claim in new_claims(owner, number):
-                try:
-                    await self.client.delete(PERSISTENT_VOLUME_CLAIMS, claim["metadata"]["name"], owner.namespace)
-                except StatusError as error:
-                    if error.reason != Reason.NOT_FOUND:
-                        raise
+            references = claim_owners(owner, claim, int(digits), pod)
+            if references is not None:
+                metadata = {"resourceVersion": claim.metadata.resource_version, "ownerReferences": references or None}
+                await self.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, {"metadata": metadata}, claim.namespace)
 
     async def _say(self, owner: StatefulSet, new: Document) -> None:
         old = owner.status

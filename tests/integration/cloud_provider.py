@@ -1,6 +1,7 @@
 """A cloud in a process of its own: `python -m tests.integration.cloud_provider SOCKET STATE`.
 
 STATE is a file of JSON that tests write (`machines`: by node, the zone) and read (`routes`, `balancers`).
+Once it runs, only this process writes it; a file NODE.gone beside it removes a machine.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class Cloud(cloud_pb2_grpc.CloudProviderServicer):
 
     async def GetMachine(self, request: pb.GetMachineRequest, context: Any) -> pb.GetMachineResponse:  # noqa: N802
         zone = self._read()["machines"].get(request.node)
-        if zone is None:
+        if zone is None or self._path.with_name(f"{request.node}.gone").exists():
             await context.abort(grpc.StatusCode.NOT_FOUND, "no such machine")
         address = pb.MachineAddress(type="ExternalIP", address="203.0.113.1")
         return pb.GetMachineResponse(provider_id=f"test://{request.node}", addresses=[address], zone=zone)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -12,6 +14,7 @@ from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
 from kybern.api.metadata import encode
 from kybern.api.resources import Resource
 from kybern.api.schema import load_kind
+from kybern.api.types import Pod, decode
 from kybern.clock import rfc3339
 from master.apiserver.machinery import Machinery
 from master.apiserver.writes import bodies
@@ -54,45 +57,66 @@ class Evictor:
             resource_version=str(preconditions.get("resourceVersion") or ""),
             write=write,
         )
-        await self._charge(target, dry_run=write.dry_run)
-        if not write.dry_run and not asked.resource_version:
-            await self._mark(target, asked.uid)
-        await self._deleter.delete(user, Target(target.resource, target.namespace, target.name), asked)
-        return Written(msgspec.json.encode(_SUCCESS), created=True, warnings=warnings)
-
-    async def _mark(self, target: Target, uid: str) -> None:
-        """Say in the pod's status why it goes: a Job's failure policy, for one, does not count this as a failure."""
+        pod = Target(target.resource, target.namespace, target.name)
         for _ in range(_ATTEMPTS):
-            entry = await self._machinery.lookup.fresh(target.resource, target.namespace, target.name)
-            if entry is None:
-                return
-            pod = entry.document()
-            status = pod.get("status") or {}
-            if (uid and uid != pod["metadata"]["uid"]) or status.get("phase") in ("Succeeded", "Failed"):
-                return
-            condition = {
-                "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI",
-                "message": "Eviction API: evicting", "lastTransitionTime": rfc3339(self._machinery.clock.now()),
-            }  # fmt: skip
-            others = [c for c in status.get("conditions") or () if c.get("type") != condition["type"]]
-            after = {**pod, "status": {**status, "conditions": [*others, condition]}}
-            if (await self._machinery.storage.commit(Change(entry.key, entry.revision, encode(after)))).done:
-                return
+            if await self._try(user, pod, asked):
+                return Written(msgspec.json.encode(_SUCCESS), created=True, warnings=warnings)
+        raise errors.modified("pods", "", target.name)
 
-    async def _charge(self, target: Target, *, dry_run: bool) -> None:
+    async def _try(self, user: User, target: Target, asked: DeleteOptions) -> bool:
+        """Evict the pod as it is now; False when it has changed meanwhile, by becoming ready for instance."""
+        entry = await self._machinery.lookup.fresh(target.resource, target.namespace, target.name)
+        if entry is None:
+            raise errors.not_found("pods", "", target.name)
+        dry_run = asked.write.dry_run
+        # A deletion that would be refused must not use up the budget.
+        metadata = entry.document()["metadata"]
+        if asked.uid not in ("", metadata["uid"]) or asked.resource_version not in ("", str(entry.revision)):
+            raise errors.conflict("pods", "", target.name, "Precondition failed: the UID or ResourceVersion differs")
+        await self._charge(target, entry, dry_run=dry_run)
+        revision = entry.revision if dry_run or asked.resource_version else await self._mark(entry)
+        if revision is None:
+            return False
+        try:
+            await self._deleter.delete(user, target, replace(asked, resource_version=str(revision)))
+        except StatusError as error:
+            if error.reason != Reason.CONFLICT:
+                raise
+            return False
+        return True
+
+    async def _mark(self, entry: Entry) -> int | None:
+        """Say in the pod's status why it goes: a Job's failure policy, for one, does not count this as a failure.
+
+        Returns the pod's revision after that; None when somebody else has changed it.
+        """
+        pod = entry.document()
+        status = pod.get("status") or {}
+        condition = {
+            "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI",
+            "message": "Eviction API: evicting", "lastTransitionTime": rfc3339(self._machinery.clock.now()),
+        }  # fmt: skip
+        present = status.get("conditions") or ()
+        marked = any((c.get("reason"), c.get("status")) == (condition["reason"], "True") for c in present)
+        if marked or status.get("phase") in ("Succeeded", "Failed"):
+            return entry.revision
+        others = [c for c in present if c.get("type") != condition["type"]]
+        after = {**pod, "status": {**status, "conditions": [*others, condition]}}
+        outcome = await self._machinery.storage.commit(Change(entry.key, entry.revision, encode(after)))
+        return outcome.revision if outcome.done else None
+
+    async def _charge(self, target: Target, entry: Entry, *, dry_run: bool) -> None:
         """Take one disruption from the pod's budget, in one compare-and-swap.
 
         Raises:
             StatusError: 429 when none is left; 500 when several budgets are about the pod.
         """
         lookup = self._machinery.lookup
-        entry = await lookup.fresh(target.resource, target.namespace, target.name)
-        if entry is None:
-            raise errors.not_found("pods", "", target.name)
         pod = entry.document()
         status = pod.get("status") or {}
         if status.get("phase") not in ("Running", None) or "deletionTimestamp" in pod["metadata"]:
             return  # Nobody is served by it.
+        await lookup.catch_up()
         found = [b for b in lookup.all(POD_DISRUPTION_BUDGETS, target.namespace) if _selects(b, entry)]
         if len(found) > 1:
             text = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support."
@@ -108,15 +132,35 @@ class Evictor:
             if not ready and _may_go(document):
                 return
             after = _charged(document, target.name, rfc3339(self._machinery.clock.now()))
+            await self._recount(after, target)
             if dry_run:
                 return
             if (await self._machinery.storage.commit(Change(budget.key, budget.revision, encode(after)))).done:
                 return
         raise _too_many(found[0].name, "it changes all the time")
 
+    async def _recount(self, budget: Document, target: Target) -> None:
+        """Refuse unless enough healthy pods really remain: the status is stale while no controller runs."""
+        status, lookup = budget["status"], self._machinery.lookup
+        needed, selector = status.get("desiredHealthy", 0), _selector(budget)
+        await lookup.catch_up()
+        others = (
+            decode(entry.raw, Pod)
+            for entry in lookup.all(target.resource, target.namespace)
+            if selector is not None and selector.matches(entry.labels) and entry.name not in status["disruptedPods"]
+        )
+        left = sum(1 for _ in islice((p for p in others if p.ready and not p.deleting and not p.finished), needed))
+        if left < needed:
+            name = budget["metadata"]["name"]
+            raise _too_many(name, f"The disruption budget {name} needs {needed} healthy pods and would have {left}")
+
+
+def _selector(budget: Document) -> selectors.Selector | None:
+    return selectors.from_label_selector((budget.get("spec") or {}).get("selector"))
+
 
 def _selects(budget: Entry, pod: Entry) -> bool:
-    selector = selectors.from_label_selector((budget.document().get("spec") or {}).get("selector"))
+    selector = _selector(budget.document())
     return selector is not None and selector.matches(pod.labels)
 
 
@@ -132,6 +176,8 @@ def _charged(budget: Document, pod: str, moment: str) -> Document:
     status, metadata = budget.get("status") or {}, budget["metadata"]
     if status.get("observedGeneration", 0) < metadata.get("generation", 0):
         raise _too_many(metadata["name"], "the disruption budget is still being processed by the server")
+    if pod in (status.get("disruptedPods") or {}):
+        return budget  # an earlier attempt has paid for it
     allowed = int(status.get("disruptionsAllowed") or 0)
     if allowed <= 0:
         needed, healthy = status.get("desiredHealthy", 0), status.get("currentHealthy", 0)

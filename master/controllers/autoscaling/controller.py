@@ -175,8 +175,7 @@ class HorizontalPodAutoscalerController(Controller):
         known = next((r for r in self._resources if (r.group, r.kind) == (group, kind)), None)
         if known is not None:
             return known
-        definitions = (d for d in self._definitions.all() if (d.spec.group, d.spec.names.kind) == (group, kind))
-        return next((r for d in definitions for r in served.resources_of(d)), None)
+        return served.find(self._definitions.all(), group, kind)
 
     # --- status
 

@@ -6,12 +6,12 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any
 
 import msgspec
 
 from kybern.api import resources
-from kybern.api.metadata import copy_json
 from kybern.api.pruning import prune
 from kybern.api.schema import load_definition
 from kybern.api.types import Deployment, ReplicaSet
@@ -69,12 +69,14 @@ def rollout(deployment: Deployment, sets: Iterable[ReplicaSet]) -> Rollout:
 def same_template(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
     """Whether two templates make the same pods; the label that tells ReplicaSets apart does not count."""
     one, other = _without_hash(one), _without_hash(other)
-    return one == other or _conforming(one) == _conforming(other)
+    return one == other or _conforming(msgspec.json.encode(one)) == _conforming(msgspec.json.encode(other))
 
 
-def _conforming(template: Mapping[str, Any]) -> Mapping[str, Any]:
+# Every step of a rollout compares the same few templates.
+@lru_cache(maxsize=128)
+def _conforming(template: bytes) -> Mapping[str, Any]:
     """A template as a write stores it; one that was stored by an older version may hold empty values."""
-    document: dict[str, Any] = copy_json(dict(template))
+    document: dict[str, Any] = msgspec.json.decode(template)
     prune(load_definition("core.v1.PodTemplateSpec"), document)
     return document
 

@@ -74,7 +74,7 @@ def plan(current: Rollout, *, old_pods: bool) -> Step:
 
 def _recreate(current: Rollout, *, old_pods: bool) -> Step:
     down = tuple((s, 0) for s in current.old if s.spec.replicas > 0)
-    if down or old_pods:
+    if down or old_pods or any(s.status.replicas or not _observed(s) for s in current.old):
         return Step(scale=down)
     wanted = current.deployment.spec.replicas
     if current.new is None:
@@ -91,8 +91,15 @@ def new_size(current: Rollout, new: ReplicaSet) -> int:
 
 def _room_for_new(current: Rollout, have: int) -> int:
     wanted = current.deployment.spec.replicas
-    room = wanted + bounds(current.deployment).surge - sum(s.spec.replicas for s in current.all)
-    return have + max(min(room, wanted - have), 0)
+    # Shrinking a set frees room only once its pods are deleted, which its status tells.
+    if not all(map(_observed, current.old)):
+        return have
+    taken = have + sum(max(s.spec.replicas, s.status.replicas) for s in current.old)
+    return have + max(min(wanted + bounds(current.deployment).surge - taken, wanted - have), 0)
+
+
+def _observed(replica_set: ReplicaSet) -> bool:
+    return replica_set.status.observed_generation >= replica_set.metadata.generation
 
 
 def shrink_old(current: Rollout) -> Sizes:

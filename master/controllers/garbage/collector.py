@@ -20,6 +20,7 @@ from kybern.api.types.extensions import CustomResourceDefinition
 from kybern.client import kinds
 from kybern.client.acting import LeadershipLost
 from kybern.client.controller import Controller, ControllerContext
+from kybern.client.events import WARNING
 from kybern.client.informer import Informer
 from kybern.client.kinds import Kind
 from kybern.key import Key
@@ -27,7 +28,7 @@ from master.controllers import batches, served
 from master.controllers.garbage import references
 from master.controllers.garbage.references import Action, Decision, Owner
 
-_OWNER = "owner"
+_OWNER, _UID = "owner", "uid"
 # Seconds until a deletion is looked at again for which not every cache is filled.
 _UNSYNCED = 0.2
 # Events are many, have no owners and end by themselves.
@@ -157,8 +158,12 @@ class GarbageCollector(Controller):
 
     async def _owner(self, item: Object, ref: OwnerReference) -> Owner:
         resource = self._registry.by_kind(ref.api_version, ref.kind)
-        if resource is None or (resource.namespaced and not item.namespace):
+        if resource is None:
             return Owner.UNKNOWN
+        if resource.namespaced and (not item.namespace or self._elsewhere(resource, item, ref)):
+            text = f"The owner {ref.kind} {ref.name} is in a namespace that this object is not in"
+            self.events.record(item, "OwnerRefInvalidNamespace", text, type=WARNING)
+            return Owner.GONE if item.namespace else Owner.UNKNOWN
         key = Key(item.namespace if resource.namespaced else "", ref.name)
         current = self._caches[resource.qualified].get(key)
         if current is None or current.uid != ref.uid:
@@ -173,6 +178,13 @@ class GarbageCollector(Controller):
         waits = current.deleting and references.FOREGROUND in current.metadata.finalizers
         return Owner.WAITING if waits else Owner.THERE
 
+    def _elsewhere(self, resource: Resource, item: Object, ref: OwnerReference) -> bool:
+        """Whether an owner exists, but in another namespace than its dependent."""
+        cache = self._caches[resource.qualified]
+        # Built on first use, so that kinds that own nothing do not pay for it.
+        cache.index(_UID, lambda o: (o.uid,))
+        return any(owner.namespace != item.namespace for owner in cache.indexed(_UID, ref.uid))
+
     async def _act(
         self, resource: Resource, item: Object, decision: Decision, dependents: list[tuple[Resource, Object]]
     ) -> None:
@@ -182,9 +194,11 @@ class GarbageCollector(Controller):
             case Action.LOOSEN:
                 await self._patch(resource, item, {"ownerReferences": [msgspec.to_builtins(r) for r in decision.keep]})
             case Action.DELETE:
+                # Only the version that was judged: the object may have been orphaned or adopted since.
                 await self.client.delete(
-                    resource, item.name, item.namespace, uid=item.uid, propagation=decision.propagation
-                )
+                    resource, item.name, item.namespace, uid=item.uid,
+                    resource_version=item.metadata.resource_version, propagation=decision.propagation,
+                )  # fmt: skip
             case Action.RELEASE_FOREGROUND:
                 await self._without_finalizer(resource, item, references.FOREGROUND)
             case Action.ORPHAN_DEPENDENTS:

@@ -15,22 +15,23 @@ from kybern.api.types import Condition, Pod
 from kybern.api.types.workloads import Job
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
-from kybern.client.events import NORMAL, WARNING
+from kybern.client.events import WARNING
 from kybern.client.interface import Propagation
 from kybern.client.kinds import Kind
 from kybern.clock import rfc3339
 from kybern.key import Key
 from master.controllers import batches, conditions, indices, ownership
-from master.controllers.hands import Hands, pod_of
+from master.controllers.hands import COUNTING_CACHE_WAIT, Hands, pod_of
 from master.controllers.jobs import deciding, indexes
-from master.controllers.jobs.deciding import TRACKING, Tally
+from master.controllers.jobs.deciding import TRACKING, Attempt, Tally
+from master.controllers.pods import live
 
 Document = dict[str, Any]
 
 _MANAGER = "kubernetes.io/job-controller"
 
 
-def new_pod(job: Job, index: int, failures: int) -> Document:
+def new_pod(job: Job, index: int, attempt: Attempt) -> Document:
     """A pod of the Job; one with an index knows it, by annotation, label, host name and environment."""
     document = pod_of(job, job.spec.template)
     metadata, spec = document["metadata"], document["spec"]
@@ -41,39 +42,66 @@ def new_pod(job: Job, index: int, failures: int) -> Document:
     metadata["annotations"] = {**(metadata.get("annotations") or {}), indexes.INDEX: str(index)}
     metadata["labels"][indexes.INDEX] = str(index)
     if job.spec.backoff_limit_per_index is not None:
-        metadata["annotations"][deciding.FAILURES] = str(failures)
+        metadata["annotations"][deciding.FAILURES] = str(attempt.failures)
+        if attempt.ignored:
+            metadata["annotations"][deciding.IGNORED_FAILURES] = str(attempt.ignored)
     spec["hostname"] = f"{job.name}-{index}"
     source = {"fieldRef": {"fieldPath": f"metadata.labels['{indexes.INDEX}']"}}
     variable = {"name": "JOB_COMPLETION_INDEX", "valueFrom": source}
     for field in ("initContainers", "containers"):
         if spec.get(field):
-            spec[field] = [{**c, "env": [*(c.get("env") or ()), variable]} for c in spec[field]]
+            spec[field] = [_with_variable(container, variable) for container in spec[field]]
     return document
+
+
+def _with_variable(container: Document, variable: Document) -> Document:
+    present = container.get("env") or ()
+    if any(v.get("name") == variable["name"] for v in present):
+        return container
+    return {**container, "env": [*present, variable]}
+
+
+def _job_of(pod: Pod) -> Key:
+    """The key of a pod's Job; the name is empty when it has none."""
+    above = pod.controller
+    return Key(pod.namespace, above.name if above is not None and above.kind == JOBS.kind else "")
+
+
+def _selects(job: Job, pod: Pod) -> bool:
+    selector = selectors.from_label_selector(job.spec.selector)
+    return selector is not None and selector.matches(pod.metadata.labels)
 
 
 class JobController(Controller):
     """One key is one Job."""
 
     name = "job-controller"
+    cache_wait = COUNTING_CACHE_WAIT
 
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
         self._jobs = self.watch(Kind(JOBS, Job))
+        indices.by_namespace(self._jobs)
         self._pods = self.watch(kinds.PODS, self._owner)
         indices.by_controller(self._pods)
+        self._pods.index(TRACKING, lambda p: (str(_job_of(p)),) if TRACKING in p.metadata.finalizers else ())
         self._hands = Hands(self.client, self.events)
 
     def _owner(self, pod: Pod) -> Iterable[Key]:
-        above = pod.controller
-        return (Key(pod.namespace, above.name),) if above is not None and above.kind == JOBS.kind else ()
+        key = _job_of(pod)
+        if key.name or TRACKING in pod.metadata.finalizers:
+            yield key
+        if pod.controller is None:
+            yield from (j.key for j in indices.in_namespace(self._jobs, pod.namespace) if _selects(j, pod))
 
     async def reconcile(self, key: Key) -> float | None:
         """Count what has ended, then create or stop pods, then say how far it is."""
-        job = self._jobs.get(key)
-        if job is None or job.deleting or job.spec.managed_by not in (None, _MANAGER):
-            await self._abandoned(key) if job is None or job.deleting else None
+        job, now = self._jobs.get(key), self.clock.now()
+        await self._release_abandoned(key, job)
+        if job is None or job.deleting:
             return None
-        now = self.clock.now()
+        if job.spec.managed_by not in (None, _MANAGER):
+            return await self._expire(job, now)
         selector = selectors.from_label_selector(job.spec.selector)
         if selector is None or selector.empty:
             return None
@@ -86,24 +114,35 @@ class JobController(Controller):
             return await self._expire(job, now)
         outcome = deciding.verdict(job, counts, owned, now)
         await self._say(job, counts, owned, outcome, now)
+        if not outcome[0] and not job.spec.suspend:
+            return await self._run(job, counts, owned, now)
         await self._release(counts.release)
-        alive = [p for p in owned if not p.finished and not p.deleting]
-        if outcome[0] or job.spec.suspend:
-            await self._stop(job, alive)
-            return None
-        return await self._run(job, counts, owned, now)
-
-    async def _run(self, job: Job, counts: Tally, owned: Collection[Pod], now: datetime) -> float | None:
-        refused = await self._stop(job, deciding.surplus(job, owned))
-        wanted = deciding.to_create(job, counts, owned)
-        pause = deciding.wait(job, owned, now) if wanted else 0.0
-        if wanted and pause <= 0:
-            before = {indexes.of(p): deciding.failures_of(p) + 1 for p in owned if deciding.failed(job, p)}
-            refused += await self._hands.create(job, [new_pod(job, i, before.get(i, 0)) for i in wanted])
+        alive = [p for p in owned if live(p)]
+        # The pods of a Job that fails keep their finalizer: they count as failed.
+        refused = await (self._hands.delete(job, alive) if outcome[0] == "Failed" else self._stop(job, alive))
         if refused:
             raise refused[0]
-        waits = [w for w in (pause or None, deciding.seconds_left(job, now)) if w is not None and w > 0]
-        return min(waits, default=None)
+        return None
+
+    async def _run(self, job: Job, counts: Tally, owned: Collection[Pod], now: datetime) -> float | None:
+        held = deciding.awaiting_successor(job, counts, owned)
+        await self._release(p for p in counts.release if p.uid not in held)
+        if surplus := deciding.surplus(job, counts, owned):
+            refused = await self._stop(job, surplus)
+        else:
+            # Adopted pods, and those that were about to be stopped and are needed after all.
+            refused = await self._track(filter(live, owned), tracked=True)
+        latest = deciding.latest_by_index(job, owned)
+        resting = deciding.waits_by_index(job, latest, now)
+        wanted = deciding.to_create(job, counts, owned, resting)
+        pause = deciding.wait(job, owned, now) if wanted else 0.0
+        if pause <= 0:
+            documents = [new_pod(job, i, deciding.next_attempt(job, latest.get(i))) for i in wanted]
+            refused += await self._hands.create(job, documents)
+        if refused:
+            raise refused[0]
+        waits = (pause, deciding.seconds_left(job, now) or 0.0, *resting.values())
+        return min((w for w in waits if w > 0), default=None)
 
     async def _stop(self, job: Job, pods: Collection[Pod]) -> list[StatusError]:
         """Delete pods that are not needed: nobody counts them, so they wait for nobody."""
@@ -112,9 +151,14 @@ class JobController(Controller):
 
     async def _release(self, ended: Iterable[Pod]) -> None:
         """Take the finalizer off pods; they may go from here on."""
+        if refused := await self._track(ended, tracked=False):
+            raise refused[0]
+
+    async def _track(self, pods: Iterable[Pod], *, tracked: bool) -> list[StatusError]:
+        """Put the finalizer on pods, or take it off."""
 
         async def one(pod: Pod) -> None:
-            kept = [f for f in pod.metadata.finalizers if f != TRACKING]
+            kept = [f for f in pod.metadata.finalizers if f != TRACKING] + ([TRACKING] if tracked else [])
             meta = {"uid": pod.uid, "resourceVersion": pod.metadata.resource_version, "finalizers": kept or None}
             try:
                 await self.client.patch(resources.PODS, pod.name, {"metadata": meta}, pod.namespace)
@@ -122,15 +166,13 @@ class JobController(Controller):
                 if error.reason != Reason.NOT_FOUND:
                     raise
 
-        refused = await batches.together(one(p) for p in ended if TRACKING in p.metadata.finalizers)
-        if refused:
-            raise refused[0]
+        return await batches.together(one(p) for p in pods if (TRACKING in p.metadata.finalizers) != tracked)
 
-    async def _abandoned(self, key: Key) -> None:
-        """Pods of a Job that is gone wait for nobody."""
-        await self._release(
-            p for p in self._pods.all() if p.controller and key in self._owner(p) and TRACKING in p.metadata.finalizers
-        )
+    async def _release_abandoned(self, key: Key, job: Job | None) -> None:
+        """Nobody counts pods that were orphaned, or whose Job is gone or was replaced by another of its name."""
+        uid = job.uid if job is not None and not job.deleting else None
+        tracked = self._pods.indexed(TRACKING, str(key))
+        await self._release([p for p in tracked if p.controller is None or p.controller.uid != uid])
 
     async def _expire(self, job: Job, now: datetime) -> float | None:
         """Delete a finished Job when its time to live is over."""
@@ -141,7 +183,11 @@ class JobController(Controller):
         left = (ended + timedelta(seconds=ttl) - now).total_seconds()
         if left > 0:
             return left
-        await self.client.delete(JOBS, job.name, job.namespace, uid=job.uid, propagation=Propagation.BACKGROUND)
+        # Only the version that was judged: its time to live may have been extended since.
+        version = job.metadata.resource_version
+        await self.client.delete(
+            JOBS, job.name, job.namespace, resource_version=version, propagation=Propagation.BACKGROUND
+        )
         return None
 
     async def _say(
@@ -150,7 +196,7 @@ class JobController(Controller):
         alive = [p for p in owned if not p.finished and not p.deleting]
         told = self._conditions(job, counts, outcome, quiet=not any(not p.finished for p in owned), now=now)
         started = job.status.start_time
-        if job.spec.suspend:
+        if job.spec.suspend and not outcome[0]:
             started = None
         elif started is None:
             started = now
@@ -206,9 +252,10 @@ class JobController(Controller):
                 continue
             if condition.type == "Complete":
                 self.events.record(job, "Completed", "Job completed")
-            elif condition.type in ("Failed", "Suspended"):
-                kind = WARNING if condition.type == "Failed" else NORMAL
-                self.events.record(job, condition.reason, condition.message, type=kind)
+            elif condition.type == "Failed":
+                self.events.record(job, condition.reason, condition.message, type=WARNING)
+            elif condition.type == "Suspended":
+                self.events.record(job, "Suspended" if condition.true else "Resumed", condition.message)
 
 
 def _same(job: Job, status: Document) -> bool:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from itertools import islice, takewhile
 from typing import Any
 
 from kybern.api import schedules
@@ -18,6 +19,7 @@ from kybern.client.kinds import Kind
 from kybern.clock import rfc3339
 from kybern.key import Key
 from master.controllers import indices
+from master.controllers.hands import COUNTING_CACHE_WAIT
 
 Document = dict[str, Any]
 
@@ -34,33 +36,31 @@ class Due:
     moment: datetime | None
     missed: int
     following: datetime | None
+    # Whether a moment went unserved until its starting deadline.
+    too_late: bool = False
 
 
 def due(cron: CronJob, now: datetime) -> Due:
     """When a CronJob should have run last, and will run next."""
-    since = cron.status.last_schedule_time or cron.metadata.creation_timestamp or now
+    since = origin = cron.status.last_schedule_time or cron.metadata.creation_timestamp or now
     deadline = cron.spec.starting_deadline_seconds
-    if deadline is not None:
-        since = max(since, now - timedelta(seconds=deadline))
-    latest, count = None, 0
-    for moment in schedules.due(cron.spec.schedule, cron.spec.time_zone, since):
-        if moment > now:
-            return Due(latest, max(0, count - 1), moment)
-        latest, count = moment, count + 1
-        if count > _MANY_MISSED:
-            # Nobody wants all of them; go on from a day ago, or from now for what is due more often than that.
-            later = max(now - timedelta(days=1), latest)
-            recent = list(_until(schedules.due(cron.spec.schedule, cron.spec.time_zone, later), now))
-            following = next(iter(schedules.due(cron.spec.schedule, cron.spec.time_zone, now)), None)
-            return Due(recent[-1] if recent else latest, count, following)
-    return Due(latest, max(0, count - 1), None)
+    if deadline is not None and deadline < (now - origin).total_seconds():
+        since = now - timedelta(seconds=deadline)
 
+    def after(moment: datetime) -> Iterator[datetime]:
+        return schedules.due(cron.spec.schedule, cron.spec.time_zone, moment, origin)
 
-def _until(moments: Iterable[datetime], end: datetime) -> Iterable[datetime]:
-    for moment in moments:
-        if moment > end:
-            return
-        yield moment
+    def passed(moment: datetime) -> Iterator[datetime]:
+        return takewhile(lambda m: m <= now, after(moment))
+
+    count = sum(1 for _ in islice(passed(since), _MANY_MISSED + 2))
+    # Looking back further and further finds the latest one without walking through years of minutes.
+    latest, window = None, timedelta(minutes=1)
+    while count and latest is None:
+        latest = max(passed(max(since, now - window)), default=None)
+        window *= 4
+    too_late = latest is None and next(passed(origin), None) is not None
+    return Due(latest, max(0, count - 1), next(after(now), None), too_late)
 
 
 def new_job(cron: CronJob, moment: datetime) -> Document:
@@ -88,13 +88,23 @@ def outdated(cron: CronJob, owned: Collection[Job]) -> list[Job]:
     for kind, limit in limits.items():
         ended = sorted((j for j in owned if j.finished == kind), key=lambda j: j.status.start_time or _NEVER)
         result += ended[: max(0, len(ended) - limit)]
-    return result
+    return [job for job in result if _recorded(cron, job)]
+
+
+def _recorded(cron: CronJob, job: Job) -> bool:
+    """Whether the status has a Job's run and its success. Until then the Job stays, or its moment would run again."""
+    minute = job.name.removeprefix(f"{cron.name}-")
+    scheduled = TIMESTAMP in job.metadata.annotations and minute.isdecimal()
+    if scheduled and int(minute) * 60 > (cron.status.last_schedule_time or _NEVER).timestamp():
+        return False
+    return (job.status.completion_time or _NEVER) <= (cron.status.last_successful_time or _NEVER)
 
 
 class CronJobController(Controller):
     """One key is one CronJob."""
 
     name = "cronjob-controller"
+    cache_wait = COUNTING_CACHE_WAIT
 
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
@@ -112,26 +122,28 @@ class CronJobController(Controller):
         if cron is None or cron.deleting:
             return None
         owned = list(indices.controlled(self._jobs, cron.uid))
-        for job in outdated(cron, owned):
-            await self._delete(job)
-        active = [j for j in owned if not j.finished]
+        active = [j for j in owned if not j.finished and not j.deleting]
         now = self.clock.now()
         last = cron.status.last_schedule_time
-        if cron.spec.suspend:
-            await self._say(cron, owned, active, last)
-            return None
-        when = due(cron, now)
-        if when.moment is not None:
-            if when.missed > _MANY_MISSED:
-                text = f"too many missed start times: {when.missed}; set or decrease .spec.startingDeadlineSeconds"
-                self.events.record(cron, "TooManyMissedTimes", text, type=WARNING)
-            made = await self._start(cron, when.moment, active)
-            last = when.moment if made else last
+        when = Due(None, 0, None) if cron.spec.suspend else due(cron, now)
+        if when.too_late:
+            text = "Missed a scheduled time: no job could be started within .spec.startingDeadlineSeconds"
+            self.events.record(cron, "MissSchedule", text, type=WARNING)
+        if when.missed > _MANY_MISSED:
+            text = f"more than {_MANY_MISSED} missed start times; set or decrease .spec.startingDeadlineSeconds"
+            self.events.record(cron, "TooManyMissedTimes", text, type=WARNING)
+        for job in outdated(cron, owned):
+            await self._delete(job)
+        if when.moment is not None and await self._start(cron, when.moment, active):
+            last = when.moment
         await self._say(cron, owned, active, last)
         return (when.following - now).total_seconds() if when.following is not None else None
 
     async def _start(self, cron: CronJob, moment: datetime, active: list[Job]) -> bool:
         """Make a moment's Job; False when an earlier one forbids it."""
+        document = new_job(cron, moment)
+        if self._jobs.get(Key(cron.namespace, document["metadata"]["name"])) is not None:
+            return True  # only the status is missing; the policy must not turn against this very Job
         if active and cron.spec.concurrency_policy == "Forbid":
             text = "Not starting job because prior execution is running and concurrency policy is Forbid"
             self.events.record(cron, "JobAlreadyActive", text)
@@ -139,7 +151,6 @@ class CronJobController(Controller):
         if cron.spec.concurrency_policy == "Replace":
             for job in active:
                 await self._delete(job)
-        document = new_job(cron, moment)
         try:
             await self.client.create(JOBS, document, cron.namespace)
         except StatusError as error:
@@ -159,7 +170,7 @@ class CronJobController(Controller):
 
     async def _say(self, cron: CronJob, owned: list[Job], active: list[Job], last: datetime | None) -> None:
         ends = [j.status.completion_time for j in owned if j.finished == "Complete"]
-        succeeded = max((e for e in ends if e is not None), default=cron.status.last_successful_time)
+        succeeded = max((e for e in (*ends, cron.status.last_successful_time) if e is not None), default=None)
         listed = [
             {"apiVersion": "batch/v1", "kind": "Job", "name": j.name, "namespace": j.namespace, "uid": j.uid,
              "resourceVersion": j.metadata.resource_version}

@@ -6,15 +6,22 @@ Every pod of a Job has a finalizer, so that none disappears uncounted. An ended 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from itertools import islice
+from typing import NamedTuple
 
 from kybern.api.types import Pod
 from kybern.api.types.workloads import Job, Uncounted
+from master.controllers import pods
+from master.controllers.hands import BURST
 from master.controllers.jobs import indexes, policies
 
 TRACKING = "batch.kubernetes.io/job-tracking"
+# Annotations of a pod: how many earlier pods of its index failed, and how many more the failure policy ignored.
+FAILURES = "batch.kubernetes.io/job-index-failure-count"
+IGNORED_FAILURES = "batch.kubernetes.io/job-index-ignored-failure-count"
 # How long a Job waits after a failure, doubled with each further one.
 _BACKOFF, _LONGEST = 10.0, 600.0
 
@@ -28,7 +35,7 @@ class Tally:
     uncounted: Uncounted
     done: frozenset[int] = frozenset()
     given_up: frozenset[int] = frozenset()
-    # Pods whose finalizer can go: they are named in the stored status.
+    # Pods whose finalizer can go as soon as this tally is stored.
     release: list[Pod] = field(default_factory=list)
     verdict: tuple[str, str] = ("", "")
 
@@ -55,7 +62,7 @@ def tally(job: Job, owned: Collection[Pod]) -> Tally:
     stored, known = job.status, job.status.uncounted_terminated_pods
     tracked = {p.uid: p for p in owned if TRACKING in p.metadata.finalizers}
     kept = Uncounted(tuple(u for u in known.succeeded if u in tracked), tuple(u for u in known.failed if u in tracked))
-    total = job.spec.completions or 0
+    total, indexed = job.spec.completions or 0, job.spec.completion_mode == "Indexed"
     result = Tally(
         stored.succeeded + len(known.succeeded) - len(kept.succeeded),
         stored.failed + len(known.failed) - len(kept.failed),
@@ -68,13 +75,22 @@ def tally(job: Job, owned: Collection[Pod]) -> Tally:
     for uid, pod in tracked.items():
         if uid in kept.succeeded or uid in kept.failed:
             continue
-        if pod.status.phase == "Succeeded":
-            good.append(uid)
-            result.done |= {indexes.of(pod)} if job.spec.completion_mode == "Indexed" else set()
+        if not pod.finished and not failed(job, pod):
+            continue
+        if indexed and not 0 <= indexes.of(pod) < total:
+            result.release.append(pod)
         elif failed(job, pod):
             _take_failure(job, pod, result, bad)
+        elif indexed:
+            # The index is the record, so two pods of one index count once.
+            result.done |= {indexes.of(pod)}
+            result.release.append(pod)
+        else:
+            good.append(uid)
     result.uncounted = Uncounted(tuple(good), tuple(bad))
     result.given_up -= result.done
+    if indexed:
+        result.succeeded = len(result.done)
     return result
 
 
@@ -87,19 +103,54 @@ def _take_failure(job: Job, pod: Pod, result: Tally, bad: list[str]) -> None:
     limit = job.spec.backoff_limit_per_index
     if action == "FailJob":
         result.verdict = ("PodFailurePolicy", why)
-    elif action == "FailIndex" or (limit is not None and failures_of(pod) >= limit):
+    elif action == "FailIndex" or (limit is not None and attempt_of(pod).failures >= limit):
         result.given_up |= {indexes.of(pod)}
 
 
 # A verdict that is told while pods still end.
 _ANNOUNCED = {"FailureTarget": "Failed", "SuccessCriteriaMet": "Complete"}
-FAILURES = "batch.kubernetes.io/job-index-failure-count"
 
 
-def failures_of(pod: Pod) -> int:
-    """How often pods of its index had failed before this one."""
-    text = pod.metadata.annotations.get(FAILURES, "")
-    return int(text) if text.isdecimal() else 0
+class Attempt(NamedTuple):
+    """How many pods of an index failed before this one: those that count, and those that the policy ignores."""
+
+    failures: int = 0
+    ignored: int = 0
+
+
+def attempt_of(pod: Pod) -> Attempt:
+    """Which attempt at its index a pod is."""
+    texts = (pod.metadata.annotations.get(key, "") for key in (FAILURES, IGNORED_FAILURES))
+    return Attempt(*(int(text) if text.isdecimal() else 0 for text in texts))
+
+
+def latest_by_index(job: Job, owned: Iterable[Pod]) -> Mapping[int, Pod]:
+    """The last attempt at each index; empty unless failures are limited per index."""
+    if job.spec.backoff_limit_per_index is None:
+        return {}
+    return {indexes.of(p): p for p in sorted(owned, key=lambda p: (attempt_of(p), _failed_by_itself(job, p)))}
+
+
+def _failed_by_itself(job: Job, pod: Pod) -> bool:
+    """Pods that the controller stops lose their finalizer first, and are no failures."""
+    return failed(job, pod) and (not pod.deleting or TRACKING in pod.metadata.finalizers)
+
+
+def next_attempt(job: Job, latest: Pod | None) -> Attempt:
+    """The attempt that follows an index's latest pod."""
+    if latest is None:
+        return Attempt()
+    before = attempt_of(latest)
+    if not _failed_by_itself(job, latest):
+        return before
+    ignored = policies.on_failure(job, latest)[0] == "Ignore"
+    return Attempt(before.failures + (not ignored), before.ignored + ignored)
+
+
+def awaiting_successor(job: Job, counts: Tally, owned: Collection[Pod]) -> frozenset[str]:
+    """Uids of pods that keep their finalizer until they are replaced: nothing else holds their index's failures."""
+    closed, total = counts.done | counts.given_up, job.spec.completions or 0
+    return frozenset(p.uid for i, p in latest_by_index(job, owned).items() if 0 <= i < total and i not in closed)
 
 
 def verdict(job: Job, counts: Tally, owned: Collection[Pod], now: datetime) -> tuple[str, str, str]:
@@ -112,16 +163,15 @@ def verdict(job: Job, counts: Tally, owned: Collection[Pod], now: datetime) -> t
             return kind, told.reason, told.message
     if counts.verdict[0]:
         return "Failed", *counts.verdict
-    restarts = sum(c.restart_count for p in owned for c in p.status.container_statuses if p.status.phase == "Running")
-    if counts.all_failed > spec.backoff_limit or (restarts and restarts > spec.backoff_limit):
+    if counts.all_failed > spec.backoff_limit or _restarts(owned) >= max(spec.backoff_limit, 1):
         return "Failed", "BackoffLimitExceeded", "Job has reached the specified backoff limit"
     if _overdue(job, now):
         return "Failed", "DeadlineExceeded", "Job was active longer than specified deadline"
     if spec.max_failed_indexes is not None and len(counts.given_up) > spec.max_failed_indexes:
         return "Failed", "MaxFailedIndexesExceeded", "Job has exceeded the specified maximal number of failed indexes"
     if spec.completion_mode == "Indexed":
-        if policies.succeeded_early(job, counts.done):
-            return "Complete", "SuccessPolicy", "Matched rules at index 0"
+        if (rule := policies.success_rule(job, counts.done)) is not None:
+            return "Complete", "SuccessPolicy", f"Matched rules at index {rule}"
         if len(counts.done | counts.given_up) >= (spec.completions or 0):
             if counts.given_up:
                 return "Failed", "FailedIndexes", "Job has failed indexes"
@@ -133,6 +183,12 @@ def verdict(job: Job, counts: Tally, owned: Collection[Pod], now: datetime) -> t
     else:
         enough = counts.all_succeeded >= spec.completions
     return ("Complete", "CompletionsReached", "Reached expected number of succeeded pods") if enough else ("", "", "")
+
+
+def _restarts(owned: Collection[Pod]) -> int:
+    """Restarts in place, those of init containers included."""
+    running = (p.status for p in owned if not p.finished and p.spec.restart_policy == "OnFailure")
+    return sum(c.restart_count for s in running for c in (*s.init_container_statuses, *s.container_statuses))
 
 
 def _overdue(job: Job, now: datetime) -> bool:
@@ -148,40 +204,61 @@ def seconds_left(job: Job, now: datetime) -> float | None:
     return (began + timedelta(seconds=most) - now).total_seconds()
 
 
-def to_create(job: Job, counts: Tally, owned: Collection[Pod]) -> Sequence[int]:
-    """The indexes of the pods to create; -1 for each one of a Job without indexes."""
+def to_create(job: Job, counts: Tally, owned: Collection[Pod], resting: Collection[int]) -> Sequence[int]:
+    """The indexes of the pods to create; -1 for each one of a Job without indexes. `resting` ones must wait."""
     spec = job.spec
     occupied = [p for p in owned if not p.finished and (not p.deleting or spec.pod_replacement_policy == "Failed")]
-    room = max(0, spec.parallelism - len(occupied))
+    room = min(max(0, spec.parallelism - len(occupied)), BURST)
     if spec.completion_mode == "Indexed":
-        busy = {indexes.of(p) for p in occupied} | counts.done | counts.given_up
+        busy = {indexes.of(p) for p in occupied} | counts.done | counts.given_up | set(resting)
         free = (i for i in range(spec.completions or 0) if i not in busy)
-        return [i for i, _ in zip(free, range(room), strict=False)]
+        return list(islice(free, room))
     if spec.completions is None:
         # A queue of work: when one has found it empty, no more are needed.
         return [] if counts.all_succeeded else [-1] * room
     return [-1] * min(room, max(0, spec.completions - counts.all_succeeded - len(occupied)))
 
 
-def surplus(job: Job, owned: Collection[Pod]) -> Sequence[Pod]:
-    """Running pods beyond the parallelism, the youngest first."""
-    alive = [p for p in owned if not p.finished and not p.deleting]
-    alive.sort(key=lambda p: (p.ready, p.metadata.creation_timestamp is None, p.metadata.creation_timestamp, p.name))
-    return alive[: max(0, len(alive) - job.spec.parallelism)]
+def surplus(job: Job, counts: Tally, owned: Collection[Pod]) -> Sequence[Pod]:
+    """Live pods that are not needed: their index is taken, finished or out of range, or there are too many."""
+    spec = job.spec
+    # Those that have come furthest stay.
+    alive = sorted(filter(pods.live, owned), key=lambda p: (not p.ready, str(p.metadata.creation_timestamp), p.name))
+    most = spec.parallelism
+    if spec.completions is not None:
+        most = min(most, max(0, spec.completions - counts.all_succeeded))
+    if spec.completion_mode != "Indexed":
+        return alive[most:]
+    kept: dict[int, Pod] = {}
+    closed = counts.done | counts.given_up
+    for pod in alive:
+        if len(kept) < most and 0 <= (index := indexes.of(pod)) < (spec.completions or 0) and index not in closed:
+            kept.setdefault(index, pod)
+    return [p for p in alive if kept.get(indexes.of(p)) is not p]
 
 
 def wait(job: Job, owned: Collection[Pod], now: datetime) -> float:
     """Seconds until the next pod may be created: failures in a row make a Job wait longer and longer."""
-    ends = sorted((_ended(p) or now, p.status.phase == "Succeeded") for p in owned if p.finished)
-    row = 0
-    for _, good in reversed(ends):
-        if good:
-            break
-        row += 1
-    if not row or job.spec.backoff_limit_per_index is not None:
+    if job.spec.backoff_limit_per_index is not None:
         return 0.0
-    pause = min(_BACKOFF * 2 ** (row - 1), _LONGEST)
-    return (ends[-1][0] + timedelta(seconds=pause) - now).total_seconds()
+    ends = sorted((_ended(p) or now, p.status.phase == "Succeeded") for p in owned if p.finished and not p.deleting)
+    row = next((count for count, (_, good) in enumerate(reversed(ends)) if good), len(ends))
+    return _back_off(row, ends[-1][0], now) if row else 0.0
+
+
+def waits_by_index(job: Job, latest: Mapping[int, Pod], now: datetime) -> Mapping[int, float]:
+    """Seconds until each index that is backing off may be tried again."""
+    waits = {
+        index: _back_off(sum(next_attempt(job, pod)), _ended(pod) or now, now)
+        for index, pod in latest.items()
+        if _failed_by_itself(job, pod)
+    }
+    return {index: seconds for index, seconds in waits.items() if seconds > 0}
+
+
+def _back_off(failures: int, since: datetime, now: datetime) -> float:
+    pause = min(_BACKOFF * 2.0 ** min(failures - 1, 32), _LONGEST)
+    return pause - (now - since).total_seconds()
 
 
 def _ended(pod: Pod) -> datetime | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping, Set
 from typing import Any
 
 from kybern.api.types import Pod
@@ -35,12 +35,12 @@ def _exit(pod: Pod, codes: Mapping[str, Any]) -> str:
     return ""
 
 
-def succeeded_early(job: Job, done: Collection[int]) -> bool:
-    """Whether the indexes that are done are enough by the success policy."""
-    total = job.spec.completions or 0
-    for rule in (job.spec.success_policy or {}).get("rules") or ():
-        wanted = indexes.parse(rule["succeededIndexes"], total) if rule.get("succeededIndexes") else range(total)
-        counted = len(frozenset(done) & frozenset(wanted))
-        if counted >= (rule.get("succeededCount") or len(wanted)):
-            return True
-    return False
+def success_rule(job: Job, done: Set[int]) -> int | None:
+    """The position of the first rule of the success policy that the finished indexes satisfy, if any."""
+    for number, rule in enumerate((job.spec.success_policy or {}).get("rules") or ()):
+        named = rule.get("succeededIndexes")
+        wanted = indexes.parse(named, job.spec.completions or 0) if named else None
+        needed = rule.get("succeededCount") or len(wanted or ())
+        if needed and len(done if wanted is None else wanted & done) >= needed:
+            return number
+    return None

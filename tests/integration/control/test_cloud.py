@@ -49,9 +49,7 @@ def node(name: str, number: int, *, ready: bool) -> dict[str, Any]:
 
 
 def lose_machine(state: Path, name: str) -> None:
-    document = json.loads(state.read_text())
-    del document["machines"][name]
-    state.write_text(json.dumps(document))
+    state.with_name(f"{name}.gone").touch()
 
 
 async def until(holds: Callable[[], Any]) -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
+
 import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.resources import Resource
 from kybern.clock import run_virtual
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_workloads import kind
+from tests.integration.control.test_workloads import fail, kind, template
 from tests.unit.master.cluster import NAMESPACE, deployment
 
 BUDGETS = kind("PodDisruptionBudget")
@@ -41,5 +45,62 @@ def test_an_eviction_waits_for_its_budget() -> None:
             gone = world.client.read(resources.PODS, name, NAMESPACE)
             assert gone is None or "DisruptionTarget" in {c["type"] for c in gone["status"]["conditions"]}
             await world.until(lambda: len(world.ready()) == 3 and allowed(world) == 1)
+
+    run_virtual(main())
+
+
+async def protect(world: ServedWorld) -> None:
+    budget = {"maxUnavailable": 1, "selector": {"matchLabels": {"app": "web"}}}
+    await world.client.create(BUDGETS, {"metadata": {"name": "web"}, "spec": budget}, NAMESPACE)
+
+
+def test_a_budget_holds_while_its_status_is_stale() -> None:
+    async def main() -> None:
+        async with serving() as world:
+            async with world.reign("m1"):
+                await protect(world)
+                await world.client.create(resources.DEPLOYMENTS, deployment(replicas=2), NAMESPACE)
+                await world.until(lambda: allowed(world) == 1)
+            first, second = (p["metadata"]["name"] for p in world.ready())
+            await fail(world, first)
+            with pytest.raises(StatusError, match="would violate"):
+                await evict(world, second)
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("scalable", [True, False])
+def test_a_budget_goes_by_the_scale_of_a_custom_owner(scalable: bool) -> None:
+    scale = {"scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}}
+    version = {
+        "name": "v1", "served": True, "storage": True, "subresources": scale if scalable else {},
+        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}},
+    }  # fmt: skip
+    spec = {
+        "group": "a.test",
+        "scope": "Namespaced",
+        "names": {"kind": "Herd", "plural": "herds"},
+        "versions": [version],
+    }
+    herd = {"apiVersion": "a.test/v1", "kind": "Herd"}
+
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await world.client.create(
+                kind("CustomResourceDefinition"), {"metadata": {"name": "herds.a.test"}, "spec": spec}
+            )
+            await asyncio.sleep(5)
+            document = {**herd, "metadata": {"name": "h"}, "spec": {"replicas": 3}}
+            made = json.loads(await world.client.create(Resource("a.test", "v1", "Herd", "herds"), document, NAMESPACE))
+            owner = {**herd, "name": "h", "uid": made["metadata"]["uid"], "controller": True}
+            await protect(world)
+            for name in "abc":
+                assert allowed(world) <= 0
+                pod = template()
+                pod["metadata"] |= {"name": name, "ownerReferences": [owner]}
+                await world.client.create(resources.PODS, pod, NAMESPACE)
+                await asyncio.sleep(3)
+            (condition,) = world.client.all(BUDGETS)[0]["status"]["conditions"]
+            assert (allowed(world), condition["reason"]) == ((1, "SufficientPods") if scalable else (0, "SyncFailed"))
 
     run_virtual(main())

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
+import pytest
+
 from kybern.api import resources
+from kybern.client.interface import Propagation
 from kybern.clock import run_virtual
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_workloads import JOBS
+from tests.integration.control.test_workloads import JOBS, template
 from tests.unit.master.cluster import NAMESPACE
 
 INDEX = "batch.kubernetes.io/job-completion-index"
 
 
-async def create(world: ServedWorld, completions: int, **spec: Any) -> None:
+async def create(world: ServedWorld, completions: int, restart: str = "Never", **spec: Any) -> None:
     containers = [{"name": "main", "image": "stays"}]
-    template = {"spec": {"containers": containers, "restartPolicy": "Never"}}
-    job = {"completionMode": "Indexed", "completions": completions, "parallelism": completions, "template": template}
+    pod = {"spec": {"containers": containers, "restartPolicy": restart}}
+    job = {"completionMode": "Indexed", "completions": completions, "parallelism": completions, "template": pod}
     await world.client.create(JOBS, {"metadata": {"name": "job"}, "spec": {**job, **spec}}, NAMESPACE)
     await world.until(lambda: len(world.ready()) == completions)
 
@@ -114,5 +118,74 @@ def test_a_success_policy_ends_it_early() -> None:
             await world.until(lambda: "Complete" in outcome(world))
             assert outcome(world)["SuccessCriteriaMet"] == "SuccessPolicy"
             await world.until(lambda: not world.pods())
+
+    run_virtual(main())
+
+
+def test_an_index_backs_off_and_remembers_pods_that_were_deleted() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, 1, backoffLimitPerIndex=1)
+            await world.client.delete(resources.PODS, world.pods()[0]["metadata"]["name"], NAMESPACE)
+            await asyncio.sleep(5)
+            assert not world.pods()
+            await end(world, 0, 1)
+            await world.until(lambda: outcome(world).get("Failed") == "FailedIndexes")
+            assert status(world)["failed"] == 2
+
+    run_virtual(main())
+
+
+def test_an_elastic_job_stops_the_indexes_that_it_no_longer_has() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, 4)
+            await end(world, 3, 0)
+            await world.client.patch(JOBS, "job", {"spec": {"completions": 2, "parallelism": 2}}, NAMESPACE)
+            await asyncio.sleep(5)
+            assert sorted(p["metadata"]["labels"][INDEX] for p in world.pods()) == ["0", "1"]
+            assert not status(world).keys() & {"succeeded", "failed"}
+
+    run_virtual(main())
+
+
+def test_restarts_of_init_containers_count_against_the_limit() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, 1, "OnFailure", backoffLimit=2)
+            entry = {"name": "init", "image": "x", "imageID": "", "ready": False, "restartCount": 2}
+            name, patch = world.pods()[0]["metadata"]["name"], {"status": {"initContainerStatuses": [entry]}}
+            await world.client.patch(resources.PODS, name, patch, NAMESPACE, subresource="status")
+            await world.until(lambda: outcome(world).get("Failed") == "BackoffLimitExceeded")
+            assert status(world)["failed"] == 1
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("propagation", [Propagation.ORPHAN, Propagation.BACKGROUND])
+def test_pods_of_an_orphaning_or_replaced_job_lose_their_finalizer(propagation: Propagation) -> None:
+    async def main() -> None:
+        async with serving() as world:
+            async with world.reign("m1"):
+                await create(world, 1)
+            name = world.pods()[0]["metadata"]["name"]
+            await world.client.delete(JOBS, "job", NAMESPACE, propagation=propagation)
+            if propagation is Propagation.BACKGROUND:
+                await create(world, 1)
+            await world.client.delete(resources.PODS, name, NAMESPACE)
+            async with world.reign("m2"):
+                await world.until(lambda: world.client.read(resources.PODS, name, NAMESPACE) is None)
+
+    run_virtual(main())
+
+
+def test_a_deleted_pod_that_never_had_a_node_is_replaced() -> None:
+    async def main() -> None:
+        async with serving(nodes=0) as world, world.reign("m1"):
+            spec = {"template": template(restartPolicy="Never"), "podReplacementPolicy": "Failed"}
+            await world.client.create(JOBS, {"metadata": {"name": "job"}, "spec": spec}, NAMESPACE)
+            await world.until(lambda: bool(world.pods()))
+            await world.client.delete(resources.PODS, world.pods()[0]["metadata"]["name"], NAMESPACE)
+            await world.until(lambda: status(world).get("failed") == 1 and bool(world.pods()))
 
     run_virtual(main())

@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 from kybern.api import resources
 from kybern.api.kinds.kind import Resource
+from kybern.client.interface import Propagation
 from kybern.clock import run_virtual
 from tests.integration.control.served import ServedWorld, serving
 from tests.unit.master.cluster import NAMESPACE, image_patch
@@ -20,6 +23,11 @@ def kind(name: str) -> Resource:
 
 SETS, DAEMONS, REVISIONS = kind("StatefulSet"), kind("DaemonSet"), kind("ControllerRevision")
 CRON_JOBS, JOBS = kind("CronJob"), kind("Job")
+CLAIMS = kind("PersistentVolumeClaim")
+DATA = {
+    "metadata": {"name": "data"},
+    "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+}
 
 
 def template(image: str = "v1", app: str = "web", **spec: Any) -> dict[str, Any]:
@@ -181,5 +189,115 @@ def test_what_a_cron_job_does_while_one_runs() -> None:
             await world.until(lambda: len(jobs("replace")) == 1 and jobs("replace") != first)
             assert jobs("forbid") == kept
             assert not jobs("idle")
+
+    run_virtual(main())
+
+
+def claims(world: ServedWorld) -> list[str]:
+    return sorted(c["metadata"]["name"] for c in world.client.all(CLAIMS))
+
+
+@pytest.mark.parametrize(("before", "after"), [("Delete", "Retain"), ("Retain", "Delete")])
+def test_a_changed_retention_policy_applies_to_existing_claims(before: str, after: str) -> None:
+    def policy(value: str) -> dict[str, Any]:
+        return {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": value, "whenScaled": value}}
+
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, SETS, replicas=2, template=template(), volumeClaimTemplates=[DATA], **policy(before))
+            await world.until(lambda: len(world.ready()) == 2)
+            both = claims(world)
+            smaller = {**policy(after), "replicas": 1, "ordinals": {"start": 1}}
+            await world.client.patch(SETS, "web", {"spec": smaller}, NAMESPACE)
+            await asyncio.sleep(10)
+            assert claims(world) == (both if after == "Retain" else ["data-web-1"])
+            await world.client.delete(SETS, "web", NAMESPACE)
+            await asyncio.sleep(10)
+            assert claims(world) == (both if after == "Retain" else [])
+
+    run_virtual(main())
+
+
+def test_a_pending_pod_gets_its_deleted_claim_back() -> None:
+    async def main() -> None:
+        async with serving(nodes=0) as world, world.reign("m1"):
+            await create(world, SETS, template=template(), volumeClaimTemplates=[DATA])
+            await world.until(lambda: bool(world.pods()))
+            await world.client.delete(CLAIMS, "data-web-0", NAMESPACE)
+            await asyncio.sleep(5)
+            await world.join("n1")
+            await world.until(lambda: len(world.ready()) == 1)
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("resource", [SETS, DAEMONS], ids=lambda r: r.kind)
+def test_a_recreated_set_adopts_its_pods_and_revisions(resource: Resource) -> None:
+    async def main() -> None:
+        async with serving(nodes=1) as world, world.reign("m1"):
+            await create(world, resource, template=template())
+            await world.until(lambda: len(world.ready()) == 1)
+            uid = world.ready()[0]["metadata"]["uid"]
+            await world.client.delete(resource, "web", NAMESPACE, propagation=Propagation.ORPHAN)
+            await world.until(lambda: not world.client.all(resource))
+            await create(world, resource, template=template())
+            await asyncio.sleep(10)
+            (pod,), (revision,) = world.ready(), world.client.all(REVISIONS)
+            assert pod["metadata"]["uid"] == uid
+            assert pod["metadata"]["ownerReferences"] == revision["metadata"]["ownerReferences"]
+
+    run_virtual(main())
+
+
+def test_an_ordered_set_waits_for_an_unready_pod_of_an_old_revision() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, SETS, replicas=3, template=template("broken"), updateStrategy={"type": "OnDelete"})
+            await asyncio.sleep(5)
+            await world.client.patch(SETS, "web", image_patch("v1"), NAMESPACE)
+            await asyncio.sleep(10)
+            assert names(world) == ["web-0"]
+            await world.client.delete(resources.PODS, "web-0", NAMESPACE)
+            await world.until(lambda: len(world.ready()) == 3)
+
+    run_virtual(main())
+
+
+def test_a_daemon_that_keeps_failing_is_replaced_less_and_less_often() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, DAEMONS, template=template("dies", nodeName="n2"))
+            await asyncio.sleep(60)
+            assert 5 <= len(world.events("SuccessfulCreate")) <= 8
+
+    run_virtual(main())
+
+
+def test_a_surge_recovers_from_a_broken_image() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            surge = {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
+            await create(world, DAEMONS, template=template(), updateStrategy=surge)
+            for image in ("broken", "v2"):
+                await asyncio.sleep(5)
+                await world.client.patch(DAEMONS, "web", image_patch(image), NAMESPACE)
+            await world.until(lambda: images(world) == {"v2"} and len(world.pods()) == 2)
+
+    run_virtual(main())
+
+
+def test_an_owner_in_another_namespace_counts_as_gone_and_is_reported() -> None:
+    async def main() -> None:
+        async with serving(nodes=0) as world, world.reign("m1"):
+            await create(world, DAEMONS, template=template())
+            await world.until(lambda: bool(world.client.all(REVISIONS)))
+            owners = world.client.all(REVISIONS)[0]["metadata"]["ownerReferences"]
+            child = {"metadata": {"name": "child", "ownerReferences": owners}}
+            await world.client.create(resources.CONFIG_MAPS, child, "kube-public")
+            await world.client.create(resources.NAMESPACES, child)
+            await asyncio.sleep(5)
+            assert world.client.read(resources.CONFIG_MAPS, "child", "kube-public") is None
+            assert world.client.read(resources.NAMESPACES, "child") is not None
+            assert len(world.events("OwnerRefInvalidNamespace")) == 2
 
     run_virtual(main())

@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 
 from kybern.api.types import Condition, ObjectMeta, Pod, PodSpec, PodStatus
 from master.controllers import pods as pod_facts
-from master.controllers.replicasets import BURST, plan
+from master.controllers.hands import BURST
+from master.controllers.replicasets import plan
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 past = st.integers(0, 1000).map(lambda seconds: NOW - timedelta(seconds=seconds))

@@ -97,6 +97,9 @@ class Agents:
         if pod.metadata.deletion_timestamp is not None:
             began = self._stopping.setdefault(pod.uid, self.clock.monotonic())
             if self.clock.monotonic() - began >= self.stop:
+                if pod.metadata.finalizers and not pod.finished:
+                    killed = {"status": {"phase": "Failed"}}
+                    await self.client.patch(resources.PODS, pod.name, killed, pod.namespace, subresource="status")
                 await self.client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid, grace_seconds=0)
             return
         created = pod.metadata.creation_timestamp

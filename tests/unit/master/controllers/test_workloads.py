@@ -199,6 +199,15 @@ def test_what_was_missed_is_made_up_for_once() -> None:
     assert berlin.moment == datetime(2026, 1, 2, 8, 0, tzinfo=UTC)
 
 
+def test_rare_schedules() -> None:
+    last, now = datetime(2020, 1, 1, tzinfo=UTC), datetime(2026, 1, 1, 1, tzinfo=UTC)
+    assert due(cron("@weekly", last), now).moment == datetime(2025, 12, 28, tzinfo=UTC)
+    assert due(cron("@weekly", last, starting_deadline_seconds=60), now).too_late
+    assert due(cron("0 0 31 2 *", last), now).following is None
+    every = due(cron("@every 1h30m", last, starting_deadline_seconds=2**62), now)
+    assert (every.moment, every.following) == (now - timedelta(hours=1), now + timedelta(minutes=30))
+
+
 def test_indexes_as_text() -> None:
     assert indexes.write({0, 2, 3, 5, 6, 7}) == "0,2,3,5-7"
     assert indexes.parse("0,2,3,5-7", 7) == {0, 2, 3, 5, 6}

@@ -1,39 +1,48 @@
 """How many pods a second the scheduler decides on, and brings from a client to the store.
 
-Prints one JSON line per figure: `name`, `value`, `unit`, and `ratio` where there is something to compare with. Seconds
-are those of CPU, of one process.
+Prints one JSON line per figure: `name`, `value`, `unit`, and `ratio` where there is something to compare with.
 
-- inside: decisions on 5,000 nodes, next to the same decision made node by node in plain Python, measured in turn with
-  it; with 3,000 workloads that keep their pods apart, and with lesser pods to be ended first
-- `through-the-api`: pods are created through the API server's handlers and bound in the store, which is in memory: both
-  watch caches, admission, informers, queue, binding and status included
+- `inside`: decisions per second of CPU, next to the same decision made node by node in plain Python
+- `owners`: the same with 3,000 workloads that keep their pods apart
+- `preemption`: the same when lesser pods have to go first
+- `api`: 10,000 pods are created through the API server's handlers and bound, per second on the clock: authorization,
+  admission, watch cache, informers, queue, binding and events, with the store in memory
+- `store`: the same with three Raft members on this machine as the store
 
-No pod may be where it does not fit: a sample is checked by rules that know nothing of the scheduler's arrays.
-Run with `python -m bench.scheduler [NODES]`.
+Every pod is then checked by rules that know nothing of the scheduler's arrays.
+Run with `python -m bench.scheduler [NODES] [--only PART ...]`.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import json
 import random
 import statistics
-import sys
+import tempfile
 import time
 import tracemalloc
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import Any
 
 import msgspec
 import uvloop
 
+from bench import _store_cluster
 from kybern.api import resources
 from kybern.api.types import Node, Pod, decode
 from kybern.client import kinds
 from kybern.client.controller import ControllerContext
+from kybern.client.etcd import EtcdClient
 from kybern.client.informer import Informers
 from kybern.client.memory_store import MemoryStore
+from kybern.client.store import StoreClient, prefix_end
 from kybern.config.models import Cluster
+from master.apiserver.bootstrap import Bootstrap
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
@@ -51,9 +60,8 @@ PLAIN_PER_ROUND = 5
 OWNERS = 3000
 OWNED = 10_000
 PREEMPTORS = 500
-CREATED = 2000
-CREATORS = 32
-CHECKED = 50
+CREATED = 10_000
+CREATORS = 128
 
 HOSTNAME = "kubernetes.io/hostname"
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
@@ -68,7 +76,7 @@ def node_documents(count: int, cpu: str = "32") -> list[Document]:
     return [
         {
             "metadata": {"name": f"n{n}", "labels": {HOSTNAME: f"n{n}", "zone": "abc"[n % 3]}},
-            "spec": {},
+            "spec": {"podCIDR": f"10.{n // 256}.{n % 256}.0/24"},
             "status": {"allocatable": have, "capacity": have, "conditions": ready},
         }
         for n in range(count)
@@ -159,22 +167,32 @@ def schedule(pods: Sequence[PodInfo], snapshot: Snapshot, seed: int) -> int:
     return placed
 
 
-def check(snapshot: Snapshot, nodes: Sequence[Document], pods: Sequence[Document]) -> None:
-    """Look whether pods may be where they are.
+def placements(snapshot: Snapshot, pods: Iterable[Document]) -> list[tuple[Document, str | None]]:
+    """Each pod with its node."""
+    return [(pod, snapshot.node_of(pod["metadata"]["uid"])) for pod in pods]
+
+
+def check(nodes: Sequence[Document], placed: Iterable[tuple[Document, str | None]]) -> None:
+    """Replay every placement against the documentation's rules.
+
+    Only the zone spread looks beyond one node here, so each node has its own books and zones are counted separately.
 
     Raises:
-        AssertionError: one may not.
+        AssertionError: a pod has no node, or one where it does not fit.
     """
-    books = Books({n["metadata"]["name"]: n for n in nodes})
-    for pod in pods:
-        at = snapshot.node_of(pod["metadata"]["uid"])
-        if at is not None:
-            books.pods[pod["metadata"]["uid"]] = pod, at
-    for uid in random.Random(0).sample(sorted(books.pods), min(CHECKED, len(books.pods))):
-        pod, at = books.pods.pop(uid)
-        if trouble := books.trouble(pod, books.nodes[at]):
-            raise AssertionError(f"{uid} does not fit on {at}: {trouble}")
-        books.pods[uid] = pod, at
+    books = {n["metadata"]["name"]: Books({n["metadata"]["name"]: n}) for n in nodes}
+    zones = Counter({n["metadata"]["labels"]["zone"]: 0 for n in nodes})
+    for pod, at in placed:
+        name = pod["metadata"]["name"]
+        if not at:
+            raise AssertionError(f"{name} has no node")
+        node = books[at].nodes[at]
+        trouble = books[at].trouble(pod, node)
+        if "topologySpreadConstraints" in pod["spec"]:
+            zones[node["metadata"]["labels"]["zone"]] += 1
+        if trouble or max(zones.values()) - min(zones.values()) > 1:
+            raise AssertionError(f"{name} does not fit on {at}: {trouble or 'spread'}")
+        books[at].pods[name] = pod, at
 
 
 def say(name: str, value: float, unit: str, ratio: float | None = None) -> None:
@@ -197,10 +215,10 @@ def inside(count: int) -> None:
     rates: dict[str, list[float]] = {name: [] for name in (*sorts, "peer")}
     for number in range(ROUNDS):
         for name, spec in sorts.items():
-            snapshot, documents = filled(nodes), pod_documents(name, PER_ROUND, **spec)
+            snapshot, documents = filled(nodes), pod_documents(name, min(PER_ROUND, count), **spec)
             pods = compiled(documents)
             rates[name].append(rate(lambda p=pods, s=snapshot, n=number: schedule(p, s, n)))  # type: ignore[misc]
-            check(snapshot, nodes, documents)
+            check(nodes, placements(snapshot, documents))
         plain, few = Plain(count), compiled(pod_documents("plain", PLAIN_PER_ROUND))
         rates["peer"].append(rate(lambda plain=plain, few=few: len([plain.decide(p) for p in few])))  # type: ignore[misc]
     peer = statistics.median(rates["peer"])
@@ -217,7 +235,7 @@ def owners(count: int) -> None:
         documents += pod_documents(name, OWNED // OWNERS + (number < OWNED % OWNERS), affinity=apart(name))
     pods, snapshot = compiled(documents), filled(nodes)
     say(f"{OWNERS}-apart/{count}-nodes", rate(lambda: schedule(pods, snapshot, 0)), "pods/s")
-    check(snapshot, nodes, documents)
+    check(nodes, placements(snapshot, documents))
     snapshot = filled(nodes)
     tracemalloc.start()
     schedule(pods, snapshot, 0)
@@ -230,9 +248,11 @@ def preemption(count: int) -> None:
     nodes = node_documents(count, cpu="4")
     snapshot, profile = filled(nodes), standard(Handle(rng=random.Random(0)))
     wide = {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}}]}
-    for number, pod in enumerate(compiled(pod_documents("lesser", 4 * count, **wide))):
+    lesser = pod_documents("lesser", 4 * count, **wide)
+    better = pod_documents("better", min(PREEMPTORS, count), priority=1000, **wide)
+    for number, pod in enumerate(compiled(lesser)):
         snapshot.place(pod, f"n{number % count}")
-    wanted = compiled(pod_documents("better", PREEMPTORS, priority=1000, **wide))
+    wanted = compiled(better)
 
     def work() -> int:
         done = 0
@@ -247,59 +267,105 @@ def preemption(count: int) -> None:
         return done
 
     say(f"preemption/{count}-nodes", rate(work), "pods/s")
+    check(nodes, [*((pod, at) for pod, at in placements(snapshot, lesser) if at), *placements(snapshot, better)])
 
 
-async def through_the_api(count: int) -> None:
+async def create_all(client: LocalClient, resource: resources.Resource, documents: Iterable[Document]) -> None:
+    """Create objects, many at a time."""
+    waiting = iter(documents)
+
+    async def create() -> None:
+        for document in waiting:
+            await client.create(resource, document, document["metadata"].get("namespace", ""))
+
+    await asyncio.gather(*(create() for _ in range(CREATORS)))
+
+
+async def through_the_api(name: str, store: StoreClient, count: int) -> None:
     """Pods from a client's request to their binding in the store."""
-    store = MemoryStore()
-    async with ApiServer(
-        store, cluster=Cluster(pod_cidr="10.0.0.0/9", service_cidr="10.200.0.0/16"), rng=random.Random(1)
-    ) as server:
+    cluster, nodes = (
+        Cluster(pod_cidr="10.0.0.0/9", service_cidr="10.200.0.0/16", dns_address="10.200.0.10"),
+        node_documents(count),
+    )
+    documents = pod_documents("web", min(CREATED, 100 * count))
+    for document in documents:
+        del document["metadata"]["uid"]
+    async with ApiServer(store, cluster=cluster, rng=random.Random(1)) as server, asyncio.TaskGroup() as tasks:
         admin = LocalClient(server.handlers, ADMIN)
-        await admin.create(resources.NAMESPACES, {"metadata": {"name": "default"}})
+        await Bootstrap(admin, store, cluster).make()
         await admin.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, "default")
-        for node in node_documents(count):
-            await admin.create(resources.NODES, node)
+        await create_all(admin, resources.NODES, nodes)
         informers = Informers(LocalClient(server.handlers, users.CONTROLLERS))
         scheduler = Scheduler(ControllerContext(LocalClient(server.handlers, users.SCHEDULER), informers))
-        tasks = [asyncio.create_task(informers.run()), asyncio.create_task(scheduler.run())]
+        running = [tasks.create_task(informers.run()), tasks.create_task(scheduler.run())]
         await informers.synced()
-        pods = informers.of(kinds.PODS)
-        bound: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        placed = set()
+        unbound, done = {d["metadata"]["name"] for d in documents}, asyncio.Event()
 
         def on_pod(_: Pod | None, new: Pod | None) -> None:
             if new is not None and new.spec.node_name:
-                placed.add(new.uid)
-                if len(placed) == CREATED and not bound.done():
-                    bound.set_result(None)
+                unbound.discard(new.name)
+                if not unbound:
+                    done.set()
 
-        pods.on_change(on_pod)
-        documents = iter(pod_documents("web", CREATED))
-
-        async def create() -> None:
-            for document in documents:
-                del document["metadata"]["uid"], document["metadata"]["ownerReferences"]
-                await admin.create(resources.PODS, document, "default")
-
-        began = time.process_time()
-        await asyncio.gather(*(create() for _ in range(CREATORS)))
-        await bound
-        say(f"through-the-api/{count}-nodes", CREATED / (time.process_time() - began), "pods/s")
-        for task in tasks:
+        informers.of(kinds.PODS).on_change(on_pod)
+        began, used = time.monotonic(), time.process_time()
+        await create_all(admin, resources.PODS, documents)
+        await done.wait()
+        say(f"{name}/{count}-nodes", len(documents) / (time.monotonic() - began), "pods/s")
+        say(f"{name}/master-cpu", 1e6 * (time.process_time() - used) / len(documents), "us/pod")
+        for task in running:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
         scheduler.close()
+    stored = await stored_pods(store)
+    check(nodes, ((pod, pod["spec"].get("nodeName")) for pod in stored))
+    say(f"{name}/checked", len(stored), "pods")
+
+
+async def stored_pods(store: StoreClient) -> list[Document]:
+    """The pods as the store itself has them."""
+    start = prefix = b"/registry/pods/"
+    found: list[Document] = []
+    while items := (await store.range(start, prefix_end(prefix), limit=500)).items:
+        found += [json.loads(item.value) for item in items]
+        start = items[-1].key + b"\0"
+    return found
+
+
+async def in_memory(count: int) -> None:
+    """Through the API, with the store in this process."""
+    store = MemoryStore()
+    await through_the_api("through-the-api", store, count)
     await store.close()
+
+
+async def with_the_store(count: int) -> None:
+    """Through the API, with three members of the real store."""
+    with tempfile.TemporaryDirectory() as folder:
+        tls = _store_cluster.certificates(Path(folder))
+        members = _store_cluster.Cluster("ours", Path(folder), tls)
+        async with AsyncExitStack() as stack:
+            stack.callback(members.stop)
+            await members.start()
+            store = EtcdClient([members.clients[await members.leader()]], tls["client"])
+            stack.push_async_callback(store.close)
+            await through_the_api("with-the-store", store, count)
 
 
 def main() -> None:
     """Measure and print."""
-    count = int(sys.argv[1]) if len(sys.argv) > 1 else 5000
-    inside(count)
-    owners(count)
-    preemption(count)
-    uvloop.run(through_the_api(count))
+    parts: dict[str, Callable[[int], None]] = {
+        "inside": inside,
+        "owners": owners,
+        "preemption": preemption,
+        "api": lambda count: uvloop.run(in_memory(count)),
+        "store": lambda count: uvloop.run(with_the_store(count)),
+    }
+    parser = argparse.ArgumentParser(description="How many pods a second the scheduler places.")
+    parser.add_argument("nodes", type=int, nargs="?", default=5000)
+    parser.add_argument("--only", nargs="+", choices=list(parts), default=list(parts))
+    options = parser.parse_args()
+    for name in options.only:
+        parts[name](options.nodes)
 
 
 if __name__ == "__main__":

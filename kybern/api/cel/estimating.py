@@ -1,4 +1,7 @@
-"""What an expression costs at most: each step has a price, and loops are as long as their lists may become."""
+"""What an expression costs at most: each step has a price, and loops are as long as their lists may become.
+
+An estimate must not exceed Kubernetes' own: published definitions are tuned to just fit its limits.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +66,7 @@ def _ident(node: syntax.Ident, scope: Scope) -> Estimate:
 def _select(node: syntax.Select, scope: Scope) -> Estimate:
     operand = _cost(node.operand, scope)
     if node.test_only:
-        return Estimate(operand.cost + 1)
+        return Estimate(operand.cost)
     return replace(_field(operand, node.field), cost=operand.cost + 1)
 
 
@@ -91,7 +94,8 @@ def _struct(node: syntax.Struct, scope: Scope) -> Estimate:
 def _comprehension(node: syntax.Comprehension, scope: Scope) -> Estimate:
     over, first = _cost(node.iter_range, scope), _cost(node.accu_init, scope)
     made = node.accu_init.WhichOneof("kind") == "list"
-    item = _item(over)
+    # A loop over a map sees its keys. No schema can bound those, so Kubernetes counts them as empty.
+    item = Estimate(size=0) if over.declared is not None and over.declared.kind == "map" else _item(over)
     accumulated = Estimate(size=over.size, item=item) if made else first
     inner = {**scope, node.iter_var: item, node.accu_var: accumulated}
     condition, step = _cost(node.loop_condition, inner), _cost(node.loop_step, inner)
@@ -143,7 +147,7 @@ def _macro(node: syntax.Call, scope: Scope) -> Estimate:
 
 
 def _compared(values: Sequence[Estimate]) -> Estimate:
-    return Estimate(max(1, min(v.size for v in values) * 0.1))
+    return Estimate(min(v.size for v in values) * 0.1)
 
 
 def _joined(values: Sequence[Estimate]) -> Estimate:
@@ -160,7 +164,17 @@ def _searched(values: Sequence[Estimate]) -> Estimate:
 
 
 def _either(values: Sequence[Estimate]) -> Estimate:
-    return replace(max(values[1:], key=lambda v: v.size), cost=0)
+    """Only one branch runs: the cheaper one is taken off the sum of the arguments."""
+    return replace(max(values[1:], key=lambda v: v.size), cost=-min(v.cost for v in values[1:]))
+
+
+def _passed_on(values: Sequence[Estimate]) -> Estimate:
+    return replace(max(values, key=lambda v: v.size), cost=1)
+
+
+def _parsed(values: Sequence[Estimate]) -> Estimate:
+    """One pass over a text gives a small value."""
+    return Estimate(max(1, values[0].size * 0.1))
 
 
 def _indexed(values: Sequence[Estimate]) -> Estimate:
@@ -175,6 +189,11 @@ def _every_item(values: Sequence[Estimate]) -> Estimate:
     return Estimate(values[0].size * max(1, _item(values[0]).size * 0.1))
 
 
+def _membership(values: Sequence[Estimate]) -> Estimate:
+    declared = values[1].declared
+    return Estimate(1 if declared is not None and declared.kind == "map" else values[1].size)
+
+
 def _sets(values: Sequence[Estimate]) -> Estimate:
     return Estimate(1 + values[-2].size * values[-1].size)
 
@@ -182,14 +201,20 @@ def _sets(values: Sequence[Estimate]) -> Estimate:
 _CALLS: Mapping[str, Callable[[Sequence[Estimate]], Estimate]] = {
     **dict.fromkeys(("_==_", "_!=_", "_<_", "_<=_", "_>_", "_>=_"), _compared),
     **dict.fromkeys(("_&&_", "_||_", "@not_strictly_false"), _fixed(0)),
-    **dict.fromkeys(("matches", "find", "findAll"), _searched),
+    **dict.fromkeys(("!_", "-_", "_-_", "_*_", "_/_", "_%_", "hasValue", "type", "isURL", "charAt"), _fixed(1)),
+    **dict.fromkeys(("int", "uint", "double", "bool", "duration", "timestamp"), _fixed(1)),
+    **dict.fromkeys(("dyn", "string", "value", "or", "orValue"), _passed_on),
+    **dict.fromkeys(("quantity", "isQuantity", "ip", "isIP", "cidr", "isCIDR", "semver", "isSemver"), _parsed),
+    **dict.fromkeys(("url", "indexOf", "lastIndexOf"), _parsed),
+    **dict.fromkeys(("find", "findAll"), _searched),
+    "matches": lambda values: Estimate(_searched(values).cost),
     **dict.fromkeys(("_[_]", "_[?_]"), _indexed),
     **dict.fromkeys(("isSorted", "sum", "min", "max"), _every_item),
     **dict.fromkeys(("equivalent", "intersects"), _sets),
     "contains": lambda values: Estimate(1 + values[0].size * 0.1 * max(1, values[1].size * 0.1)),
     "_+_": _joined,
     "_?_:_": _either,
-    "@in": lambda values: Estimate(values[1].size),
+    "@in": _membership,
     "size": _fixed(1),
     "startsWith": lambda values: Estimate(values[1].size * 0.1),
     "endsWith": lambda values: Estimate(values[1].size * 0.1),

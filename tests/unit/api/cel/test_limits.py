@@ -23,6 +23,29 @@ def test_the_estimate_follows_the_limits_of_the_schema():
     assert unbounded > 1_000_000
 
 
+@pytest.mark.parametrize(
+    ("text", "of_kubernetes"),
+    [
+        ("has(self.s) != has(self.t)", 3),
+        ("duration(self.s) > duration(self.t)", 7),
+        ("int(self.s) > 0", 4),
+        ("self.s != ''", 2),
+        ("self.?s.orValue('') == 'a'", 4),
+        ("'a' in self.m", 3),
+        ("self.m.all(k, k.matches('^[a-z]+[0-9]*$'))", 67),
+        ("!self.s.matches('^a+$')", 315_000),
+        ("self.n > 1 ? self.s == self.t : self.s != self.t", 315_000),
+        ("quantity(self.s).isLessThan(quantity(self.t))", 630_000),
+    ],
+)
+def test_no_rule_is_estimated_higher_than_by_kubernetes(text, of_kubernetes):
+    """The figures follow from kube-apiserver 1.34's refusals; the large ones are rounded up."""
+    string = {"type": "string"}
+    labels = {"type": "object", "maxProperties": 8, "additionalProperties": string}
+    fields = {"s": string, "t": string, "n": {"type": "integer"}, "m": labels}
+    assert 0 < cost(text, {"type": "object", "properties": fields}) <= of_kubernetes
+
+
 def test_nested_loops_multiply():
     assert cost("self.all(x, self.all(y, x == y || x != y))", ITEMS) > 9 * cost("self.all(x, x == x)", ITEMS)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class"
+
 
 def claim(document: dict[str, Any]) -> None:
     """Defaults of a PersistentVolumeClaim, also of one in a StatefulSet's templates."""
@@ -12,11 +14,25 @@ def claim(document: dict[str, Any]) -> None:
         document["status"]["phase"] = "Pending"
 
 
+def stored_claim(document: dict[str, Any]) -> None:
+    """Defaults of a claim that is an object of its own. Templates are immutable, so they get no new defaults."""
+    claim(document)
+    _annotated_class(document)
+
+
+def _annotated_class(document: dict[str, Any]) -> None:
+    """Older manifests name the class in an annotation; scheduler, binder and quotas read the field alone."""
+    name = ((document.get("metadata") or {}).get("annotations") or {}).get(CLASS_ANNOTATION)
+    if name:
+        document["spec"].setdefault("storageClassName", name)
+
+
 def volume(document: dict[str, Any]) -> None:
     """Defaults of a PersistentVolume."""
     spec = document.setdefault("spec", {})
     spec.setdefault("persistentVolumeReclaimPolicy", "Retain")
     spec.setdefault("volumeMode", "Filesystem")
+    _annotated_class(document)
     if "hostPath" in spec:
         spec["hostPath"].setdefault("type", "")
     if not document.setdefault("status", {}).get("phase"):

@@ -12,7 +12,6 @@ from kybern.api.printers.base import AGE, NAME, UNSET, Cell, Column, table, wide
 from kybern.api.validation import storage
 
 _MODES = {"ReadWriteOnce": "RWO", "ReadOnlyMany": "ROX", "ReadWriteMany": "RWX", "ReadWriteOncePod": "RWOP"}
-_CLASS = "volume.beta.kubernetes.io/storage-class"
 
 
 PROVISIONER = "kybern.io/local"
@@ -38,7 +37,7 @@ def _modes(modes: Sequence[str]) -> str:
 def _class_of(it: Mapping[str, Any]) -> str:
     """The storage class; older manifests name it in an annotation."""
     annotations = it["metadata"].get("annotations") or {}
-    return str(annotations.get(_CLASS) or (it.get("spec") or {}).get("storageClassName") or "")
+    return str(annotations.get(defaults.CLASS_ANNOTATION) or (it.get("spec") or {}).get("storageClassName") or "")
 
 
 def _pending(_: Mapping[str, Any]) -> Document:
@@ -97,7 +96,8 @@ PERSISTENT_VOLUME_CLAIMS = Resource(
     "", "v1", "PersistentVolumeClaim", "persistentvolumeclaims", short_names=("pvc",), status_isolated=True,
     delete_returns_object=True, subresources=(STATUS,),
     definition=Kind(
-        default=defaults.claim, validate=storage.claim, validate_change=storage.claim_update, first_status=_pending,
+        default=defaults.stored_claim, validate=storage.claim, validate_change=storage.claim_update,
+        first_status=_pending,
         printer=table(
             (
                 NAME, Column("Status"), Column("Volume"), Column("Capacity"), Column("Access Modes"),

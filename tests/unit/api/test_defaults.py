@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.api.defaults import config
+from kybern.api.defaults import apply_defaults, config
 from kybern.api.defaults.pods import pull_policy
+from kybern.api.kinds import core_volumes
 from tests.unit.api.objects import container, defaulted, deployment, pod, service, template
 
 Document = dict[str, Any]
@@ -226,3 +227,11 @@ def test_bodies_of_subresources() -> None:
     request: Document = {}
     config.token_request(request)
     assert request == {"spec": {"expirationSeconds": 3600}}
+
+
+def test_the_old_annotation_names_the_storage_class() -> None:
+    for resource in core_volumes.SERVED:
+        spec: dict[str, str] = {}
+        metadata = {"annotations": {"volume.beta.kubernetes.io/storage-class": "fast"}}
+        apply_defaults(resource, {"metadata": metadata, "spec": spec})
+        assert spec["storageClassName"] == "fast"

@@ -20,6 +20,8 @@ Rules = tuple[str, ...]
 
 # The chain that holds the fingerprint; nothing jumps there.
 _FINGERPRINT = "fingerprint"
+# The last rule there counts. Removing rules makes the kernel wait for all readers (15 ms), so they go in bulk.
+_MOST_MARKS = 256
 _MASK = (1 << 128) - 1
 
 
@@ -130,6 +132,8 @@ class Table:
         self._known = False
         self._removed = False
         self._fingerprint = 0
+        # Fingerprints written since their chain was emptied.
+        self._marks = 0
 
     def put(self, owner: str, share: Share) -> None:
         """Replace an owner's share; `NOTHING` removes it. The declaration of a set cannot change: name it by that."""
@@ -185,10 +189,13 @@ class Table:
         self._removed, self._known = True, False
 
     async def _write(self, lines: list[str]) -> None:
+        appending = self._known and 0 < self._marks < _MOST_MARKS
+        self._marks = self._marks + 1 if appending else 1
         self._known = self._removed = False
         chain = f"chain {self._at} {_FINGERPRINT}"
         mark = f'add rule {self._at} {_FINGERPRINT} return comment "{self._fingerprint:032x}"'
-        await self._command.write("\n".join([*lines, f"add {chain}", f"flush {chain}", mark, ""]))
+        emptying = [] if appending else [f"add {chain}", f"flush {chain}"]
+        await self._command.write("\n".join([*lines, *emptying, mark, ""]))
         self._known = True
 
     # --- what is wanted

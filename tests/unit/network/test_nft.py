@@ -168,3 +168,17 @@ def test_of_two_owners_of_one_key_the_first_by_name_has_it_until_it_goes() -> No
         assert kernel.sets["doors"] == {"10.0.0.1": "jump b"}
 
     run_virtual(main())
+
+
+def test_additions_seldom_remove_a_rule() -> None:
+    async def main() -> None:
+        kernel = FakeNft()
+        table = Table("ip", "t", HOOKS, kernel)
+        table.put("frame", FRAME)
+        for number in range(300):
+            table.put(f"o{number}", share(number))
+            await table.sync()
+        assert sum("flush" in text for text in kernel.written) == 2
+        assert await table.resync() == 0
+
+    run_virtual(main())

@@ -12,6 +12,8 @@ from typing import Any
 
 from kybern.config.models import NodeConfig
 from node.network.cleanup import clean_up
+from node.network.tools import RoutingError
+from node.proxy.ingress.process import FOLDER, Haproxy
 from node.runtime.interface import Runtime, RuntimeFailure
 from node.volumes.interface import VolumeError
 from node.volumes.mounts import LinuxMounter, mount_points
@@ -31,6 +33,10 @@ async def clear(config: NodeConfig, runtime: Runtime, say: Callable[[str], None]
         say(f"mounts below {config.data_dir}: {unmount(config.data_dir)} removed")
     except VolumeError as error:
         problems.append(f"mounts: {error}")
+    try:
+        await Haproxy(config.data_dir / FOLDER).stop()
+    except RoutingError as error:
+        problems.append(f"ingress: {error}")
     if config.network:
         found = await clean_up()
         problems += [f"network: {problem}" for problem in found]

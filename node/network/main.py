@@ -36,6 +36,7 @@ from node.network.settings import settings_of
 from node.network.tools import RoutingError
 from node.proxy.conntrack import KernelFlows, NoFlows
 from node.proxy.health_checks import HealthChecks
+from node.proxy.ingress.process import FOLDER, Haproxy
 from node.proxy.ingress.server import IngressServer
 from node.proxy.iptables import IptablesRouting
 from node.proxy.nftables import SERVICE_TABLE, NftablesRouting, ipv6_routing
@@ -71,11 +72,12 @@ class NetworkStack:
         grace = config.cluster.node_grace_period
         self._announcer = Announcer(settings, shared, self._network, client, clock, grace)
         self._checks = HealthChecks(settings.node, shared)
+        self._ingress_folder = config.data_dir / FOLDER
         self._ingress: IngressServer | None = None
         if config.ingress is not None:
             ports = (config.ingress.http_port, config.ingress.https_port)
             self._ingress = IngressServer(
-                client, self._informers, config.data_dir / "ingress", ports, clock, ipv6=settings.second is not None
+                client, self._informers, self._ingress_folder, ports, clock, ipv6=settings.second is not None
             )
         self.pods = LocalPods()
         self._uses_nftables = config.service_routing == "nftables"
@@ -131,7 +133,7 @@ class NetworkStack:
         # What an earlier agent found holds until this one has looked: rules that are in force must not flap.
         with suppress(OSError):
             self.proxier.set_tunnelled(await self._network.tunnelled())
-        parts = {
+        parts: dict[str, Callable[[], Awaitable[None]]] = {
             "pod network": self._reconciler.run,
             "link monitor": LinkMonitor(self._reconciler.check).run,
             "service routing": self.proxier.run,
@@ -148,15 +150,22 @@ class NetworkStack:
             if shutil.which("wg") is None:
                 raise StartupError("cluster.pod_transport: wireguard needs wg: install wireguard-tools")
             parts["WireGuard key"] = self._keys.run
-        if self._ingress is not None:
-            if shutil.which("haproxy") is None:
-                raise StartupError("ingress needs haproxy: install haproxy")
-            parts["ingress"] = self._ingress.run
+        parts |= await self._ingress_part()
         async with asyncio.TaskGroup() as tasks:
             if self._runs_informers:
                 tasks.create_task(self._informers.run(), name="network informers")
             for name, run in parts.items():
                 tasks.create_task(_supervise(name, run), name=name)
+
+    async def _ingress_part(self) -> dict[str, Callable[[], Awaitable[None]]]:
+        if self._ingress is None:
+            # It may have been turned off since the last agent started it.
+            with suppress(RoutingError):
+                await Haproxy(self._ingress_folder).stop()
+            return {}
+        if shutil.which("haproxy") is None:
+            raise StartupError("ingress needs haproxy: install haproxy")
+        return {"ingress": self._ingress.run}
 
     def _learn_tunnelled(self, nodes: frozenset[IPv4Address]) -> None:
         self.proxier.set_tunnelled(nodes)

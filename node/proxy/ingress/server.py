@@ -8,8 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
-import signal
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -28,14 +26,15 @@ from kybern.key import Key
 from kybern.tls_secrets import pair_of
 from node.network.informers import NetworkInformers
 from node.network.tools import RoutingError, run_tool
-from node.proxy.ingress import process as haproxy
 from node.proxy.ingress.config import Files, compile_ingresses
+from node.proxy.ingress.process import PROGRAM, Haproxy
 
 log = logging.getLogger(__name__)
 
 # Changes that come together are taken together.
 BATCH = 0.2
-_PATIENCE = 2.0
+_PATIENCE = 5.0
+_CHECK_INTERVAL = 2.0
 
 
 class IngressServer:
@@ -78,34 +77,23 @@ class IngressServer:
             self._wake.set()
 
     async def run(self) -> None:
-        """Serve until cancelled, or until HAProxy ends by itself."""
+        """Serve until cancelled; HAProxy goes on then."""
         for informer in (self._ingresses, self._classes, self._services):
             await informer.synced()
         self._prepare()
-        process: asyncio.subprocess.Process | None = None
+        haproxy = Haproxy(self._folder)
         tables = asyncio.create_task(self._tables.run(), name="gateways")
         try:
             # Masters of a version without Gateways refuse to tell; Ingresses are served all the same.
             await _briefly([self._tables, self._shared.slices])
             while True:
                 self._wake.clear()
-                changed = await self._write()
-                if process is None:
-                    process = await haproxy.start(self._folder)
-                    await haproxy.loaded(process, self._folder)
-                elif changed:
-                    await haproxy.reload(process, self._folder)
-                waits: list[asyncio.Task[Any]] = [
-                    asyncio.create_task(self._wake.wait()),
-                    asyncio.create_task(process.wait()),
-                ]
-                try:
-                    await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-                finally:
-                    for task in waits:
-                        task.cancel()
-                if process.returncode is not None:
-                    raise RoutingError(f"haproxy ended with {process.returncode}; are its ports free?")
+                if await self._write() or not haproxy.running():
+                    await haproxy.load()
+                while haproxy.running() and not self._wake.is_set():
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(_CHECK_INTERVAL):
+                            await self._wake.wait()
                 await asyncio.sleep(BATCH)
         finally:
             tables.cancel()
@@ -113,18 +101,12 @@ class IngressServer:
                 task.cancel()
             self._secrets.clear()
             self._written = None
-            if process is not None:
-                await haproxy.stop(process)
 
     def _prepare(self) -> None:
-        """The folder, the certificate for hosts without one, and nobody who still serves for an agent that died."""
+        """The folder, and the certificate for hosts without one."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         pair = pki.new_authority("Kybern Ingress: no certificate for this host", self._clock.now())
         pki.write_private(self._folder / "default.pem", pair.cert_pem + pair.key_pem)
-        with contextlib.suppress(OSError, ValueError):
-            old = int((self._folder / "haproxy.pid").read_text().split()[0])
-            if str(self._folder).encode() in Path(f"/proc/{old}/cmdline").read_bytes():
-                os.kill(old, signal.SIGTERM)
 
     async def _write(self) -> bool:
         """Write what differs; False when nothing does, or HAProxy would refuse it."""
@@ -150,7 +132,7 @@ class IngressServer:
             (self._folder / stale).unlink()
         self._written = files
         try:
-            await run_tool("", haproxy.PROGRAM, "-c", "-f", str(self._folder / "haproxy.cfg"), package=haproxy.PROGRAM)
+            await run_tool("", PROGRAM, "-c", "-f", str(self._folder / "haproxy.cfg"), package=PROGRAM)
         except RoutingError as error:
             log.warning("Ingresses are served as they were: %s", error)
             return False
@@ -195,7 +177,7 @@ class IngressServer:
             pem = pair_of(secret)
             pki.write_private(trial, pem.encode())
             pki.write_private(config, f"frontend trial\n  timeout client 1s\n  bind :1 ssl crt {trial}\n".encode())
-            await run_tool("", haproxy.PROGRAM, "-c", "-f", str(config), package=haproxy.PROGRAM)
+            await run_tool("", PROGRAM, "-c", "-f", str(config), package=PROGRAM)
         except (ValueError, RoutingError) as error:
             log.warning("the certificate in %s is not served: %s", secret.key, error)
             return ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from node.proxy.ingress import process as haproxy
+from node.proxy.ingress.process import Haproxy
 
 
 async def test_no_reload_is_lost_when_they_follow_each_other(tmp_path: Path) -> None:
@@ -14,14 +14,15 @@ async def test_no_reload_is_lost_when_they_follow_each_other(tmp_path: Path) -> 
         return tmp_path / f"version-{version}"
 
     configure(0)
-    process = await haproxy.start(tmp_path)
+    haproxy = Haproxy(tmp_path)
     try:
-        await haproxy.loaded(process, tmp_path)
+        await haproxy.load()
         for version in (1, 2, 3):
             bound = configure(version)
-            await haproxy.reload(process, tmp_path)
+            await haproxy.load()
         async with asyncio.timeout(60):
             while not bound.exists():  # noqa: ASYNC110 - another process makes it
                 await asyncio.sleep(0.05)
     finally:
-        await haproxy.stop(process)
+        await haproxy.stop()
+    assert not haproxy.running()

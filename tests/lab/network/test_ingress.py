@@ -84,6 +84,7 @@ def test_requests_find_their_service_by_host_and_path(network: Lab) -> None:
         _check_certificates(network, n1.address)
         _check_gateways(network, n1.address)
         assert n1.ns.run("curl", "-s", "-H", "Host: shop.example", "http://[::1]/").startswith("web /")
+        _check_restart(network)
     finally:
         for server in servers:
             server.kill()
@@ -166,3 +167,22 @@ def _check_gateways(network: Lab, node: str) -> None:
     secure = _curl(network, "-v", "--stderr", "-", "--resolve", f"a.gate.example:443:{node}", "https://a.gate.example/")
     assert "CN=second" in secure
     assert "api /" in secure
+
+
+def _check_restart(network: Lab) -> None:
+    """The proxy serves without the agent, and the next agent takes it over without closing the port."""
+    n1 = network.nodes[0]
+
+    def listening() -> set[str]:
+        return {word for word in n1.ns.run("ss", "-Hltne", "sport = :80").split() if word.startswith("ino:")}
+
+    def get() -> str:
+        return _curl(network, "-H", "Host: shop.example", f"http://{n1.address}/")
+
+    before = listening()
+    n1.kill()
+    assert get().startswith("web /")
+    n1.start()
+    network.put("ingresses", ingress(("/", "Prefix", "api"), ingressClassName="kybern"))
+    eventually(lambda: get().startswith("api /"), 60)
+    assert listening() == before != set()

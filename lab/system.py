@@ -34,6 +34,7 @@ PACKAGES: dict[str, dict[str, str]] = {
         "mkfs.ext4": "e2fsprogs",
         "ptp": "containernetworking-plugins",
         "haproxy": "haproxy",
+        "prometheus": "prometheus",
         "wg": "wireguard-tools",
         "wireguard-go": "wireguard-go",
         "rsync": "rsync",

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 
 from kybern.api.errors import Reason, StatusError
-from kybern.api.fields import selectable, supported
+from kybern.api.fields import selectable
 from kybern.api.metadata import splice_resource_version
-from kybern.api.resources import EVENTS, Resource
+from kybern.api.resources import Resource
 from kybern.client.encrypted import problem
 from kybern.client.store import KeyValue
 
@@ -27,7 +27,6 @@ class _Labelled(msgspec.Struct):
 
 _decode_labels = msgspec.json.Decoder(_Labelled).decode
 _decode = msgspec.json.Decoder().decode
-_encode = msgspec.json.Encoder().encode
 
 
 class UnreadableError(StatusError):
@@ -51,7 +50,7 @@ class Entry:
         # For readers that keep something computed from the document (the node authorizer does).
         self.notes: Any = None
         self._labels: dict[str, str] | None = None
-        self._fields: dict[str, str] | bytes | None = None
+        self._fields: dict[str, str] | None = None
 
     def document(self) -> Document:
         """A new copy of the document, resourceVersion included."""
@@ -67,14 +66,9 @@ class Entry:
 
     def fields(self, resource: Resource) -> Mapping[str, str]:
         """The values that field selectors may compare."""
-        if isinstance(self._fields, dict):
-            return self._fields
-        if self._fields is not None:
-            return dict(zip(supported(resource), _decode(self._fields), strict=True))
-        found = selectable(resource, _decode(self.raw))
-        # One `kubectl describe` asks this of every event, and an event's dictionary is larger than its document.
-        self._fields = _encode(list(found.values())) if resource == EVENTS else found
-        return found
+        if self._fields is None:
+            self._fields = selectable(resource, _decode(self.raw))
+        return self._fields
 
     def at(self, revision: int) -> bytes:
         """The document with another resourceVersion: that of its deletion."""

@@ -10,12 +10,13 @@ from collections.abc import Iterable
 
 from kybern.api import errors
 from kybern.api.errors import Cause, StatusError
-from kybern.api.resources import Registry, Resource
+from kybern.api.resources import EVENTS, Registry, Resource
 from kybern.backoff import Backoff
 from kybern.client.store import Change, Compacted, StoreUnavailable, prefix_end
 from kybern.clock import Clock, SystemClock
 from master.storage import keys
 from master.storage.cache import history
+from master.storage.cache.packed import PackedEntry
 from master.storage.cache.resource import Listener, ResourceCache
 from master.storage.entry import Entry, UnreadableError, from_store
 from master.storage.store import Storage
@@ -283,7 +284,7 @@ def _entry(cache: ResourceCache, key: bytes, change: Change) -> Entry | None:
     names = keys.split_object_key(key, cache.prefix, namespaced=cache.resource.namespaced)
     cache.unreadable.pop(key, None)
     try:
-        return from_store(change.value, *names) if names is not None else None
+        entry = from_store(change.value, *names) if names is not None else None
     except ValueError:
         log.warning("the value of %r was not written by an API server, ignoring it", key)
         return None
@@ -291,6 +292,7 @@ def _entry(cache: ResourceCache, key: bytes, change: Change) -> Entry | None:
         log.error("%s", error)  # noqa: TRY400 - its text says all
         cache.unreadable[key] = error
         return None
+    return PackedEntry(entry) if entry is not None and cache.resource == EVENTS else entry
 
 
 def _too_large(wanted: int, known: int) -> StatusError:

@@ -14,6 +14,7 @@ from kybern.client.interface import EventType
 from kybern.client.store import KeyValue
 from master.storage import keys
 from master.storage.cache import history
+from master.storage.cache.packed import PackedEntry
 from master.storage.cache.resource import ResourceCache
 from master.storage.cache.selection import Selection, select
 from master.storage.entry import Entry, from_store
@@ -107,9 +108,10 @@ def test_busy_resources_share_one_budget_and_leave_quiet_ones_their_history() ->
     assert [event.revision for event in quiet.recent.since(0)] == [1]
 
 
-def test_events_match_field_selectors_again_from_their_packed_values() -> None:
-    document = {"metadata": {"name": "e"}, "involvedObject": {"name": "web"}, "type": "Warning"}
-    event = Entry(b"key", "default", "e", msgspec.json.encode(document), 1)
+def test_a_packed_event_reads_and_matches_like_a_plain_one() -> None:
+    document = {"metadata": {"name": "e"}, "involvedObject": {"name": "web"}, "type": "Warning", "message": "ä" * 9000}
+    event = PackedEntry(Entry(b"key", "default", "e", msgspec.json.encode(document), 1))
+    assert event.document() == document
     asked = ("type=Warning", "involvedObject.name=web,type!=Normal", "involvedObject.name=e", "reason=")
     assert [select(resources.EVENTS, "", "", text).matches(event) for text in asked] == [True, True, False, True]
 

@@ -140,11 +140,7 @@ class Cluster:
 
     def memory(self) -> int:
         """The largest member's resident memory, in bytes."""
-        page = os.sysconf("SC_PAGE_SIZE")
-        return max(
-            int(Path(f"/proc/{process.pid}/statm").read_text(encoding="ascii").split()[1]) * page
-            for process in self.processes.values()
-        )
+        return max(resident_bytes(process.pid) for process in self.processes.values())
 
     def end(self, name: str) -> None:
         """Ask one member to end, and wait for it."""
@@ -209,6 +205,11 @@ class Cluster:
             "--logger=zap",
             "--log-level=error",
         )
+
+
+def resident_bytes(process: int) -> int:
+    """The memory that a process has in RAM."""
+    return int(Path(f"/proc/{process}/statm").read_text(encoding="ascii").split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def cpu_seconds(process: int) -> float:

@@ -54,18 +54,35 @@ lint: $(VENV)/.dev ## Types, style, import rules
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
 
-# What takes minutes is last, so that what is quick to find fails quickly.
-test: ## Everything that CI runs
+# The parts mostly wait for daemons, so JOBS of them run side by side, the longest first. Each prints when it ends.
+JOBS ?= 2
+PARTS := $(addprefix test-,machines cluster nodes integration fault unit conformance ui etcd)
+.PHONY: $(PARTS)
+
+test: ## Everything that CI runs (JOBS=n parts at a time)
 	@$(PYTHON) lab/system.py run test
 	@$(MAKE) --no-print-directory lint
 	@$(BIN)/python -m lab.kubectl
-	@$(BIN)/pytest -q --junitxml=$(RESULTS)/unit.xml tests/unit tests/property
-	@$(BIN)/pytest -q --junitxml=$(RESULTS)/integration.xml tests/integration
-	@$(BIN)/pytest -q --junitxml=$(RESULTS)/conformance.xml tests/conformance
-	@$(BIN)/pytest -q --junitxml=$(RESULTS)/fault.xml tests/fault
-	@$(BIN)/pytest -q --junitxml=$(RESULTS)/lab.xml tests/lab
-	@KYBERN_TEST_STORE=etcd $(BIN)/pytest -q tests/lab/cluster -k "example_runs or scaling or loss_of_a_leader"
+	@rm -rf $(RESULTS)
+	@echo "... $(PARTS), $(JOBS) at a time" >&2
+	@$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync --keep-going $(PARTS)
 	@$(BIN)/python -m tests.behaviours.table $(RESULTS)/*.xml > $(RESULTS)/behaviours.md && head -n 1 $(RESULTS)/behaviours.md
+
+test-unit: TESTS := tests/unit tests/property
+test-integration: TESTS := tests/integration --ignore=tests/integration/ui
+test-conformance: TESTS := tests/conformance
+test-fault: TESTS := tests/fault
+test-machines: TESTS := tests/lab/machines
+test-cluster: TESTS := tests/lab/cluster
+test-nodes: TESTS := tests/lab --ignore=tests/lab/machines --ignore=tests/lab/cluster
+test-etcd: TESTS := tests/lab/cluster -k "example_runs or scaling or loss_of_a_leader"
+test-etcd: WITH := KYBERN_TEST_STORE=etcd
+test-ui: TESTS := tests/integration/ui
+# Chromium drops its connections whenever a lab adds a link to the machine, so it gets a network of its own.
+test-ui: WITH := unshare --net sh -c 'ip link set lo up && exec "$$@"' sh
+
+$(PARTS): test-%: $(VENV)/.dev
+	@echo "== $@"; $(WITH) $(BIN)/pytest -q --junitxml=$(RESULTS)/$*.xml $(TESTS)
 
 # A seed of its own each time, which it prints, unless one is given. NEMESIS: names of faults, with commas.
 fault-store: $(VENV)/.dev ## Faults on a store under load, its answers checked (ROUNDS=n SEED=s NEMESIS=kill-all,...)

@@ -33,7 +33,7 @@ class Ending:
 
 
 def build_status(facts: PodFacts, ending: Ending | None) -> dict[str, Any]:
-    """The whole status of a pod, conditions of others included."""
+    """The whole status of a pod, without the conditions of others."""
     pod = facts.pod
     told = (pod.status.init_container_statuses, pod.status.container_statuses, pod.status.ephemeral_container_statuses)
     known = {s.name: s for statuses in told for s in statuses}

@@ -12,6 +12,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
+
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Pod
@@ -37,6 +39,10 @@ class _Entry:
     written_at: int = 0
     delete: bool = False
 
+    def know(self, pod: Pod) -> None:
+        if pod.uid == self.pod.uid and pod.revision >= self.pod.revision:
+            self.pod = pod
+
 
 class StatusWriter:
     """`set` and `finish` return at once; `run` sends."""
@@ -50,7 +56,8 @@ class StatusWriter:
     def set(self, pod: Pod, status: dict[str, Any]) -> None:
         """The pod's status is this now. `pod` is the object as the API has it."""
         entry = self._entries.setdefault(pod.uid, _Entry(pod, status))
-        entry.pod, entry.status = pod, status
+        entry.know(pod)
+        entry.status = status
         if not _must_write(entry):
             return
         if _is_being_created(status):
@@ -61,7 +68,8 @@ class StatusWriter:
     def finish(self, pod: Pod) -> None:
         """Nothing of the pod is left on the node: send the last status, then delete the object."""
         entry = self._entries.setdefault(pod.uid, _Entry(pod, None))
-        entry.pod, entry.delete = pod, True
+        entry.know(pod)
+        entry.delete = True
         self._queue.add(pod.uid)
 
     def forget(self, uid: str) -> None:
@@ -107,22 +115,33 @@ class StatusWriter:
             await self._delete(entry)
 
     async def _patch(self, entry: _Entry, status: dict[str, Any]) -> None:
-        pod = entry.pod
-        metadata = {"uid": pod.uid}
-        foreign = [c for c in pod.status.conditions if c.type not in OWN]
-        if foreign or pod.spec.readiness_gates:
-            # The list holds conditions of others: it must not be written over a newer one.
-            metadata["resourceVersion"] = pod.metadata.resource_version
-        body = {**_cleared(entry.written), **status}
-        patch = {"metadata": metadata, "status": body}
+        """The list of conditions is shared with others, so it is written only over the version that was read."""
+        if all(c.type in OWN for c in entry.pod.status.conditions):
+            try:
+                await self._write(entry, status, entry.pod, [])
+            except StatusError as error:
+                if error.reason != Reason.CONFLICT:
+                    raise
+            else:
+                return
+        document = await self._client.get(resources.PODS, entry.pod.name, entry.pod.namespace)
+        pod = decode(document, Pod)
+        if pod.uid != entry.pod.uid:
+            self._gone(entry.pod.uid)
+            return
+        ours = {*OWN, *(c["type"] for c in status["conditions"])}
+        conditions = msgspec.json.decode(document).get("status", {}).get("conditions", ())
+        await self._write(entry, status, pod, [c for c in conditions if c["type"] not in ours])
+
+    async def _write(self, entry: _Entry, status: dict[str, Any], pod: Pod, foreign: list[dict[str, Any]]) -> None:
+        body = {**_cleared(entry.written), **status, "conditions": [*foreign, *status["conditions"]]}
+        patch = {"metadata": {"uid": pod.uid, "resourceVersion": pod.metadata.resource_version}, "status": body}
         answer = await self._client.patch(
             resources.PODS, pod.name, patch, pod.namespace, subresource="status", options=_OPTIONS
         )
-        entry.written = status
         fresh = decode(answer, Pod)
-        entry.written_at = fresh.revision
-        if fresh.uid == pod.uid and fresh.revision > entry.pod.revision:
-            entry.pod = fresh
+        entry.written, entry.written_at = status, fresh.revision
+        entry.know(fresh)
 
     async def _delete(self, entry: _Entry) -> None:
         pod = entry.pod

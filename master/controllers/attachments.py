@@ -20,6 +20,9 @@ from kybern.client.kinds import Kind
 from kybern.key import Key
 from master.controllers.volumes import Item
 
+# Seconds between two looks at a volume that another node has, and until a creation that never showed up is forgotten.
+_RETRY, _CACHE_LAG = 5.0, 300.0
+
 
 def attachment(volume: Item, node: str) -> dict[str, Any]:
     """The VolumeAttachment of a volume to a node; nodes look for it by its name. Pure."""
@@ -49,7 +52,13 @@ class AttachmentController(Controller):
         self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._of_claim)
         self._volumes = self.read(Kind(PERSISTENT_VOLUMES, Item))
         self._drivers = self.watch(Kind(CSI_DRIVERS, Item), lambda _: self._all())
-        self._attachments = self.watch(Kind(VOLUME_ATTACHMENTS, Item), lambda a: [Key("", a.spec.get("nodeName", ""))])
+        self._attachments = self.watch(Kind(VOLUME_ATTACHMENTS, Item), self._of_attachment)
+        # By name, what was created and is not in the cache yet: volume, node, and when.
+        self._created: dict[str, tuple[str, str, float]] = {}
+
+    def _of_attachment(self, attached: Item) -> Iterable[Key]:
+        self._created.pop(attached.name, None)
+        return [Key("", attached.spec.get("nodeName", ""))]
 
     def _of_claim(self, claim: Item) -> Iterable[Key]:
         return [Key("", p.spec.node_name) for p in self._pods.all() if p.spec.node_name and claim.key in claims_of(p)]
@@ -59,20 +68,38 @@ class AttachmentController(Controller):
 
     async def reconcile(self, key: Key) -> float | None:
         """Ask for what the node's pods need, and for nothing else."""
-        wanted = {made["metadata"]["name"]: made for made in self._wanted(key.name)}
+        wanted = {attachment(v, key.name)["metadata"]["name"]: (pod, v) for pod, v in self._wanted(key.name)}
         present = {a.name: a for a in self._attachments.all() if a.spec.get("nodeName") == key.name}
-        for name in wanted.keys() - present.keys():
+        waits = False
+        for name in sorted(wanted.keys() - present.keys()):
+            pod, volume = wanted[name]
+            if self._held_elsewhere(volume, key.name):
+                text = f'Multi-Attach error for volume "{volume.name}": it is still attached to another node'
+                self.events.record(pod, "FailedAttachVolume", text, type="Warning")
+                waits = True
+                continue
+            self._created[name] = (volume.name, key.name, self.context.clock.monotonic())
             try:
-                await self.client.create(VOLUME_ATTACHMENTS, wanted[name])
+                await self.client.create(VOLUME_ATTACHMENTS, attachment(volume, key.name))
             except StatusError as error:
                 if error.reason != Reason.ALREADY_EXISTS:
                     raise
         for name in present.keys() - wanted.keys():
             if name.startswith("csi-") and not present[name].deleting:
                 await self.client.delete(VOLUME_ATTACHMENTS, name, uid=present[name].uid)
-        return None
+        return _RETRY if waits else None
 
-    def _wanted(self, node: str) -> Iterator[dict[str, Any]]:
+    def _held_elsewhere(self, volume: Item, node: str) -> bool:
+        """Whether a volume for one node is attached to another: two kernels would corrupt its file system."""
+        if {"ReadWriteMany", "ReadOnlyMany"} & set(volume.spec.get("accessModes") or ()):
+            return False
+        now = self.context.clock.monotonic()
+        self._created = {name: made for name, made in self._created.items() if now - made[2] < _CACHE_LAG}
+        specs = (a.spec for a in self._attachments.all())
+        held = [((s.get("source") or {}).get("persistentVolumeName"), s.get("nodeName")) for s in specs]
+        return any(each[0] == volume.name and each[1] != node for each in (*held, *self._created.values()))
+
+    def _wanted(self, node: str) -> Iterator[tuple[Pod, Item]]:
         for pod in self._pods.all():
             if pod.spec.node_name != node or pod.finished:
                 continue
@@ -80,7 +107,7 @@ class AttachmentController(Controller):
                 claim = self._claims.get(key)
                 volume = self._volumes.get(Key("", claim.spec.get("volumeName") or "")) if claim is not None else None
                 if volume is not None and "csi" in volume.spec and self._attaches(volume.spec["csi"]["driver"]):
-                    yield attachment(volume, node)
+                    yield pod, volume
 
     def _attaches(self, driver: str) -> bool:
         settings = self._drivers.get(Key("", driver))

@@ -80,6 +80,15 @@ def choose(claim: Item, volumes: Iterable[Item], *, waits: bool) -> Item | None:
     return kept if kept is not None or waits else next(iter(fitting), None)
 
 
+def unsupported(claim: Item) -> str:
+    """Why a new directory would not be what a claim asks for; empty when it would."""
+    if claim.spec.get("volumeMode") == "Block":
+        return "provides directories, so spec.volumeMode must be Filesystem"
+    if claim.spec.get("dataSource") or claim.spec.get("dataSourceRef"):
+        return "provides empty directories and cannot copy from spec.dataSource"
+    return ""
+
+
 def new_volume(claim: Item, kind: Item, node: Node, root: str) -> Document:
     """A volume in a directory of a node, which makes the directory when the volume is first used."""
     name = f"pvc-{claim.uid}"
@@ -200,9 +209,21 @@ class VolumeController(Controller):
                 "accessModes": volume.spec.get("accessModes"),
                 "capacity": volume.spec.get("capacity"),
             }
+            if before.get("capacity") and "csi" in volume.spec:
+                # When such a volume grows, its resizer or its node says when the space can be used.
+                del status["capacity"]
+            await self._grow(claim, volume)
         if any(before.get(k) != v for k, v in status.items()):
             patch = {"metadata": {"uid": claim.uid}, "status": status}
             await self.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, patch, claim.namespace, subresource="status")
+
+    async def _grow(self, claim: Item, volume: Item) -> None:
+        """A directory has no size of its own, so it has whatever its claim is allowed to ask for."""
+        wanted = (claim.spec.get("resources") or {}).get("requests") or {}
+        ours = volume.metadata.annotations.get(PROVISIONED_BY) == PROVISIONER
+        if ours and size(wanted) > size(volume.spec.get("capacity")):
+            patch = {"metadata": {"uid": volume.uid}, "spec": {"capacity": {"storage": wanted["storage"]}}}
+            await self.client.patch(PERSISTENT_VOLUMES, volume.name, patch)
 
     async def _provision(self, claim: Item, kind: Item, *, waits: bool) -> None:
         annotations = claim.metadata.annotations
@@ -214,6 +235,9 @@ class VolumeController(Controller):
                 await self.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, patch, claim.namespace)
             text = f"Waiting for a volume to be created either by the external provisioner '{kind.provisioner}'"
             self.events.record(claim, "ExternalProvisioning", f"{text} or manually by the system administrator")
+            return
+        if problem := unsupported(claim):
+            self.events.record(claim, "ProvisioningFailed", f'storage class "{kind.name}" {problem}', type="Warning")
             return
         selected = annotations.get(SELECTED_NODE)
         if waits and not selected:

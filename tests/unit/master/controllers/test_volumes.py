@@ -182,6 +182,49 @@ def test_a_volume_is_attached_while_pods_of_the_node_have_it() -> None:
     run_virtual(scenario())
 
 
+def test_a_volume_for_one_node_is_never_attached_to_two() -> None:
+    async def scenario() -> None:
+        world = World()
+
+        def nodes() -> list[str]:
+            return [each["spec"]["nodeName"] for each in world.client.all(VOLUME_ATTACHMENTS)]
+
+        async with world.running():
+            for node in ("n1", "n2"):
+                await world.client.create(resources.PODS, user(node, node), NAMESPACE)
+            await world.client.create(PERSISTENT_VOLUMES, on_driver("disk", "1Gi"))
+            await world.client.create(PERSISTENT_VOLUME_CLAIMS, claim("data"), NAMESPACE)
+            await world.until(lambda: bool(world.events("FailedAttachVolume")))
+            (first,) = nodes()
+            await world.client.delete(resources.PODS, first, NAMESPACE)
+            await world.until(lambda: set(nodes()) == {"n1", "n2"} - {first})
+
+    run_virtual(scenario())
+
+
+def test_a_directory_grows_with_its_claim_and_stands_in_for_no_device_or_clone() -> None:
+    async def scenario() -> None:
+        world = World()
+        clone = {"dataSource": {"kind": "PersistentVolumeClaim", "name": "data"}}
+        wishes: dict[str, dict[str, Any]] = {"data": {}, "raw": {"volumeMode": "Block"}, "copy": clone}
+        async with world.running():
+            await world.client.create(STORAGE_CLASSES, {"metadata": {"name": "now"}, "provisioner": PROVISIONER})
+            await asyncio.sleep(5)
+            for name, wish in wishes.items():
+                await world.client.create(
+                    PERSISTENT_VOLUME_CLAIMS, claim(name, storageClassName="now", **wish), NAMESPACE
+                )
+            await world.until(lambda: phase(world, PERSISTENT_VOLUME_CLAIMS, "data", NAMESPACE) == "Bound")
+            more = {"spec": {"resources": {"requests": {"storage": "2Gi"}}}}
+            await world.client.patch(PERSISTENT_VOLUME_CLAIMS, "data", more, NAMESPACE)
+            await world.until(
+                lambda: "'capacity': {'storage': '2Gi'}" in str(world.client.all(PERSISTENT_VOLUME_CLAIMS))
+            )
+            assert (len(world.client.all(PERSISTENT_VOLUMES)), len(world.events("ProvisioningFailed"))) == (1, 2)
+
+    run_virtual(scenario())
+
+
 def test_a_volume_is_let_go_when_its_node_is_no_more() -> None:
     async def scenario() -> None:
         world = World()

@@ -125,6 +125,8 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             agent = Agent(config, client, clock, runtime, network.pods, informers, gate=network.gate)
             network.follow(agent.pods)
             service.routes = network.routes
+            service.pages.add_metrics("metrics", agent.metrics.volumes)
+            service.pages.add_metrics("metrics/probes", agent.metrics.probes)
             node = _Node(
                 config,
                 agent,

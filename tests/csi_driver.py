@@ -57,7 +57,12 @@ class Driver(csi_pb2_grpc.NodeServicer, registration_pb2_grpc.RegistrationServic
 
     async def NodeGetCapabilities(self, request: Any, context: Any) -> pb.NodeGetCapabilitiesResponse:  # noqa: N802
         stages = pb.NodeServiceCapability.RPC(type=pb.NodeServiceCapability.RPC.STAGE_UNSTAGE_VOLUME)
-        return pb.NodeGetCapabilitiesResponse(capabilities=[pb.NodeServiceCapability(rpc=stages)])
+        grows = pb.NodeServiceCapability.RPC(type=pb.NodeServiceCapability.RPC.EXPAND_VOLUME)
+        return pb.NodeGetCapabilitiesResponse(capabilities=[pb.NodeServiceCapability(rpc=it) for it in (stages, grows)])
+
+    async def NodeExpandVolume(self, request: Any, context: Any) -> pb.NodeExpandVolumeResponse:  # noqa: N802
+        self.calls.append(("expand", request))
+        return pb.NodeExpandVolumeResponse()
 
     async def NodeStageVolume(self, request: Any, context: Any) -> pb.NodeStageVolumeResponse:  # noqa: N802
         self.calls.append(("stage", request))

@@ -27,6 +27,7 @@ from node.agent.images import ImageService
 from node.agent.lease import NodeLease
 from node.agent.log_links import LogLinks
 from node.agent.measure import NodeMeasure
+from node.agent.metrics import AgentMetrics
 from node.agent.mirrors import Mirrors, is_mirror
 from node.agent.node_status import Health, resources_of
 from node.agent.observer import Observer
@@ -43,6 +44,7 @@ from node.network.interface import PodNetwork
 from node.runtime.interface import Runtime, RuntimeFailure
 from node.volumes.csi import CsiVolumes
 from node.volumes.csi_drivers import Drivers
+from node.volumes.expansion import Expander
 from node.volumes.interface import Blocking, HostFacts, Mounter, run_in_thread
 from node.volumes.manager import VolumeManager
 from node.volumes.mounts import LinuxMounter
@@ -144,6 +146,7 @@ class Agent:
             lambda: (config.name, self.registration.uid),
         )
         self.workers = Workers(self._node, self.pods, static, replace(self._node, statuses=self._mirrors))
+        self.metrics = AgentMetrics(self._node, self.workers)
         measure = NodeMeasure(runtime, self._node.observer, self._node.volumes, config.data_dir, edges.blocking)
         self._garbage = ImageGarbage(runtime, clock, measure.image_usage)
         self._evictions = Evictions(
@@ -155,6 +158,7 @@ class Agent:
             lambda: self._garbage.collect(everything=True),
         )
         self._reclaimer = Reclaimer(client, config.name, self.pods.all, self._node.events, edges.blocking)
+        self._expander = Expander(client, sources.document, csi, self.pods.all, self._node.events)
         logs = getattr(config.runtime, "log_directory", None)
         self._log_links = LogLinks(self._node.observer, logs, edges.blocking) if logs is not None else None
         # Set once the runtime has answered for the first time.
@@ -175,8 +179,10 @@ class Agent:
             "mirror pods": self._mirrors.run,
             "storage drivers": self._drivers.run,
             "local volumes": self._reclaimer.run,
+            "volume expansion": self._expander.run,
+            "volume metrics": self.metrics.run,
             "image garbage": self._garbage.run,
-            "evictions": self._evictions.run,
+            "evictions": self._run_evictions,
         }
         if self._log_links is not None:
             parts["log links"] = self._log_links.run
@@ -191,6 +197,11 @@ class Agent:
         # Not before the runtime is prepared: pods of the node's files would come before that.
         await self.runtime_ready.wait()
         await self.workers.run()
+
+    async def _run_evictions(self) -> None:
+        # A pod that has no worker yet cannot be evicted.
+        await self.workers.started.wait()
+        await self._evictions.run()
 
     async def ready(self) -> None:
         """Wait until the node is registered and the runtime answers."""
@@ -226,6 +237,8 @@ class Agent:
                 if not prepared:
                     await self._runtime.prepare()
                     prepared = True
+                    # What it can do is known only now.
+                    version = await self._runtime.version()
                 problem = ""
                 self._version = f"{version.name}://{version.version}"
                 self._node.runtime_version = version

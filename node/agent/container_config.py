@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,13 +13,14 @@ from kybern.api.types.pods import VolumeMount
 from node.agent.environment import expand
 from node.agent.failures import ActionError
 from node.agent.model import BACKOFF_LABEL, HASH_LABEL, RESOURCES_LABEL
+from node.agent.qos import pod_limits
 from node.agent.resizing import written
 from node.agent.restarts import spec_hash
 from node.runtime.interface import ContainerConfig, Device, Limits, Mount, PodIdentity, SandboxConfig, Security
 from node.volumes import sub_path
 from node.volumes.interface import VolumeError
 from node.volumes.mounts import propagates
-from node.volumes.persistent import is_read_only
+from node.volumes.persistent import is_laid_out, is_read_only
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +34,8 @@ class Prepared:
     message_file: Path | None
     limits: Limits
     security: Security
+    # Gives the host path for a subPath: number of the mount, volume, subPath.
+    pin: Callable[[int, Path, str], Path]
     # Whether the runtime can make mounts read-only with all that is mounted below them.
     recursive_read_only: bool = False
 
@@ -41,7 +45,9 @@ def identity_of(pod: Pod) -> PodIdentity:
     return PodIdentity(pod.namespace, pod.name, pod.uid)
 
 
-def sandbox_config(pod: Pod, attempt: int, hostname: str, runtime_handler: str = "") -> SandboxConfig:
+def sandbox_config(
+    pod: Pod, attempt: int, hostname: str, runtime_handler: str = "", first_host_id: int = 0
+) -> SandboxConfig:
     """The pod's shared surroundings. `runtime_handler` is that of its RuntimeClass."""
     return SandboxConfig(
         pod=identity_of(pod),
@@ -51,7 +57,8 @@ def sandbox_config(pod: Pod, attempt: int, hostname: str, runtime_handler: str =
         host_pid=pod.spec.host_pid,
         host_ipc=pod.spec.host_ipc,
         share_process_namespace=pod.spec.share_process_namespace,
-        own_users=pod.spec.host_users is False,
+        first_host_id=first_host_id,
+        own_cgroup=pod_limits(pod.spec) is not None,
         sysctls={s.name: s.value for s in pod.spec.security_context.sysctls},
         privileged=any(
             c.security_context is not None and c.security_context.privileged
@@ -64,7 +71,7 @@ def sandbox_config(pod: Pod, attempt: int, hostname: str, runtime_handler: str =
 def container_config(
     pod: Pod, spec: ContainerSpec, image: str, attempt: int, backoff: float, made: Prepared
 ) -> ContainerConfig:
-    """One attempt of a container.
+    """One attempt of a container. Blocks.
 
     Raises:
         ActionError: when a mount cannot be made.
@@ -81,6 +88,7 @@ def container_config(
         mounts=_mounts(pod, spec, variables, made),
         devices=_devices(pod, spec, made),
         limits=made.limits,
+        pod_limits=pod_limits(pod.spec),
         security=made.security,
         tty=spec.tty,
         stdin=spec.stdin,
@@ -105,14 +113,14 @@ def _devices(pod: Pod, spec: ContainerSpec, made: Prepared) -> list[Device]:
 def _mounts(pod: Pod, spec: ContainerSpec, variables: Mapping[str, str], made: Prepared) -> list[Mount]:
     mounts = []
     read_only = {volume.name for volume in pod.spec.volumes if is_read_only(volume)}
-    for wanted in spec.volume_mounts:
+    for index, wanted in enumerate(spec.volume_mounts):
         path = made.volumes.get(wanted.name)
         if path is None:
             raise ActionError("CreateContainerConfigError", f"there is no volume {wanted.name!r}")
         part = expand(wanted.sub_path_expr, variables) if wanted.sub_path_expr else wanted.sub_path
         if part:
             try:
-                path = sub_path.resolve(path, part)
+                path = made.pin(index, path, part)
             except (VolumeError, OSError) as error:
                 text = f'failed to prepare subPath for volumeMount "{wanted.name}" of container "{spec.name}": {error}'
                 raise ActionError("CreateContainerConfigError", text) from error
@@ -130,7 +138,27 @@ def _mounts(pod: Pod, spec: ContainerSpec, variables: Mapping[str, str], made: P
     mounts += [Mount(path, target) for target, path in made.files.items() if target not in taken]
     if made.message_file is not None and spec.termination_message_path not in taken:
         mounts.append(Mount(made.message_file, spec.termination_message_path))
+    ours = {made.volumes.get(volume.name) for volume in pod.spec.volumes if is_laid_out(volume)}
+    for outer in mounts:
+        if outer.host_path in ours:
+            _make_mount_points(outer, mounts)
     return mounts
+
+
+def _make_mount_points(outer: Mount, mounts: Sequence[Mount]) -> None:
+    """The runtime cannot create the place for a mount inside a read-only one."""
+    for inner in mounts:
+        place = Path(inner.container_path)
+        if Path(outer.container_path) not in place.parents:
+            continue
+        part = place.relative_to(outer.container_path)
+        try:
+            with sub_path.opened(outer.host_path, str(part.parent)) as folder, suppress(FileExistsError):
+                (Path.mkdir if inner.host_path.is_dir() else Path.touch)(folder / part.name, exist_ok=False)
+        except (VolumeError, OSError) as error:
+            raise ActionError(
+                "CreateContainerConfigError", f"cannot create the mount point {place}: {error}"
+            ) from error
 
 
 def _propagation(wanted: VolumeMount, path: Path) -> str:

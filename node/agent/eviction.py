@@ -2,6 +2,7 @@
 
 The order and the words are the kubelet's: first those that use more than they asked for, then the less important ones,
 then those that are furthest above their request. One pod at a time: its end may be enough.
+Critical pods are spared: the node or the cluster depends on them.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Protocol
 from kybern.api import quantity
 from kybern.api.types import Pod
 from kybern.config.thresholds import IMAGE_DISK, MEMORY, NODE_DISK, Threshold
-from node.agent.model import Eviction
+from node.agent.model import CRITICAL, Eviction
 from node.runtime.interface import RuntimeFailure
 
 log = logging.getLogger(__name__)
@@ -180,8 +181,10 @@ class Evictions:
             if threshold is None:
                 return False
         measure = self._measure.memory if threshold.signal == MEMORY else self._measure.disk
-        uses = ranked(await measure(list(self._pods())), RESOURCES[threshold.signal])
-        log.warning("the node is low on %s: %d pods run here", RESOURCES[threshold.signal], len(uses))
+        uses = ranked(
+            await measure([p for p in self._pods() if p.spec.priority < CRITICAL]), RESOURCES[threshold.signal]
+        )
+        log.warning("the node is low on %s: %d pods could be evicted", RESOURCES[threshold.signal], len(uses))
         if not uses:
             return False
         free = (await self._measure.available())[threshold.signal].free

@@ -38,7 +38,7 @@ from node.agent.model import (
 )
 from node.agent.remembered import remember
 from node.agent.resizing import allocated, next_step, resize_of
-from node.agent.restarts import has_changed, next_wait, restart_at, succeeded, wanted_again
+from node.agent.restarts import has_changed, next_wait, restart_at, succeeded, wanted_again, with_restart_of_all
 from node.agent.stages import effective, init_done, outcome, started
 from node.agent.status import Ending, build_status
 from node.agent.views import replaced
@@ -53,7 +53,7 @@ _ROOM_SOUGHT = 10.0
 
 def decide(facts: PodFacts) -> Decision:
     """The next steps for a pod, its status now, and when to look again."""
-    facts = remember(facts)
+    facts = with_restart_of_all(remember(facts))
     ending = why_end(facts)
     if ending is not None:
         actions = tuple(_end(facts, ending))
@@ -122,6 +122,9 @@ def _stop(facts: PodFacts, live: list[Container], ending: Ending) -> Iterator[St
     sidecars = [c.name for c in facts.pod.spec.init_containers if is_sidecar(c)]
     chosen = [c for c in live if c.name not in sidecars]
     if not chosen:
+        if any(container_key(spec.name) in facts.busy for spec in facts.pod.spec.containers):
+            # One that is being started may run already.
+            return
         last = max(sidecars.index(c.name) for c in live)
         chosen = [c for c in live if c.name == sidecars[last]]
     grace = _left(facts, ending.grace_seconds)
@@ -173,6 +176,12 @@ def _run(facts: PodFacts) -> Iterator[Action]:
     # Before all others, because they help to find out why those do not start.
     for debugger in facts.pod.spec.ephemeral_containers:
         yield from _keep(facts, sandbox, debugger, init=False)
+    if (cause := facts.restarted_by) is not None:
+        old = [c for c in facts.containers if is_live(c) and facts.superseded(c)]
+        text = f"Container {cause.name} exited with {cause.exit_code}, all containers will be restarted"
+        yield from (StopContainer(c, None, 0.0, text, CHANGED) for c in old)
+        if old or facts.now < restart_at(cause):
+            return
     if not init_done(facts):
         yield from _init(facts, sandbox)
         return
@@ -311,6 +320,8 @@ def _wake(facts: PodFacts) -> datetime | None:
     moments = _Moments(facts.now, [])
     moments.add(_retry(facts))
     moments.add(deadline_of(facts))
+    if facts.restarted_by is not None:
+        moments.add(restart_at(facts.restarted_by))
     if resize_of(facts).deferred:
         # Nobody tells when other pods leave room.
         moments.add(facts.now + timedelta(seconds=_ROOM_SOUGHT))

@@ -26,6 +26,9 @@ TROUBLE = "trouble"
 # What a container was made with of processor and memory (`node.agent.resizing`).
 RESOURCES_LABEL = "kybern.io/resources"
 
+# The priority of the classes system-cluster-critical and system-node-critical begins here.
+CRITICAL = 2_000_000_000
+
 
 @dataclass(frozen=True, slots=True)
 class Failure:
@@ -77,6 +80,8 @@ class PodFacts:
     containers: tuple[Container, ...] = ()
     # Ended ones that the runtime no longer has, as the pod's status tells of them (`node.agent.remembered`).
     forgotten: tuple[Container, ...] = ()
+    # The container whose end last restarted all containers (the rule `RestartAllContainers`).
+    restarted_by: Container | None = None
     # The pod's address; empty while its network is not attached.
     address: str = ""
     # All addresses of the pod, that one first; none while it has that one alone.
@@ -123,7 +128,16 @@ class PodFacts:
         sandbox = self.last_sandbox
         if sandbox is None:
             return None
-        return newest(c for c in self._every if c.name == name and c.sandbox_id == sandbox.id)
+        return newest(
+            c for c in self._every if c.name == name and c.sandbox_id == sandbox.id and not self.superseded(c)
+        )
+
+    def superseded(self, container: Container) -> bool:
+        """Whether an attempt is from before the last restart of all containers."""
+        by = self.restarted_by
+        if by is None or any(c.name == container.name for c in self.pod.spec.ephemeral_containers):
+            return False
+        return container.created_at <= (by.finished_at or by.created_at)
 
     def latest(self, name: str) -> Container | None:
         """The newest attempt of a container in any sandbox."""

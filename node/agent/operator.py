@@ -9,13 +9,14 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import EphemeralContainer
 from kybern.client.events import NORMAL, WARNING
-from node.agent import pod_files, resolv
+from node.agent import pod_files, resolv, user_ranges
 from node.agent.container_config import Prepared, container_config, sandbox_config
 from node.agent.context import NodeContext
 from node.agent.environment import service_variables
@@ -120,8 +121,11 @@ class PodOperator:
             with self._may_be_given_up(SANDBOX):
                 await self._node.gate.passed()
         handler = await handler_of(pod.spec.runtime_class_name, self._node.read)
+        first_id = 0
+        if pod.spec.host_users is False:
+            first_id = await self._node.blocking(lambda: user_ranges.allocate(self._node.volumes.pod_dir(pod.uid)))
         async with self._node.sandbox_turns, self._node.starts:
-            sandbox = await self._node.runtime.run_sandbox(sandbox_config(pod, attempt, hostname, handler))
+            sandbox = await self._node.runtime.run_sandbox(sandbox_config(pod, attempt, hostname, handler, first_id))
             await self._attach(sandbox)
 
     async def _attach(self, sandbox: Sandbox) -> None:
@@ -159,10 +163,13 @@ class PodOperator:
                 message_file=await self._message_file(pod, spec, action.attempt),
                 limits=limits_of(pod.spec, spec, capacity=node.host.memory_bytes),
                 security=security_of(pod, spec, image, node.config.data_dir / "seccomp"),
+                pin=partial(node.volumes.pin, pod.uid, spec.name),
                 recursive_read_only=node.runtime_version.recursive_read_only,
             )
             check_apparmor(made.security, enabled=apparmor())
-            config = container_config(pod, spec, spec.image, action.attempt, action.backoff, made)
+            config = await node.blocking(
+                lambda: container_config(pod, spec, spec.image, action.attempt, action.backoff, made)
+            )
             config = replace(config, target=self._target(spec))
             container_id = await node.runtime.create_container(action.sandbox, config)
             self.report("Created", f"Container created: {spec.name}", container=spec.name)

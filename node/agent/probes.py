@@ -7,6 +7,7 @@ running container and tells the pod's worker when a result has changed.
 from __future__ import annotations
 
 import asyncio
+import collections
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -96,6 +97,8 @@ class PodProbes:
         self._watched: dict[str, _Watched] = {}
         self._pod: Pod | None = None
         self._address = ""
+        # By container, kind of probe and result, in the words of the kubelet's metrics.
+        self.results: collections.Counter[tuple[str, str, str]] = collections.Counter()
 
     def states(self) -> Mapping[str, ProbeState]:
         """What is known of each running container, by name."""
@@ -167,6 +170,8 @@ class PodProbes:
         while True:
             if kind == STARTUP or watched.started:
                 answer = await self._ask(watched, probe)
+                result = "unknown" if answer.unknown else "successful" if answer.ok else "failed"
+                self.results[watched.spec.name, kind.capitalize(), result] += 1
                 if answer.unknown:
                     self._report(watched.spec.name, "Unhealthy", f"{kind.capitalize()} probe errored: {answer.message}")
                 elif not answer.ok:

@@ -37,7 +37,19 @@ def qos_class(spec: PodSpec) -> str:
 
 def limits_of(spec: PodSpec, container: ContainerSpec, *, capacity: int) -> Limits:
     """What the kernel enforces for a container; `capacity` is the node's memory in bytes."""
-    wanted = effective(spec, container)
+    return _limits(effective(spec, container), oom_score_adj(spec, container, capacity))
+
+
+def pod_limits(spec: PodSpec) -> Limits | None:
+    """What the kernel enforces for all containers together; None for a pod without limits of its own."""
+    if spec.resources is None or not spec.resources.limits:
+        return None
+    together = sum(quantity.milli(c.resources.requests.get("cpu")) for c in spec.containers)
+    requests = {"cpu": f"{together}m", **spec.resources.requests} if together else spec.resources.requests
+    return _limits(ResourceRequirements(requests=requests, limits=spec.resources.limits), 0)
+
+
+def _limits(wanted: ResourceRequirements, score: int) -> Limits:
     cpu_limit = quantity.milli(wanted.limits.get("cpu"))
     cpu_request = quantity.milli(wanted.requests.get("cpu", wanted.limits.get("cpu")))
     quota = max(_LEAST_QUOTA_US, cpu_limit * _PERIOD_US // 1000) if cpu_limit else 0
@@ -46,7 +58,7 @@ def limits_of(spec: PodSpec, container: ContainerSpec, *, capacity: int) -> Limi
         cpu_period_us=_PERIOD_US if quota else 0,
         cpu_quota_us=quota,
         memory_bytes=quantity.whole(wanted.limits.get("memory")),
-        oom_score_adj=oom_score_adj(spec, container, capacity),
+        oom_score_adj=score,
     )
 
 

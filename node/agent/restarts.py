@@ -14,8 +14,8 @@ from datetime import datetime, timedelta
 
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types.pods import RestartRule
-from node.agent.model import BACKOFF_LABEL, CHANGED, HASH_LABEL, STOPPED_LABEL, is_sidecar
-from node.runtime.interface import Container
+from node.agent.model import BACKOFF_LABEL, CHANGED, HASH_LABEL, STOPPED_LABEL, PodFacts, is_sidecar, spec_of
+from node.runtime.interface import Container, ContainerState
 
 FIRST = 10.0
 LONGEST = 300.0
@@ -50,6 +50,20 @@ def wanted_again(spec: ContainerSpec, ended: Container, policy: str, *, init: bo
     if init:
         return policy != "Never"
     return policy == "Always" or (policy == "OnFailure" and failed)
+
+
+def with_restart_of_all(facts: PodFacts) -> PodFacts:
+    """The same facts, with `restarted_by` filled in."""
+    causes = [c for c in facts.containers if _restarts_all(spec_of(facts.pod, c.name), c)]
+    return replace(facts, restarted_by=max(causes, key=lambda c: c.finished_at or c.created_at)) if causes else facts
+
+
+def _restarts_all(spec: ContainerSpec | None, ended: Container) -> bool:
+    # What was killed for such a restart does not cause another one.
+    if spec is None or ended.state is not ContainerState.EXITED or ended.labels.get(STOPPED_LABEL) == CHANGED:
+        return False
+    first = next((rule for rule in spec.restart_policy_rules if _applies(rule, ended.exit_code)), None)
+    return first is not None and first.action == "RestartAllContainers"
 
 
 def _applies(rule: RestartRule, code: int | None) -> bool:

@@ -27,7 +27,7 @@ def effective(facts: PodFacts, spec: ContainerSpec) -> Container | None:
     if current is not None:
         return current
     latest = facts.latest(spec.name)
-    if latest is None or latest.state is not ContainerState.EXITED:
+    if latest is None or latest.state is not ContainerState.EXITED or facts.superseded(latest):
         return None
     return None if wanted_again(spec, latest, facts.pod.spec.restart_policy, init=False) else latest
 

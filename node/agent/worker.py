@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -85,6 +87,16 @@ class PodWorker:
     def pod(self) -> Pod:
         """The newest view of the object."""
         return self._pod
+
+    @property
+    def volumes(self) -> Mapping[str, Path]:
+        """The host paths of the volumes that are set up, by name."""
+        return self._operator.volumes or {}
+
+    @property
+    def probe_results(self) -> Mapping[tuple[str, str, str], int]:
+        """As `PodProbes.results`."""
+        return self._probes.results
 
     def update(self, pod: Pod) -> None:
         """The object has changed."""

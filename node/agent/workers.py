@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -13,7 +14,7 @@ from kybern.client.informer import Informer
 from kybern.key import Key
 from node.agent.context import NodeContext
 from node.agent.mirrors import is_mirror
-from node.agent.model import Eviction
+from node.agent.model import CRITICAL, Eviction
 from node.agent.static_pods import INTERVAL as STATIC_INTERVAL
 from node.agent.static_pods import StaticPods
 from node.agent.views import replaced
@@ -25,8 +26,6 @@ log = logging.getLogger(__name__)
 
 # How often is looked for what belongs to no pod.
 SWEEP_INTERVAL = 30.0
-# The priority of the classes system-cluster-critical and system-node-critical begins here.
-CRITICAL = 2_000_000_000
 
 
 @dataclass
@@ -56,9 +55,14 @@ class Workers:
         self._members: dict[str, _Member] = {}
         self._group: asyncio.TaskGroup | None = None
         self._sweep_now = asyncio.Event()
+        # Set once every pod of the API has its worker.
+        self.started = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._members)
+
+    def __iter__(self) -> Iterator[PodWorker]:
+        return (member.worker for member in self._members.values())
 
     async def run(self) -> None:
         """Work until cancelled; what runs goes on running."""
@@ -75,6 +79,7 @@ class Workers:
             await self._node.observer.fresh()
             self._adopt_orphans()
             self._pods.on_change(self._pod_changed)
+            self.started.set()
             await self._sweep_for_ever()
 
     def evict(self, pod: Pod, eviction: Eviction) -> None:

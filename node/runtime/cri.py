@@ -19,9 +19,9 @@ from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
 from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
 from node.runtime import cri_config as words
-from node.runtime import cri_logs, cri_setup, cri_streams, cri_view, log_files, traffic, usage
+from node.runtime import cri_logs, cri_setup, cri_streams, cri_view, ctr, log_files, pod_cgroups, traffic, usage
 from node.runtime.cri_client import QUICK, CannotError, CriClient
-from node.runtime.docker_config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, shares
+from node.runtime.docker_config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.interface import (
     Container,
     ContainerConfig,
@@ -151,17 +151,16 @@ class CriRuntime:
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
         """As `Runtime.run_sandbox`."""
         with _refused("CreatePodSandboxError"):
-            if config.own_users:
-                raise RuntimeFailure("pods with users of their own (hostUsers: false) are not supported")
+            # An older runtime would ignore the field and run the pod as the host's users.
+            if config.first_host_id and config.runtime_handler not in (await self._known_settings()).user_namespaces:
+                text = "this runtime cannot give a pod users of its own (hostUsers: false)"
+                raise RuntimeFailure(f"{text}; that takes containerd 2 or CRI-O, with runc 1.2 or crun")
             # Without it the runtime would ask a registry.
             await self._ensure_pause()
             logs = self._config.log_directory
-            message = words.sandbox_config(config, await self._cgroup_parent(), logs)
+            message = words.sandbox_config(config, await self._cgroup_of(config.pod, shares(config)), logs)
             request = pb.RunPodSandboxRequest(config=message, runtime_handler=config.runtime_handler)
-            try:
-                answer = await self._client.call(self._client.runtime.RunPodSandbox, request, seconds=_START)
-            except RuntimeFailure as failure:
-                raise _explained(failure) from failure
+            answer = await self._run_sandbox(request)
             self._shares[answer.pod_sandbox_id] = shares(config)
             status = pb.PodSandboxStatusRequest(pod_sandbox_id=answer.pod_sandbox_id, verbose=True)
             shown = await self._client.call(self._client.runtime.PodSandboxStatus, status, seconds=QUICK)
@@ -183,22 +182,33 @@ class CriRuntime:
 
     async def remove_sandbox(self, sandbox_id: str) -> None:
         """As `Runtime.remove_sandbox`."""
-        inside = [each.id for each in await self._list_containers() if each.pod_sandbox_id == sandbox_id]
-        await asyncio.gather(*(self.remove_container(each) for each in inside))
-        await self.stop_sandbox(sandbox_id)
         with _gone_is_fine():
+            asked = pb.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id)
+            shown = (await self._client.call(self._client.runtime.PodSandboxStatus, asked, seconds=QUICK)).status
+            pod, shared = cri_view.pod_of(shown.metadata), cri_view.shares_of(shown.labels)
+            inside = [each.id for each in await self._list_containers(pod.uid) if each.pod_sandbox_id == sandbox_id]
+            await asyncio.gather(*(self.remove_container(each) for each in inside))
+            await self.stop_sandbox(sandbox_id)
             request = pb.RemovePodSandboxRequest(pod_sandbox_id=sandbox_id)
             await self._client.call(self._client.runtime.RemovePodSandbox, request, seconds=_START)
+            if await self._list_sandboxes(pod.uid):
+                return
+            await asyncio.to_thread(cri_logs.remove_all, words.pod_logs(self._config.log_directory, pod))
+            if POD_CGROUP in shared:
+                await asyncio.to_thread(pod_cgroups.remove, await self._cgroup_of(pod, shared))
 
     async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
         """As `Runtime.create_container`."""
         with _refused("CreateContainerError"):
             shared = await self._shared(sandbox.id)
+            group = await self._cgroup_of(sandbox.pod, shared)
+            if POD_CGROUP in shared and config.pod_limits is not None:
+                await asyncio.to_thread(pod_cgroups.limit, group, config.pod_limits)
             logs = self._config.log_directory
             request = pb.CreateContainerRequest(
                 pod_sandbox_id=sandbox.id,
                 config=words.container_config(sandbox, shared, config),
-                sandbox_config=words.sandbox_again(sandbox, shared, await self._cgroup_parent(), logs),
+                sandbox_config=words.sandbox_again(sandbox, shared, group, logs),
             )
             # containerd goes by what is said here, not by what the sandbox was made with.
             request.sandbox_config.linux.security_context.privileged = config.security.privileged
@@ -302,6 +312,15 @@ class CriRuntime:
         with _gone_is_fine():
             await self._client.call(self._client.images.RemoveImage, request, seconds=_START)
 
+    async def export_image(self, reference: str, directory: Path) -> None:
+        """As `ImageFiles.export_image`."""
+        if self._name != "containerd":
+            raise RuntimeFailure(f"image volumes need Docker or containerd; this node runs {self._name}")
+        image = await self.image(reference)
+        if image is None:
+            raise RuntimeFailure(f"the image {reference} is not on this node", reason="ErrImagePull")
+        await ctr.export_image(self._socket, image.id, directory)
+
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
         """As `Runtime.exec_sync`; the runtime kills a command that takes too long."""
         seconds = max(1, words.whole_seconds(timeout))
@@ -391,23 +410,28 @@ class CriRuntime:
     async def _read_settings(self) -> cri_setup.Settings:
         answer = await self._client.call(self._client.runtime.Status, pb.StatusRequest(verbose=True), seconds=QUICK)
         settings = cri_setup.settings_of(cri_view.document(answer.info, "config"), self._name)
-        return replace(settings, recursive_read_only=cri_view.recursive_read_only(answer))
+        return replace(
+            settings,
+            recursive_read_only=cri_view.recursive_read_only(answer),
+            user_namespaces=cri_view.user_namespaces(answer),
+        )
 
     async def _known_settings(self) -> cri_setup.Settings:
         if self._settings is None:
             self._settings = await self._read_settings()
         return self._settings
 
-    async def _cgroup_parent(self) -> str:
-        if self._config.cgroup_parent:
-            return self._config.cgroup_parent
-        return "kybern.slice" if (await self._known_settings()).systemd_cgroups else "/kybern"
+    async def _cgroup_of(self, pod: PodIdentity, shared: frozenset[str]) -> str:
+        """The parent of the control groups of a pod's containers."""
+        systemd = (await self._known_settings()).systemd_cgroups
+        parent = self._config.cgroup_parent or pod_cgroups.default_parent(systemd=systemd)
+        return pod_cgroups.name_of(parent, pod.uid) if POD_CGROUP in shared else parent
 
     async def _wait_for_network(self) -> None:
         deadline = self._clock.monotonic() + _NETWORK
         while True:
             answer = await self._client.call(self._client.runtime.Status, pb.StatusRequest(), seconds=QUICK)
-            problem = next((c for c in answer.status.conditions if not c.status), None)
+            problem = cri_view.unmet(answer)
             if problem is None:
                 return
             if self._clock.monotonic() > deadline:
@@ -422,6 +446,18 @@ class CriRuntime:
             await cri_setup.import_pause(self._socket, name)
 
     # Sandboxes and containers.
+
+    async def _run_sandbox(self, request: pb.RunPodSandboxRequest) -> pb.RunPodSandboxResponse:
+        try:
+            return await self._client.call(self._client.runtime.RunPodSandbox, request, seconds=_START)
+        except RuntimeFailure as failure:
+            image = cri_view.missing_sandbox_image(str(failure))
+            if not image:
+                raise _explained(failure) from failure
+        # containerd 2 names its sandbox image only when it cannot pull it.
+        self._settings = replace(await self._known_settings(), sandbox_image=image)
+        await self._ensure_pause()
+        return await self._client.call(self._client.runtime.RunPodSandbox, request, seconds=_START)
 
     async def _list_sandboxes(self, uid: str = "") -> Sequence[pb.PodSandbox]:
         chosen = pb.PodSandboxFilter(label_selector=words.labels_filter(KIND_SANDBOX, uid))

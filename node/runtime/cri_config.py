@@ -17,9 +17,20 @@ from node.runtime.docker_config import (
     KIND_SANDBOX,
     POD_PID,
     SHARES,
+    USERS,
+    shared_value,
     shares,
 )
-from node.runtime.interface import ContainerConfig, Limits, Mount, PodIdentity, Sandbox, SandboxConfig, Security
+from node.runtime.interface import (
+    IDS_PER_POD,
+    ContainerConfig,
+    Limits,
+    Mount,
+    PodIdentity,
+    Sandbox,
+    SandboxConfig,
+    Security,
+)
 from node.runtime.references import normalise
 
 # What crictl and log collectors go by.
@@ -86,12 +97,19 @@ def _sandbox(
 def namespaces(shared: frozenset[str], target: str = "") -> pb.NamespaceOption:
     """Whose namespaces containers use in a sandbox that shares `shared`; `target` as in `ContainerConfig`."""
     joins = bool(target) and not {HOST_PID, POD_PID} & shared
+    ids = _id_mappings(shared)
     return pb.NamespaceOption(
         network=pb.NODE if HOST_NETWORK in shared else pb.POD,
         ipc=pb.NODE if HOST_IPC in shared else pb.POD,
         pid=pb.NODE if HOST_PID in shared else pb.POD if POD_PID in shared else pb.TARGET if joins else pb.CONTAINER,
         target_id=target if joins else "",
+        userns_options=pb.UserNamespace(mode=pb.POD, uids=ids, gids=ids) if ids else None,
     )
+
+
+def _id_mappings(shared: frozenset[str]) -> list[pb.IDMapping]:
+    first = shared_value(shared, USERS)
+    return [pb.IDMapping(host_id=int(first), container_id=0, length=IDS_PER_POD)] if first else []
 
 
 def pod_labels(pod: PodIdentity) -> dict[str, str]:
@@ -123,7 +141,7 @@ def container_config(sandbox: Sandbox, shared: frozenset[str], config: Container
         args=config.args,
         working_dir=config.working_dir,
         envs=[pb.KeyValue(key=name, value=value.encode()) for name, value in config.env],
-        mounts=[_mount(mount) for mount in config.mounts],
+        mounts=[_mount(mount, _id_mappings(shared)) for mount in config.mounts],
         devices=[
             pb.Device(
                 host_path=str(device.host_path),
@@ -232,7 +250,7 @@ def _profile(name: str) -> pb.SecurityProfile:
     return pb.SecurityProfile(profile_type=pb.SecurityProfile.RuntimeDefault)
 
 
-def _mount(mount: Mount) -> pb.Mount:
+def _mount(mount: Mount, ids: list[pb.IDMapping]) -> pb.Mount:
     return pb.Mount(
         host_path=str(mount.host_path),
         container_path=mount.container_path,
@@ -240,6 +258,8 @@ def _mount(mount: Mount) -> pb.Mount:
         propagation=_PROPAGATION[mount.propagation],
         recursive_read_only=mount.read_only and mount.recursive,
         selinux_relabel=False,
+        uidMappings=ids,
+        gidMappings=ids,
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -40,3 +41,8 @@ def remove(path: Path) -> None:
             folder.rmdir()
         except OSError:
             return
+
+
+def remove_all(folder: Path) -> None:
+    """Remove a pod's folder, with the logs of containers that were never created or that somebody else removed."""
+    shutil.rmtree(folder, ignore_errors=True)

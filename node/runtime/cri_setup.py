@@ -7,7 +7,6 @@ script, because a runtime starts it twice for each pod.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 from collections.abc import Mapping, Sequence
@@ -16,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kybern.image_archive import image_archive
-from node.runtime import pause
+from node.runtime import ctr, pause
 from node.runtime.cgroups import CGROUPS
 from node.runtime.interface import RuntimeFailure
 from node.runtime.references import normalise
@@ -40,8 +39,6 @@ ADD)
 VERSION) echo '{{"cniVersion":"{_VERSION}","supportedVersions":["0.3.0","0.3.1","{_VERSION}"]}}' ;;
 esac
 """
-_NAMESPACE = "k8s.io"
-_IMPORT_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +51,8 @@ class Settings:
     systemd_cgroups: bool = False
     # Whether what is mounted below a read-only mount can be read-only too.
     recursive_read_only: bool = False
+    # The handlers that can give a pod a user namespace.
+    user_namespaces: frozenset[str] = frozenset()
 
 
 def cgroup_version() -> int:
@@ -69,7 +68,7 @@ def settings_of(config: Mapping[str, Any], runtime: str) -> Settings:
     default = runtimes.get((config.get("containerd") or {}).get("defaultRuntimeName") or "runc") or {}
     told = (default.get("options") or {}).get("SystemdCgroup")
     return Settings(
-        # containerd 2 has the image among those that it pins.
+        # containerd 2 does not say.
         sandbox_image=config.get("sandboxImage") or "",
         cni_configurations=Path(cni.get("confDir") or "/etc/cni/net.d"),
         cni_plugins=tuple(Path(folder) for folder in folders),
@@ -125,20 +124,5 @@ async def import_pause(socket: Path, reference: str) -> None:
         RuntimeFailure: when its tool `ctr` is missing or fails.
     """
     archive = image_archive([normalise(reference)], pause.image_tar(), {"Entrypoint": [pause.PAUSE_COMMAND]})
-    command = ("ctr", "--address", str(socket), "--namespace", _NAMESPACE, "images", "import", "-")
-    piped = asyncio.subprocess.PIPE
-    try:
-        process = await asyncio.create_subprocess_exec(*command, stdin=piped, stdout=piped, stderr=piped)
-    except OSError as error:
-        text = f"the sandboxes' image {reference} is missing, and `ctr` cannot import it: {error}"
-        raise RuntimeFailure(text, reason="RuntimeUnsuitable") from error
-    try:
-        async with asyncio.timeout(_IMPORT_SECONDS):
-            _, said = await process.communicate(archive)
-    except TimeoutError as error:
-        process.kill()
-        await process.wait()
-        raise RuntimeFailure(f"`ctr` has not imported {reference} in {_IMPORT_SECONDS:g} s") from error
-    if process.returncode != 0:
-        raise RuntimeFailure(f"`ctr` cannot import {reference}: {said.decode(errors='replace').strip()}")
+    await ctr.import_image(socket, archive)
     log.info("made the sandboxes' image %s", reference)

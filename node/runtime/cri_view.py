@@ -58,6 +58,22 @@ def recursive_read_only(status: pb.StatusResponse) -> bool:
     return any(each.features.recursive_read_only_mounts for each in status.runtime_handlers if not each.name)
 
 
+def unmet(status: pb.StatusResponse) -> pb.RuntimeCondition | None:
+    """Why the runtime cannot run pods. Its other conditions are advice, such as containerd's on deprecated settings."""
+    required = (c for c in status.status.conditions if c.type in ("RuntimeReady", "NetworkReady"))
+    return next((c for c in required if not c.status), None)
+
+
+def missing_sandbox_image(refusal: str) -> str:
+    """The image that containerd could not get for a sandbox; empty when the refusal has another cause."""
+    return refusal.partition('failed to get sandbox image "')[2].partition('"')[0]
+
+
+def user_namespaces(status: pb.StatusResponse) -> frozenset[str]:
+    """The handlers that can give a pod a user namespace; the default one has the empty name."""
+    return frozenset(each.name for each in status.runtime_handlers if each.features.user_namespaces)
+
+
 def network_namespace(info: Mapping[str, str]) -> Path | None:
     """Where a sandbox's network namespace is, out of a verbose PodSandboxStatus."""
     told = document(info, "info")

@@ -28,7 +28,7 @@ from docker.errors import APIError, DockerException
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import DockerRuntime as DockerConfig
 from node.runtime import docker_config as words
-from node.runtime import docker_view, log_files, pause, usage
+from node.runtime import docker_view, log_files, pause, pod_cgroups, usage
 from node.runtime.docker_streams import EngineProcess, json_lines
 from node.runtime.engine_http import Answer, EngineError, EngineHttp, lost
 from node.runtime.interface import (
@@ -39,6 +39,7 @@ from node.runtime.interface import (
     Image,
     Limits,
     LogOptions,
+    PodIdentity,
     ProcessStream,
     RuntimeEvent,
     RuntimeFailure,
@@ -68,6 +69,8 @@ _SETTLED = timedelta(seconds=5)
 _KILLED = 137
 # docker-py speaks no newer version; the engine may speak no newer one either.
 _NEWEST_API = (1, 45)
+# An engine that keeps images in containerd says so, but not where that has its files.
+_IN_CONTAINERD, _CONTAINERD_ROOT = ["driver-type", "io.containerd.snapshotter.v1"], Path("/var/lib/containerd")
 _RECURSIVE_API, _RECURSIVE_KERNEL = (1, 44), (5, 12)
 # A command's output that is kept (probes show a line of it); the rest is read and dropped.
 _EXEC_OUTPUT_BYTES = 1024 * 1024
@@ -85,6 +88,7 @@ class DockerRuntime:
         self._clients: list[APIClient] = []
         self._api = ""
         self._cgroup_version = 0
+        self._systemd_cgroups = False
         self._preparing = asyncio.Lock()
         self._tried = False
         self._lowest_oom_score = -1000
@@ -100,10 +104,11 @@ class DockerRuntime:
             # It may come back as another version.
             self._api = ""
             raise
-        self._api = _api_version(answer["ApiVersion"])
+        self._api = _api_version(answer["ApiVersion"], answer.get("MinAPIVersion", ""))
         if self._cgroup_version == 0:
             info = await self._http.call("GET", f"/v{self._api}/info", seconds=_QUICK)
             self._cgroup_version = int(info.get("CgroupVersion") or 1)
+            self._systemd_cgroups = info.get("CgroupDriver") == "systemd"
         name, version = "docker", answer["Version"]
         return RuntimeVersion(name, version, self._cgroup_version, recursive_read_only=self._recursive_read_only)
 
@@ -138,13 +143,15 @@ class DockerRuntime:
 
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
         """As `Runtime.run_sandbox`."""
-        if config.runtime_handler not in ("", "docker", "runc"):
-            text = f'no runtime for "{config.runtime_handler}" is configured: Docker runs pods with runc alone'
+        if (handler := config.runtime_handler) not in ("", "docker"):
+            known = (await self._get("/info")).get("Runtimes") or {}
+            if handler not in known:
+                text = f'no runtime for "{handler}" is configured: the Docker engine has {", ".join(sorted(known))}'
+                raise RuntimeFailure(text, reason="CreatePodSandboxError")
+        if config.first_host_id:
+            text = "a Docker engine cannot give a pod users of its own (hostUsers: false); containerd 2 and CRI-O can"
             raise RuntimeFailure(text, reason="CreatePodSandboxError")
-        if config.own_users:
-            text = "a Docker engine cannot give a pod users of its own (hostUsers: false)"
-            raise RuntimeFailure(text, reason="CreatePodSandboxError")
-        body = words.sandbox_body(config, self._config.cgroup_parent, self._lowest_oom_score)
+        body = words.sandbox_body(config, self._cgroup_of(config.pod, words.shares(config)), self._lowest_oom_score)
         name = words.sandbox_name(config)
         with _refused("CreatePodSandboxError"):
             try:
@@ -171,7 +178,13 @@ class DockerRuntime:
         filters = words.label_filter(words.KIND_CONTAINER, sandbox=sandbox_id)
         inside = await self._list(filters)
         await asyncio.gather(*(self._remove(each["Id"]) for each in inside))
+        labels = docker_view.labels_of(
+            self._seen[words.KIND_SANDBOX].get(sandbox_id) or await self._if_there(sandbox_id) or {}
+        )
         await self._remove(sandbox_id)
+        pod, shared = docker_view.pod_of(labels), docker_view.shares_of(labels)
+        if pod is not None and words.POD_CGROUP in shared and not await self.sandboxes(pod.uid):
+            await asyncio.to_thread(pod_cgroups.remove, self._cgroup_of(pod, shared))
 
     async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
         """As `Runtime.create_container`."""
@@ -179,7 +192,10 @@ class DockerRuntime:
             shared = docker_view.shares_of(docker_view.labels_of(await self._sandbox(sandbox.id)))
             if config.limits.oom_score_adj < 0 and not self._tried:
                 await self.prepare()
-            engine = words.Engine(self._config.cgroup_parent, self._lowest_oom_score, self._recursive_read_only)
+            group = self._cgroup_of(sandbox.pod, shared)
+            if words.POD_CGROUP in shared and config.pod_limits is not None:
+                await asyncio.to_thread(pod_cgroups.limit, group, config.pod_limits)
+            engine = words.Engine(group, self._lowest_oom_score, self._recursive_read_only)
             seccomp = await asyncio.to_thread(_seccomp, config.security.seccomp)
             body = words.container_body(sandbox, shared, config, engine, seccomp)
             return await self._call(_create, body, words.container_name(sandbox, config), seconds=_START)
@@ -220,6 +236,8 @@ class DockerRuntime:
     async def image_directory(self) -> Path:
         """As `Runtime.image_directory`."""
         info = await self._http.call("GET", await self._versioned("/info"), seconds=_QUICK)
+        if _IN_CONTAINERD in (info.get("DriverStatus") or ()) and await asyncio.to_thread(_CONTAINERD_ROOT.is_dir):
+            return _CONTAINERD_ROOT
         return Path(info["DockerRootDir"])
 
     async def layer_bytes(self) -> Mapping[str, int]:
@@ -360,7 +378,8 @@ class DockerRuntime:
         client = getattr(self._local, "client", None)
         try:
             if client is None or client.api_version != api:
-                client = APIClient(self._config.endpoint, version=api, timeout=math.ceil(seconds))
+                # docker-py keeps a connection for each URL, and each container has URLs of its own.
+                client = APIClient(self._config.endpoint, version=api, timeout=math.ceil(seconds), num_pools=1)
                 # Neither proxies nor .netrc of the environment have anything to do with the engine.
                 client.trust_env = False
                 self._local.client = client
@@ -412,6 +431,13 @@ class DockerRuntime:
             await self._call(_start, made, seconds=_START)
         finally:
             await self._remove(made)
+
+    def _cgroup_of(self, pod: PodIdentity, shared: frozenset[str]) -> str:
+        """The parent of the control groups of a pod's containers."""
+        if words.POD_CGROUP not in shared:
+            return self._config.cgroup_parent
+        parent = self._config.cgroup_parent or pod_cgroups.default_parent(systemd=self._systemd_cgroups)
+        return pod_cgroups.name_of(parent, pod.uid)
 
     async def _sandbox(self, sandbox_id: str) -> dict[str, Any]:
         known = self._seen[words.KIND_SANDBOX].get(sandbox_id)
@@ -475,14 +501,18 @@ class DockerRuntime:
         known = self._seen[kind].get(listed["Id"])
         if known is not None and known["State"]["Status"] == listed["State"]:
             return known
+        inspected = await self._if_there(listed["Id"])
+        if inspected is not None:
+            self._remember(kind, inspected)
+        return inspected
+
+    async def _if_there(self, container_id: str) -> dict[str, Any] | None:
         try:
-            inspected = await self._inspect(listed["Id"])
+            return await self._inspect(container_id)
         except EngineError as error:
             if error.gone:
                 return None
             raise
-        self._remember(kind, inspected)
-        return inspected
 
     def _remember(self, kind: str, inspected: dict[str, Any]) -> None:
         if self._settled(inspected["State"]):
@@ -621,13 +651,13 @@ async def _watch_pull(answer: Answer, reference: str) -> None:
             raise RuntimeFailure(text, reason="ErrImagePull") from error
         if line is None:
             return
-        if line.get("error"):
-            raise RuntimeFailure(f"pulling {reference}: {line['error']}", reason="ErrImagePull")
+        if problem := (line.get("errorDetail") or {}).get("message") or line.get("error"):
+            raise RuntimeFailure(f"pulling {reference}: {problem}", reason="ErrImagePull")
 
 
-def _api_version(engine: str) -> str:
-    """The newest version of the API that both the engine and docker-py speak."""
-    chosen = min(_number(engine), _NEWEST_API)
+def _api_version(newest: str, oldest: str) -> str:
+    """The newest version of the API that both the engine and docker-py speak, or else the engine's oldest."""
+    chosen = max(min(_number(newest), _NEWEST_API), _number(oldest))
     return f"{chosen[0]}.{chosen[1]}"
 
 

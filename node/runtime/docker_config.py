@@ -25,6 +25,9 @@ OWN_LABELS = frozenset({KIND, POD_UID, POD_NAME, POD_NAMESPACE, CONTAINER, ATTEM
 
 # What a sandbox shares beyond network and IPC; kept in its SHARES label, since its containers must do the same.
 HOST_NETWORK, HOST_PID, HOST_IPC, POD_PID = "host-network", "host-pid", "host-ipc", "pod-pid"
+POD_CGROUP = "pod-cgroup"
+# Entries with a value, as `NAME=VALUE`.
+USERS, HANDLER = "users", "handler"
 
 # A sandbox goes last when memory is short: its end is the end of every container in it.
 SANDBOX_OOM_SCORE = -998
@@ -46,8 +49,16 @@ def shares(config: SandboxConfig) -> frozenset[str]:
         HOST_PID: config.host_pid,
         HOST_IPC: config.host_ipc,
         POD_PID: config.share_process_namespace and not config.host_pid,
+        POD_CGROUP: config.own_cgroup,
+        f"{USERS}={config.first_host_id}": bool(config.first_host_id),
+        f"{HANDLER}={config.runtime_handler}": config.runtime_handler not in ("", "docker"),
     }
     return frozenset(name for name, wanted in chosen.items() if wanted)
+
+
+def shared_value(shared: frozenset[str], name: str) -> str:
+    """The value of an entry of `shares`; empty when there is none."""
+    return next((each.partition("=")[2] for each in shared if each.startswith(f"{name}=")), "")
 
 
 def sandbox_name(config: SandboxConfig) -> str:
@@ -90,6 +101,8 @@ def sandbox_body(config: SandboxConfig, cgroup_parent: str, lowest_oom_score: in
         "LogConfig": _NO_LOG,
         "RestartPolicy": {"Name": "no"},
     }
+    if handler := shared_value(shared, HANDLER):
+        host["Runtime"] = handler
     if config.sysctls:
         host["Sysctls"] = dict(config.sysctls)
     labels = pod_labels(config.pod, config.attempt) | {KIND: KIND_SANDBOX, SHARES: ",".join(sorted(shared))}
@@ -183,6 +196,8 @@ def _host_config(
         "LogConfig": LOG_CONFIG,
         "RestartPolicy": {"Name": "no"},
     }
+    if handler := shared_value(shared, HANDLER):
+        host["Runtime"] = handler
     if config.devices:
         host["Devices"] = [
             {

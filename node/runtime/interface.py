@@ -15,6 +15,9 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
+# The size of a pod's user namespace.
+IDS_PER_POD = 65536
+
 
 class RuntimeFailure(Exception):  # noqa: N818
     """The runtime refused or failed. `reason` is the word for the pod's status (`ErrImagePull`, ...).
@@ -71,8 +74,11 @@ class SandboxConfig:
     host_ipc: bool = False
     share_process_namespace: bool = False
     sysctls: Mapping[str, str] = field(default_factory=dict)
-    # `hostUsers: false`: a backend that cannot give the pod users of its own refuses it (CreatePodSandboxError).
-    own_users: bool = False
+    # `hostUsers: false`: the host's id for root in the pod's user namespace; 0 for none. A backend that cannot make
+    # one refuses the pod (CreatePodSandboxError).
+    first_host_id: int = 0
+    # Whether its containers share a control group, which `ContainerConfig.pod_limits` bounds.
+    own_cgroup: bool = False
     # Whether a container of the pod is privileged: a CRI runtime refuses one in a sandbox that is not.
     privileged: bool = False
     # What runs the pod: the handler of its RuntimeClass; empty for the runtime's default.
@@ -166,6 +172,8 @@ class ContainerConfig:
     mounts: Sequence[Mount] = ()
     devices: Sequence[Device] = ()
     limits: Limits = Limits()
+    # For all containers of the pod together; set with each, so that none starts without them.
+    pod_limits: Limits | None = None
     security: Security = Security()
     tty: bool = False
     stdin: bool = False
@@ -230,7 +238,6 @@ class RuntimeVersion:
     cgroup_version: int = 1
     # What not every version can do.
     recursive_read_only: bool = False
-    own_users: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from node.runtime.interface import ContainerState, ContainerUsage, Runtime, Runt
 
 _TEXT = "text/plain; version=0.0.4; charset=utf-8"
 _NANO = 1e9
+Source = Callable[[], Awaitable[Iterable[Metric]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +57,7 @@ class Pages:
         self._clock = clock
         self._node = node
         self._before: Reading | None = None
+        self._further: list[Source] = []
         self._pages: dict[str, Callable[[], Awaitable[Page]]] = {
             "healthz": self._health,
             "metrics": self._agent,
@@ -68,6 +70,17 @@ class Pages:
     def add(self, path: str, page: Callable[[], Awaitable[Page]]) -> None:
         """Serve a page that needs more than the runtime."""
         self._pages[path] = page
+
+    def add_metrics(self, path: str, metrics: Source) -> None:
+        """Serve metrics that need more than the runtime: on a page of their own, or as part of `metrics`."""
+        if path == "metrics":
+            self._further.append(metrics)
+            return
+
+        async def page() -> Page:
+            return exposed(await metrics())
+
+        self.add(path, page)
 
     async def get(self, path: str) -> Page | None:
         """The page; None when there is none of that path.
@@ -107,8 +120,9 @@ class Pages:
         for state in ContainerState:
             states.add_metric((state.name.lower(),), counts[state])
         pods = {container.pod for container in containers if container.state is ContainerState.RUNNING}
+        further = [metric for source in self._further for metric in await source()]
         process = ProcessCollector(registry=None).collect()
-        return exposed([name, states, _one(GaugeMetricFamily, "kubelet_running_pods", len(pods)), *process])
+        return exposed([name, states, _one(GaugeMetricFamily, "kubelet_running_pods", len(pods)), *process, *further])
 
     async def _usage(self, metrics: Callable[[Reading], Iterable[Metric]]) -> Page:
         return exposed(metrics(await self.read()))

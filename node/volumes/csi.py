@@ -10,11 +10,12 @@ import asyncio
 import base64
 import hashlib
 import json
-from collections import defaultdict
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 import grpc.aio
 
@@ -51,9 +52,10 @@ class Wanted:
     read_only: bool = False
     block: bool = False
     ephemeral: bool = False
-    # Namespace and name of the Secrets for staging and for publishing.
+    # Namespace and name of the Secrets for staging, publishing and growing.
     stage_secret: tuple[str, str] | None = None
     publish_secret: tuple[str, str] | None = None
+    expand_secret: tuple[str, str] | None = None
 
 
 def of_persistent(name: str, spec: Mapping[str, Any], *, read_only: bool) -> Wanted:
@@ -76,6 +78,7 @@ def of_persistent(name: str, spec: Mapping[str, Any], *, read_only: bool) -> Wan
         block=spec.get("volumeMode") == "Block",
         stage_secret=secret("nodeStageSecretRef"),
         publish_secret=secret("nodePublishSecretRef"),
+        expand_secret=secret("nodeExpandSecretRef"),
     )
 
 
@@ -136,7 +139,7 @@ class CsiVolumes:
         self._root = root
         self._node = node
         # A volume is staged and unstaged by one pod at a time.
-        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     async def set_up(self, pod: Pod, wanted: Wanted) -> tuple[Path, bool]:
         """Where the pod finds the volume, and whether its fsGroup is to own the files.
@@ -157,9 +160,10 @@ class CsiVolumes:
         group = pod.spec.security_context.fs_group if driver.sets_group else None
         use = capability(wanted, group)
         target, staged = self._target(pod.uid, wanted), self._staged(wanted)
-        async with self._locks[f"{wanted.driver}/{wanted.handle}"]:
-            await self._blocking(lambda: self._remember(pod.uid, wanted, target, staged if driver.stages else None))
-            if driver.stages and not wanted.ephemeral:
+        stages = driver.stages and not wanted.ephemeral
+        async with self._lock(wanted.driver, wanted.handle):
+            await self._blocking(lambda: self._remember(pod.uid, wanted, target, staged if stages else None))
+            if stages:
                 request = pb.NodeStageVolumeRequest(
                     volume_id=wanted.handle,
                     publish_context=published,
@@ -172,7 +176,7 @@ class CsiVolumes:
             publish = pb.NodePublishVolumeRequest(
                 volume_id=wanted.handle,
                 publish_context=published,
-                staging_target_path=str(staged) if driver.stages and not wanted.ephemeral else "",
+                staging_target_path=str(staged) if stages else "",
                 target_path=str(target),
                 volume_capability=use,
                 readonly=wanted.read_only,
@@ -182,6 +186,29 @@ class CsiVolumes:
             await self._call(driver, "NodePublishVolume", publish)
         owned = not wanted.block and group is None and owns_files(wanted, settings.get("fsGroupPolicy", ""))
         return target, owned
+
+    def can_expand(self) -> bool:
+        """Whether `expand` can work for any volume."""
+        return self._drivers.can_expand()
+
+    async def expand(self, pod: Pod, wanted: Wanted, size_bytes: int) -> None:
+        """Grow the file system of a volume that is published for the pod.
+
+        Raises:
+            VolumeError: with the driver's words.
+            StatusError: when the API does not answer.
+        """
+        driver = self._drivers.get(wanted.driver)
+        request = pb.NodeExpandVolumeRequest(
+            volume_id=wanted.handle,
+            volume_path=str(self._target(pod.uid, wanted)),
+            capacity_range=pb.CapacityRange(required_bytes=size_bytes),
+            staging_target_path=str(self._staged(wanted)) if driver.stages else "",
+            volume_capability=capability(wanted),
+            secrets=await self._secrets(wanted.expand_secret),
+        )
+        async with self._lock(wanted.driver, wanted.handle):
+            await self._call(driver, "NodeExpandVolume", request)
 
     async def tear_down(self, uid: str) -> None:
         """Take all volumes of a pod away.
@@ -196,7 +223,7 @@ class CsiVolumes:
     async def _take_away(self, file: Path) -> None:
         data = json.loads(await self._blocking(file.read_text))
         driver, handle, target = self._drivers.get(data["driverName"]), data["volumeHandle"], Path(data["target"])
-        async with self._locks[f"{driver.name}/{handle}"]:
+        async with self._lock(driver.name, handle):
             request = pb.NodeUnpublishVolumeRequest(volume_id=handle, target_path=str(target))
             await self._call(driver, "NodeUnpublishVolume", request)
             staged = data.get("staged")
@@ -204,6 +231,7 @@ class CsiVolumes:
                 unstage = pb.NodeUnstageVolumeRequest(volume_id=handle, staging_target_path=staged)
                 await self._call(driver, "NodeUnstageVolume", unstage)
                 await self._blocking(lambda: _remove_empty(Path(staged)))
+                await self._blocking(lambda: _remove_empty(Path(staged).parent))
 
             def forget() -> None:
                 _remove_empty(target)
@@ -214,6 +242,9 @@ class CsiVolumes:
                     _remove_empty(folder)
 
             await self._blocking(forget)
+
+    def _lock(self, driver: str, handle: str) -> asyncio.Lock:
+        return self._locks.setdefault((driver, handle), asyncio.Lock())
 
     # --- places
 
@@ -236,9 +267,14 @@ class CsiVolumes:
         for path in (folder, target.parent, *([staged] if staged is not None else [])):
             path.mkdir(parents=True, exist_ok=True, mode=0o750)
         data = {"driverName": wanted.driver, "volumeHandle": wanted.handle, "target": str(target)}
-        if staged is not None and not wanted.ephemeral:
+        if staged is not None:
             data["staged"] = str(staged)
-        (folder / _DATA).write_text(json.dumps(data))
+        # Whole or not at all, also after a power cut: without it the volume could never be taken away.
+        with (folder / f"{_DATA}.new").open("w") as file:
+            json.dump(data, file)
+            file.flush()
+            os.fsync(file.fileno())
+        Path(file.name).replace(folder / _DATA)
 
     def _used(self, own: Path, data: Mapping[str, str]) -> bool:
         """Whether another pod has the same volume staged."""

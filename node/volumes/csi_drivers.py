@@ -85,6 +85,10 @@ class Drivers:
             raise VolumeError(f"driver name {name} not found in the list of registered CSI drivers")
         return found
 
+    def can_expand(self) -> bool:
+        """Whether any driver grows volumes on the node."""
+        return any(pb.NodeServiceCapability.RPC.EXPAND_VOLUME in each.capabilities for each in self._drivers.values())
+
     async def run(self) -> None:
         """Register and forget drivers until cancelled."""
         while True:

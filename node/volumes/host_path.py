@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import stat
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -26,6 +27,9 @@ def prepare(path: Path, kind: str) -> Path:
     if not path.is_absolute() or ".." in path.parts:
         raise VolumeError(f"hostPath {str(path)!r} must be absolute and must not contain '..'")
     if kind == "":
+        # CRI runtimes create what is missing, and manifests rely on it; Docker would refuse the mount.
+        if not os.path.lexists(path):
+            path.mkdir(0o755, parents=True, exist_ok=True)
         return path
     if kind == "DirectoryOrCreate":
         if not path.exists():

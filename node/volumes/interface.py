@@ -85,6 +85,10 @@ class Mounter(Protocol):
         """Let the host's own mount program mount a file system, unless something is mounted there already."""
         ...
 
+    def bind(self, source: Path, path: Path) -> None:
+        """Make a file or directory appear at another path as well."""
+        ...
+
     def unmount_below(self, root: Path) -> None:
         """Unmount everything that is mounted on or below a directory."""
         ...

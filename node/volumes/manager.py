@@ -17,7 +17,7 @@ from kybern.api.errors import StatusError
 from kybern.api.types import Pod
 from kybern.api.types.pods import EmptyDirSource, ImageSource, Volume
 from kybern.clock import Clock
-from node.volumes import atomic, host_path
+from node.volumes import atomic, host_path, sub_path
 from node.volumes.csi import CsiVolumes
 from node.volumes.files import FileCollector, Owner
 from node.volumes.interface import Blocking, HostFacts, Mounter, Sources, VolumeError
@@ -96,6 +96,17 @@ class VolumeManager:
             except (VolumeError, StatusError, OSError) as error:
                 log.info("volume %s of pod %s is not brought up to date: %s", volume.name, pod.key, error)
 
+    def pin(self, uid: str, container: str, index: int, volume: Path, part: str) -> Path:
+        """The host path for a container's mount with a subPath. Blocks.
+
+        Raises:
+            VolumeError: when it leads out of the volume.
+            OSError: when it cannot be opened or created.
+        """
+        target = self.pod_dir(uid) / "sub-paths" / container / str(index)
+        sub_path.pin(volume, part, target, self._mounter)
+        return target
+
     async def tear_down(self, uid: str) -> None:
         """Unmount and remove everything of a pod.
 
@@ -104,6 +115,9 @@ class VolumeManager:
         """
         self._collector.forget(uid)
         root = self.pod_dir(uid)
+        if await self._blocking((root / "sub-paths").exists):
+            # They would keep a driver's volume busy.
+            await self._blocking(lambda: self._mounter.unmount_below(root / "sub-paths"))
         await self._csi.tear_down(uid)
 
         def remove() -> None:
@@ -160,7 +174,8 @@ class VolumeManager:
             self._mounter.mount_tmpfs(path, None, 0o755)
 
     def _empty_dir(self, path: Path, source: EmptyDirSource, group: int | None) -> None:
-        made = not path.is_dir()
+        # After a restart of the host the directory is there, and its memory file system is new.
+        made = not (path.is_mount() if source.medium else path.is_dir())
         path.mkdir(parents=True, exist_ok=True)
         if source.medium == "Memory":
             limit = quantity.whole(source.size_limit) if source.size_limit is not None else 0

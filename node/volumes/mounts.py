@@ -12,6 +12,7 @@ from node.volumes.interface import VolumeError
 
 _MS_NOSUID = 2
 _MS_NODEV = 4
+_MS_BIND = 4096
 _MNT_DETACH = 2
 _UMOUNT_NOFOLLOW = 8
 _MOUNT_SECONDS = 120.0
@@ -43,6 +44,11 @@ class LinuxMounter:
             raise VolumeError(f"mounting {source} has not ended after {_MOUNT_SECONDS:g} s") from None
         if done.returncode != 0:
             raise VolumeError(f"mount failed: exit status {done.returncode}: {' '.join(done.stderr.split())}")
+
+    def bind(self, source: Path, path: Path) -> None:
+        """As `Mounter.bind`."""
+        if self._libc.mount(os.fsencode(source), os.fsencode(path), None, _MS_BIND, None) != 0:
+            raise VolumeError(f"cannot mount on {path}: {os.strerror(ctypes.get_errno())}")
 
     def unmount_below(self, root: Path) -> None:
         """As `Mounter.unmount_below`; the deepest first."""

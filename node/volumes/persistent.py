@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from kybern.api.kinds.core_volumes import PROVISIONED_BY, PROVISIONER
 from kybern.api.types import Pod
 from kybern.api.types.pods import NfsSource, Volume
 from node.volumes import csi, host_path
@@ -31,9 +32,15 @@ def claim_of(pod: Pod, volume: Volume) -> str:
     return f"{pod.name}-{volume.name}" if volume.ephemeral is not None else ""
 
 
+def is_laid_out(volume: Volume) -> bool:
+    """Whether the node writes the volume's files, from API objects or from an image."""
+    sources = (volume.config_map, volume.secret, volume.downward_api, volume.projected, volume.image)
+    return any(source is not None for source in sources)
+
+
 def is_read_only(volume: Volume) -> bool:
     """Whether the whole volume is read-only: the pod wants it so, or it can be no other."""
-    if volume.image is not None:
+    if is_laid_out(volume):
         return True
     sources = (volume.persistent_volume_claim, volume.nfs, volume.csi)
     return any(source is not None and source.read_only for source in sources)
@@ -64,7 +71,8 @@ class PersistentVolumes:
         if claim is None:
             raise VolumeError(f'persistentvolumeclaim "{name}" not found')
         named = str((claim.get("spec") or {}).get("volumeName") or "")
-        spec = bound(pod, volume, claim, await self._read(VOLUMES, named, "") if named else None)
+        found = await self._read(VOLUMES, named, "") if named else None
+        spec = bound(pod, volume, claim, found)
         if "csi" in spec:
             return await self._driven(pod, csi.of_persistent(named, spec, read_only=is_read_only(volume)))
         if spec.get("volumeMode") == "Block":
@@ -73,6 +81,8 @@ class PersistentVolumes:
             return await self._blocking(lambda: host_path.prepare(device, "BlockDevice").resolve())
         if "hostPath" in spec:
             source = spec["hostPath"]
+            if found is not None and is_provisioned_here(found):
+                await self._blocking(lambda: _provision(Path(source["path"]), pod.spec.security_context.fs_group))
             return await self._blocking(lambda: host_path.prepare(Path(source["path"]), source.get("type", "")))
         if "local" in spec:
             place = Path(spec["local"]["path"])
@@ -139,6 +149,22 @@ def bound(pod: Pod, volume: Volume, claim: Mapping[str, Any], found: Mapping[str
     if (spec.get("claimRef") or {}).get("uid") != meta["uid"]:
         raise VolumeError(f"error processing PVC {name}: PV {found['metadata']['name']} is bound to another claim")
     return spec
+
+
+def is_provisioned_here(volume: Mapping[str, Any]) -> bool:
+    """Whether a PersistentVolume is a directory of the built-in provisioner."""
+    return bool((volume["metadata"].get("annotations") or {}).get(PROVISIONED_BY) == PROVISIONER)
+
+
+def _provision(path: Path, group: int | None) -> None:
+    """Create a volume's directory for whatever user its pods run as. Its parent keeps the host's users out."""
+    path.parent.mkdir(0o700, parents=True, exist_ok=True)
+    path.mkdir(exist_ok=True)
+    # Once a pod has put something there or has taken it over, its permissions are that pod's business.
+    if path.stat().st_uid == os.geteuid() and not any(path.iterdir()):
+        if group is not None:
+            os.chown(path, -1, group)
+        path.chmod(0o777 if group is None else 0o2777)
 
 
 def give(root: Path, group: int, *, always: bool) -> None:

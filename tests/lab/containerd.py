@@ -53,6 +53,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
 [grpc]
 address = "{self.socket}"
 [plugins."io.containerd.grpc.v1.cri"]
+stats_collect_period = 1
 restrict_oom_score_adj = true
 netns_mounts_under_state_dir = true
 sandbox_image = "{PAUSE}"
@@ -63,6 +64,7 @@ conf_dir = "{self.networks}"
 runtime_type = "io.containerd.runc.v2"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.other]
 runtime_type = "io.containerd.runc.v2"
+options = {{ Root = "{self.folder}/other" }}
 """)
         with (self.folder / "log").open("ab") as log:
             command = [*self._enter, "containerd", "--config", str(self.folder / "config.toml")]
@@ -142,6 +144,8 @@ def containerd(namespace: str = "") -> Iterator[Containerd]:
     """A containerd that answers, and is gone without a trace afterwards."""
     # Not pytest's folder: the path of a Unix socket has 108 bytes at most.
     made = Containerd(Path(tempfile.mkdtemp(prefix="kybctd")), namespace)
+    # Like /run/containerd: root of a user namespace must be able to pass through.
+    made.folder.chmod(0o711)
     try:
         made.start()
         yield made

@@ -58,6 +58,7 @@ class Engine:
                     f"--pidfile={self.folder}/pid",
                     f"--host={self.endpoint}",
                     f"--cgroup-parent={self.cgroup_parent}",
+                    "--add-runtime=other=runc",
                     "--bridge=none",
                     "--iptables=false",
                     "--ip-masq=false",

@@ -1,4 +1,4 @@
-"""An agent on a real Docker engine and real mounts, with the API in memory."""
+"""An agent on a real runtime and real mounts, with the API in memory. Every test runs on Docker and on containerd."""
 
 from __future__ import annotations
 
@@ -15,23 +15,31 @@ from kybern.api import resources
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import SystemClock
-from kybern.config.models import DockerRuntime as DockerConfig
 from kybern.config.models import NodeConfig, Tls
 from node.agent.agent import Agent
 from node.network.interface import FakePodNetwork
-from node.runtime.docker import DockerRuntime
-from tests.lab.engine import Engine, engine
+from node.runtime.interface import Runtime
+from tests.lab.containerd import containerd
+from tests.lab.engine import engine
+from tests.lab.runtime.backends import Backend, config_of, runtime_on
 
-PATIENCE = 60.0
+PATIENCE = 90.0
+WAIT = "trap 'exit 0' TERM; sleep 1000 & wait"
+
+
+def shell(script: str, **more: Any) -> dict[str, Any]:
+    """A container that runs a script."""
+    base = {"name": "main", "image": "busybox", "imagePullPolicy": "Never"}
+    return {**base, "command": ["sh", "-c"], "args": [script], **more}
 
 
 def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
     return {"uvloop": uvloop.new_event_loop}
 
 
-@pytest.fixture(scope="package")
-def docker() -> Iterator[Engine]:
-    with engine() as made:
+@pytest.fixture(scope="package", params=["docker", "containerd"])
+def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
+    with engine() if request.param == "docker" else containerd() as made:
         made.load_busybox()
         yield made
 
@@ -39,7 +47,8 @@ def docker() -> Iterator[Engine]:
 class Node:
     """One node; `start` and `kill` its agent at will."""
 
-    def __init__(self, docker: Engine, data_dir: Path) -> None:
+    def __init__(self, backend: Backend, data_dir: Path) -> None:
+        self._backend, self._logs = backend, data_dir / "log/pods"
         self.clock = SystemClock()
         self.client = FakeClient(self.clock)
         nothing = Path("none")
@@ -50,17 +59,22 @@ class Node:
             masters=[],
             tls=Tls(nothing, nothing, nothing),
             data_dir=data_dir,
-            runtime=DockerConfig(endpoint=docker.endpoint, log_directory=data_dir / "log/pods"),
+            kubelet_dir=backend.folder / "kubelet",
+            runtime=config_of(backend, self._logs),
+            # However full this machine's disk is.
+            eviction={},
         )
-        self.runtime: DockerRuntime | None = None
+        self.agent: Agent
+        self.runtime: Runtime | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._network = FakePodNetwork("10.244.77.0/24")
 
-    def start(self) -> DockerRuntime:
+    def start(self, **settings: Any) -> Runtime:
         informers = Informers(self.client)
-        self.runtime = DockerRuntime(DockerConfig(endpoint=self.config.runtime.endpoint))  # type: ignore[union-attr]
-        agent = Agent(self.config, self.client, self.clock, self.runtime, self._network, informers)
-        self._tasks = [asyncio.create_task(informers.run()), asyncio.create_task(agent.run())]
+        self.runtime = runtime_on(self._backend, self._logs)
+        config = NodeConfig(**{name: getattr(self.config, name) for name in NodeConfig.__annotations__} | settings)
+        self.agent = Agent(config, self.client, self.clock, self.runtime, self._network, informers)
+        self._tasks = [asyncio.create_task(informers.run()), asyncio.create_task(self.agent.run())]
         return self.runtime
 
     async def kill(self) -> None:
@@ -84,12 +98,22 @@ class Node:
         status: dict[str, Any] = found.get("status", {})
         return status
 
+    def waits(self, name: str) -> str:
+        """Why the pod's first container does not run."""
+        entries = self.status(name).get("containerStatuses", [{}])
+        return str(entries[0].get("state", {}).get("waiting", {}).get("message", ""))
+
+    async def says(self, name: str, script: str) -> str:
+        """What a script prints in the pod's first container."""
+        assert self.runtime is not None
+        key = self.status(name)["containerStatuses"][0]["containerID"].partition("//")[2]
+        return (await self.runtime.exec_sync(key, ["sh", "-c", script], PATIENCE)).output.decode().strip()
+
     async def until(self, holds: Callable[[], bool]) -> None:
-        async with asyncio.timeout(PATIENCE):
-            while True:
-                if holds():
-                    return
-                await asyncio.sleep(0.05)
+        deadline = self.clock.monotonic() + PATIENCE
+        while not holds():
+            assert self.clock.monotonic() < deadline, "\n".join(e["message"] for e in self.client.all(resources.EVENTS))
+            await asyncio.sleep(0.05)
 
     async def running(self, name: str) -> dict[str, Any]:
         """Wait until a pod is ready; returns the first container's entry."""
@@ -107,8 +131,8 @@ class Node:
 
 
 @pytest.fixture
-async def node(docker: Engine, tmp_path: Path) -> AsyncIterator[Node]:
-    made = Node(docker, tmp_path)
+async def node(backend: Backend, tmp_path: Path) -> AsyncIterator[Node]:
+    made = Node(backend, tmp_path)
     try:
         yield made
         if not made._tasks:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.config.models import DockerRuntime as DockerConfig
 from node.runtime.cri import CriRuntime
@@ -13,9 +15,13 @@ from tests.lab.engine import Engine
 Backend = Engine | Containerd
 
 
-def runtime_on(backend: Backend) -> Runtime:
+def config_of(backend: Backend, logs: Path) -> DockerConfig | CriConfig:
+    """What node.yaml would say of it."""
+    kind = DockerConfig if isinstance(backend, Engine) else CriConfig
+    return kind(endpoint=backend.endpoint, cgroup_parent=backend.cgroup_parent, log_directory=logs)
+
+
+def runtime_on(backend: Backend, logs: Path | None = None) -> Runtime:
     """An agent's runtime on it."""
-    if isinstance(backend, Engine):
-        return DockerRuntime(DockerConfig(endpoint=backend.endpoint))
-    config = CriConfig(endpoint=backend.endpoint, cgroup_parent=backend.cgroup_parent, log_directory=backend.logs)
-    return CriRuntime(config)
+    config = config_of(backend, logs or backend.folder / "logs")
+    return DockerRuntime(config) if isinstance(config, DockerConfig) else CriRuntime(config)

@@ -44,6 +44,9 @@ class FakeMounter:
     def mount(self, source: str, path: Path, kind: str, options: Sequence[str]) -> None:
         self.sources[path] = (source, kind, *options)
 
+    def bind(self, source: Path, path: Path) -> None:
+        self.sources[path] = (str(source.resolve()), "bind")
+
     def unmount_below(self, root: Path) -> None:
         self.mounted = {p: m for p, m in self.mounted.items() if p != root and root not in p.parents}
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import base64
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import pytest
 
 from kybern.api import resources
+from node.agent.prober import NetworkProber
 from node.agent.restarts import spec_hash
 from node.runtime.interface import Container, ExecResult
 from node.volumes.interface import VolumeError
@@ -110,6 +111,24 @@ def test_probes_decide_about_readiness_and_restarts(tmp_path: Path) -> None:
         node.prober.bad.add("main")
         assert 3.9 <= await node.until(lambda: node.condition("p", "Ready")["status"] == "False") <= 6.5
         assert node.entry("p")["restartCount"] == 0
+
+    scenario(tmp_path, steps)
+
+
+def test_a_runtime_that_is_away_fails_no_probe(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        node.prober = cast(Any, NetworkProber(node.runtime))
+        probe = {"exec": {"command": ["$(CHECK)"]}, "periodSeconds": 1}
+        agent = node.start()
+        node.pod("p", containers=[container(livenessProbe=probe, env=[{"name": "CHECK", "value": "true"}])])
+        await node.running("p")
+        node.runtime.lose()
+        await asyncio.sleep(20)
+        node.runtime.restore()
+        await asyncio.sleep(60)
+        assert node.entry("p")["restartCount"] == 0
+        (probes,) = await agent.metrics.probes()
+        assert {sample.labels["result"] for sample in probes.samples} == {"successful", "unknown"}
 
     scenario(tmp_path, steps)
 

@@ -186,3 +186,11 @@ async def test_a_socket_that_is_not_there(tmp_path: Path) -> None:
         await client.call(client.runtime.Version, pb.VersionRequest(), seconds=5)
     assert missing.value.unavailable
     await client.close()
+
+
+def test_advice_of_a_runtime_does_not_make_it_unready() -> None:
+    answer = pb.StatusResponse()
+    answer.status.conditions.add(type="ContainerdHasNoDeprecationWarnings", status=False)
+    assert cri_view.unmet(answer) is None
+    network = answer.status.conditions.add(type="NetworkReady", status=False)
+    assert cri_view.unmet(answer) == network

@@ -42,16 +42,28 @@ def test_host_paths_that_are_not_what_they_should_be(tmp_path: Path, name: str, 
         host_path.prepare(Path(f"{tmp_path}/{name}"), kind)
 
 
+def resolve(volume: Path, part: str) -> Path:
+    with sub_path.opened(volume, part) as held:
+        return held.resolve()
+
+
+def test_an_open_sub_path_stays_the_same_when_its_name_is_given_to_a_link(tmp_path: Path) -> None:
+    with sub_path.opened(tmp_path, "part") as held:
+        (tmp_path / "part").rename(tmp_path / "moved")
+        (tmp_path / "part").symlink_to("elsewhere")
+        assert held.resolve() == tmp_path / "moved"
+
+
 def test_sub_paths_are_made_and_found(tmp_path: Path) -> None:
-    assert sub_path.resolve(tmp_path, "a/b").is_dir()
+    assert resolve(tmp_path, "a/b").is_dir()
     (tmp_path / "a" / "file").write_text("x")
-    assert sub_path.resolve(tmp_path, "a/file").is_file()
+    assert resolve(tmp_path, "a/file").is_file()
 
 
 def test_sub_paths_follow_links_inside_the_volume(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to("real")
-    assert sub_path.resolve(tmp_path, "link") == tmp_path / "real"
+    assert resolve(tmp_path, "link") == tmp_path / "real"
 
 
 @pytest.mark.parametrize("path", ["../x", "/etc", "a/../../b", "out", "out/deeper"])
@@ -61,7 +73,7 @@ def test_sub_paths_do_not_lead_out(tmp_path: Path, path: str) -> None:
     (tmp_path / "outside").mkdir()
     (volume / "out").symlink_to(tmp_path / "outside")
     with pytest.raises(VolumeError):
-        sub_path.resolve(volume, path)
+        resolve(volume, path)
     assert not list((tmp_path / "outside").iterdir())
 
 

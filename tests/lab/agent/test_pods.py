@@ -9,16 +9,7 @@ from typing import Any
 
 from kybern.api import resources
 from node.volumes.mounts import mount_points
-from tests.lab.agent.conftest import Node
-from tests.lab.engine import Engine
-
-
-def shell(script: str, **more: Any) -> dict[str, Any]:
-    base = {"name": "main", "image": "busybox", "imagePullPolicy": "Never"}
-    return {**base, "command": ["sh", "-c"], "args": [script], **more}
-
-
-WAIT = "trap 'exit 0' TERM; while true; do sleep 0.1; done"
+from tests.lab.agent.conftest import WAIT, Node, shell
 
 
 async def test_what_containers_find(node: Node) -> None:
@@ -72,7 +63,7 @@ async def test_what_containers_find(node: Node) -> None:
     assert link.readlink() == logs / f"pods/default_web_{uid}/main/0.log"
     assert "said once" in link.read_text()
     root = node.config.data_dir / "pods" / uid
-    assert len([p for p in mount_points() if root in p.parents]) == 2
+    assert len([p for p in mount_points() if root in p.parents]) == 3
     await node.clear()
     await node.until(lambda: not list((logs / "containers").iterdir()) and not list((logs / "pods").iterdir()))
     assert not root.exists()
@@ -136,7 +127,7 @@ async def test_volumes_of_pods_that_are_gone_are_removed(node: Node, tmp_path: P
     assert not [p for p in mount_points() if tmp_path in p.parents]
 
 
-async def test_what_pods_ask_of_the_node(node: Node, docker: Engine) -> None:
+async def test_what_pods_ask_of_the_node(node: Node) -> None:
     """Its root, the engine's own files, profiles; what the engine cannot give is refused with a reason."""
     profiles = node.config.data_dir / "seccomp"
     profiles.mkdir()
@@ -145,7 +136,7 @@ async def test_what_pods_ask_of_the_node(node: Node, docker: Engine) -> None:
     runtime = node.start()
     mounts = [{"name": "host", "mountPath": "/host", "readOnly": True, "mountPropagation": "HostToContainer"}]
     mounts += [{"name": "engine", "mountPath": "/engine"}, {"name": "files", "mountPath": "/files"}]
-    paths = {"host": "/", "engine": str(docker.folder / "data")}
+    paths = {"host": "/", "engine": str(await runtime.image_directory())}
     profile = {"seccompProfile": {"type": "Localhost", "localhostProfile": "no-mkdir.json"}}
     node.pod(
         "web",
@@ -158,17 +149,17 @@ async def test_what_pods_ask_of_the_node(node: Node, docker: Engine) -> None:
         subdomain="data",
         setHostnameAsFQDN=True,
     )
-    node.pod("own-users", shell(WAIT), hostUsers=False)
+    for name in ("Unconfined", "RuntimeDefault"):
+        node.pod(name.lower(), shell(WAIT, securityContext={"seccompProfile": {"type": name}}))
     node.pod("missing", shell(WAIT, securityContext={"seccompProfile": {"type": "Localhost", "localhostProfile": "x"}}))
     key = (await node.running("web"))["containerID"].partition("//")[2]
-    script = "ls /host/etc/debian_version /engine/containers /files/bin/busybox >/dev/null && mkdir /x 2>/dev/null"
+    script = "ls /host/etc/debian_version /engine/* /files/bin/busybox >/dev/null && mkdir /x 2>/dev/null"
     script += "; echo $?; hostname; touch /files/x 2>/dev/null || echo read-only"
     said = (await runtime.exec_sync(key, ["sh", "-c", script], 10)).output.decode()
     assert said == "1\ndb.data.default.svc.cluster.local\nread-only\n"
-
-    def waits(name: str) -> str:
-        entries = node.status(name).get("containerStatuses", [{}])
-        return str(entries[0].get("state", {}).get("waiting", {}).get("message", ""))
-
-    await node.until(lambda: "cannot give a pod users of its own" in waits("own-users"))
-    await node.until(lambda: "cannot load seccomp profile" in waits("missing"))
+    await node.until(lambda: "cannot load seccomp profile" in node.waits("missing"))
+    filters = []
+    for name in ("unconfined", "runtimedefault"):
+        await node.running(name)
+        filters.append(int((await node.says(name, "grep Seccomp_filters /proc/1/status")).split()[1]))
+    assert filters[0] < filters[1]

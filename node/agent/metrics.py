@@ -1,0 +1,99 @@
+"""Metrics that only the agent knows, in the kubelet's names: how full claims are, and what probes answered."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import shutil
+from functools import partial
+from pathlib import Path
+
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from kybern.api import quantity
+from kybern.api.errors import StatusError
+from node.agent.context import NodeContext
+from node.agent.measure import tree_size
+from node.agent.workers import Workers
+from node.volumes.persistent import CLAIMS, claim_of
+
+log = logging.getLogger(__name__)
+
+# Seconds for which a claim's figures are reused, and that a scrape waits for new ones.
+_FRESH, _PATIENCE = 60.0, 3.0
+_SIZES = ("capacity", "used", "available")
+
+
+class AgentMetrics:
+    """Claims are measured by `run`, and only when somebody asks: it takes a walk through their files."""
+
+    def __init__(self, node: NodeContext, workers: Workers) -> None:
+        self._node = node
+        self._workers = workers
+        # By namespace and name: when it was measured, and the bytes of `_SIZES`.
+        self._claims: dict[tuple[str, str], tuple[float, tuple[int, ...]]] = {}
+        self._asked = asyncio.Event()
+        self._measured = asyncio.Event()
+
+    async def probes(self) -> list[Metric]:
+        """The results of the probes of the containers that run."""
+        labels = ("namespace", "pod", "pod_uid", "container", "probe_type", "result")
+        family = CounterMetricFamily("prober_probe_total", "Probes by result", labels=labels)
+        for worker in self._workers:
+            for key, count in worker.probe_results.items():
+                family.add_metric((worker.pod.namespace, worker.pod.name, worker.pod.uid, *key), count)
+        return [family]
+
+    async def volumes(self) -> list[Metric]:
+        """The sizes of the claims in use here; the last known ones if measuring is slow or a share hangs."""
+        self._measured.clear()
+        self._asked.set()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_PATIENCE):
+                await self._measured.wait()
+        families: list[Metric] = []
+        for place, name in enumerate(_SIZES):
+            labels = ("namespace", "persistentvolumeclaim")
+            family = GaugeMetricFamily(f"kubelet_volume_stats_{name}_bytes", f"Volume bytes: {name}", labels=labels)
+            for key, (_, figures) in self._claims.items():
+                family.add_metric(key, figures[place])
+            families.append(family)
+        return families
+
+    async def run(self) -> None:
+        """Measure on request, until cancelled."""
+        while True:
+            await self._asked.wait()
+            self._asked.clear()
+            paths = {
+                (worker.pod.namespace, name): worker.volumes[volume.name]
+                for worker in self._workers
+                for volume in worker.pod.spec.volumes
+                if volume.name in worker.volumes and (name := claim_of(worker.pod, volume))
+            }
+            self._claims = {key: known for key, known in self._claims.items() if key in paths}
+            for key, path in paths.items():
+                if key not in self._claims or self._node.clock.monotonic() - self._claims[key][0] > _FRESH:
+                    await self._measure(*key, path)
+            self._measured.set()
+
+    async def _measure(self, namespace: str, name: str, path: Path) -> None:
+        try:
+            claim = await self._node.read(CLAIMS, name, namespace) or {}
+            claimed = quantity.whole(claim.get("status", {}).get("capacity", {}).get("storage"))
+            if figures := await self._node.blocking(partial(_sizes, path, claimed)):
+                self._claims[namespace, name] = (self._node.clock.monotonic(), figures)
+        except (OSError, StatusError) as error:
+            log.info("cannot measure the claim %s/%s: %s", namespace, name, error)
+
+
+def _sizes(path: Path, claimed: int) -> tuple[int, ...]:
+    """A file system knows its sizes; a directory is compared with what was claimed; a device has none."""
+    if not path.is_dir():
+        return ()
+    disk = shutil.disk_usage(path)
+    if path.is_mount():
+        return disk
+    used = tree_size(path)
+    return claimed, used, max(0, min(claimed - used, disk.free))

@@ -5,6 +5,7 @@ is a whole lab with three masters; Swarm has one manager, on the first of its no
 are interleaved; the figures are medians. The ratio is Swarm's time divided by ours: more than 1 is faster than Swarm.
 
 `cpu_per_pod` says where the time goes: to our daemons, or to the rest of the machine (runtime, shims, runc, kernel).
+`runtime_alone` is the floor: the same sandboxes and containers, started with no cluster, network or volumes.
 
     python -m bench.pods [--replicas 1 20 100] [--rounds 5] [--runtime containerd] [--masters 3]
 """
@@ -15,6 +16,7 @@ import argparse
 import asyncio
 import json
 import os
+import signal
 import statistics
 import sys
 import time
@@ -31,15 +33,19 @@ from kybern.api import resources
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import Client, EventType
 from kybern.client.kinds import PODS
-from kybern.config.models import Tls
-from lab import images, lifecycle, network, processes, state, teardown
+from kybern.clock import SystemClock
+from kybern.config.loading import load
+from kybern.config.models import NodeConfig, Tls
+from lab import faults, images, lifecycle, network, processes, state, teardown
 from lab.commands import run
 from lab.daemons import program, socket_path
 from lab.engine import Engine
 from lab.names import Names
 from lab.progress import Progress
 from lab.state import Claim, Lab, LabFile
+from node.main import runtime_of
 from node.runtime.cgroups import host_usage
+from node.runtime.interface import ContainerConfig, PodIdentity, Runtime, SandboxConfig, Security
 
 IMAGE = "kybern/busybox:1"
 COMMAND = ["/bin/sleep", "3600"]
@@ -118,7 +124,7 @@ async def pods_until(client: Client, since: int, running: set[str], done: Callab
             return
 
 
-async def kybern_round(lab: Lab, client: Client, replicas: int) -> dict[str, float]:
+async def kybern_round(lab: Lab, client: Client, runtimes: list[Runtime], replicas: int) -> dict[str, float]:
     """Seconds until all pods run, and until all are gone after the Deployment was deleted; CPU per pod."""
     running: set[str] = set()
     since = (await client.list(resources.PODS, "default", labels=f"app={NAME}")).revision
@@ -134,9 +140,30 @@ async def kybern_round(lab: Lab, client: Client, replicas: int) -> dict[str, flo
     await client.delete(resources.DEPLOYMENTS, NAME, "default")
     async with asyncio.timeout(PATIENCE):
         await pods_until(client, since, running, lambda _, there: not there)
+        # Without a grace period the objects go before the containers do.
+        for runtime in runtimes:
+            while await runtime.sandboxes():  # noqa: ASYNC110 - as Swarm's engines are polled
+                await asyncio.sleep(0.25)
     gone = time.perf_counter() - began
     await settled(lab)
     return {"running": up, "gone": gone, **cpu}
+
+
+async def runtime_alone(runtimes: list[Runtime], replicas: int) -> float:
+    """Seconds that the nodes' runtimes take for so many pods, four at a time each, as agents start them."""
+    config = ContainerConfig("main", IMAGE, command=tuple(COMMAND), security=Security(seccomp_unset=True))
+    numbers = iter(range(replicas))
+
+    async def start(runtime: Runtime) -> None:
+        for number in numbers:
+            sandbox = await runtime.run_sandbox(SandboxConfig(PodIdentity("default", NAME, str(number))))
+            await runtime.start_container(await runtime.create_container(sandbox, config))
+
+    for runtime in runtimes:
+        await runtime.prepare()
+    began = time.perf_counter()
+    await asyncio.gather(*(start(runtime) for runtime in runtimes * 4))
+    return time.perf_counter() - began
 
 
 # --- Swarm
@@ -254,9 +281,10 @@ def client_of(lab: Lab) -> GrpcClient:
 async def measure(lab: Lab, swarm: Swarm, sizes: list[int], rounds: int) -> None:
     """Interleaved rounds for each number of replicas, after a small one that warms both sides up."""
     client = client_of(lab)
+    runtimes = [runtime_of(load(lab.etc(node) / "node.yaml", NodeConfig), SystemClock()) for node in NODES]
 
     async def both(replicas: int) -> dict[str, float]:
-        return await kybern_round(lab, client, replicas) | await asyncio.to_thread(swarm.round, replicas)
+        return await kybern_round(lab, client, runtimes, replicas) | await asyncio.to_thread(swarm.round, replicas)
 
     try:
         await both(4)
@@ -266,7 +294,14 @@ async def measure(lab: Lab, swarm: Swarm, sizes: list[int], rounds: int) -> None
             for name, value in medians.items():
                 theirs = medians.get(f"{name}_swarm")
                 report(f"pods_{replicas}_{name}", value, "s", theirs and theirs / value)
+        # Agents would remove what belongs to no pod.
+        for node in NODES:
+            faults.kill(lab, node, "node", signal.SIGKILL)
+        alone = await runtime_alone(runtimes, sizes[-1])
+        report(f"pods_{sizes[-1]}_runtime_alone", alone, "s", medians["running_swarm"] / alone)
     finally:
+        for runtime in runtimes:
+            await runtime.close()
         await client.close()
 
 

@@ -115,6 +115,17 @@ def _create_host(names: Names, subnet: Subnet, host: str) -> None:
     )
 
 
+def reset_host(names: Names, subnet: Subnet, host: str) -> None:
+    """Give a host on which nothing runs the network that it has after a boot: no rules, no links but its own.
+
+    Raises:
+        LabError: when a link or namespace cannot be made.
+    """
+    _batch(names.switch, f"link delete {host}")
+    run("ip", "netns", "delete", names.namespace(host))
+    _create_host(names, subnet, host)
+
+
 def set_link(names: Names, host: str, *, up: bool) -> None:
     """Pull a host's cable, or plug it in again.
 

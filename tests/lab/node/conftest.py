@@ -1,0 +1,29 @@
+"""A cluster of one master and one node, once with Docker and once with containerd."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+import pytest
+
+from lab import state
+from lab.kubectl import ensure_kubectl
+from lab.names import Names
+from tests.lab.labs import LabCommand
+from tests.lab.node.nodes import OneNode
+
+
+@pytest.fixture(scope="package", params=state.KNOWN_RUNTIMES)
+def node(request: pytest.FixtureRequest) -> Iterator[OneNode]:
+    command = LabCommand(f"n{os.getpid()}")
+    try:
+        command("up", "--masters", "1", "--nodes", "1", "--runtime", request.param, timeout=300)
+        made = OneNode(command, state.open_lab(Names(command.name)), ensure_kubectl())
+        # Storage drivers put sockets into the kubelet's folder, so its path must be short.
+        made.configure(
+            static_pods=str(made.static_pods), max_pods=250, kubelet_dir=str(made.lab.run_folder / "kubelet")
+        )
+        yield made
+    finally:
+        command("down", timeout=600)

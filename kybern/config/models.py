@@ -62,7 +62,8 @@ class Cluster(_Config):
     cloud_provider: str = ""
     # How packets get to the pods of other nodes. `auto`: by routes where nodes share a link, through VXLAN where there
     # is a router between them; `vxlan`: through VXLAN always; `direct`: by routes alone; `wireguard`: encrypted.
-    pod_transport: Literal["auto", "vxlan", "direct", "wireguard"] = "auto"
+    # `cni`: a CNI plugin of containerd or CRI-O wires the pods and connects the nodes.
+    pod_transport: Literal["auto", "vxlan", "direct", "wireguard", "cni"] = "auto"
     # Their UDP ports between nodes.
     vxlan_port: NodePortNumber = 4789
     wireguard_port: NodePortNumber = 51820

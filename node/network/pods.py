@@ -12,7 +12,7 @@ import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
 from typing import TypeVar
 
@@ -112,9 +112,9 @@ class LinuxPodNetwork:
     def _configure(self, pods: IPv4Network, peers: Sequence[Peer]) -> frozenset[IPv4Address]:
         links, transport = self._open().links, self._open().transport
         uplink = links.uplink(self._settings.address)
-        chosen = transport.split(peers)
+        chosen = transport.split(() if self._settings.by_cni else peers)
         self._mtu = (uplink.mtu if uplink else _DEFAULT_MTU) - transport.overhead(chosen)
-        gateway = gateway_of(pods)
+        gateway = self._gateway(pods)
         bridge = links.ensure_bridge(gateway, [self._settings.dns, *self._held_now(links)], self._mtu)
         sysctl.apply()
         if self._range != pods:
@@ -123,7 +123,8 @@ class LinuxPodNetwork:
             log.info("pods of this node: %s on %s, MTU %d", pods, BRIDGE, self._mtu)
         # A process of the node that asks for a service sends from the gateway's address, which the other nodes have a
         # route to; and it needs some route to the services' range before the address is translated at all.
-        to_services = Route(self._settings.services, bridge, source=gateway.ip)
+        own = self._settings.address if uplink else None
+        to_services = Route(self._settings.services, bridge, source=own if self._settings.by_cni else gateway.ip)
         routes = transport.connect(pods, chosen, self._mtu, [to_services])
         second = self._open().second
         if second is not None:
@@ -132,6 +133,10 @@ class LinuxPodNetwork:
             second.configure(pods, uplink, self._settings.address, routes, tunnel)
         self._resize(links)
         return frozenset(peer.address for peer in chosen.tunnelled)
+
+    def _gateway(self, pods: IPv4Network) -> IPv4Interface:
+        """A CNI plugin needs the node's range for its own links; our bridge then only holds the DNS address."""
+        return IPv4Interface(self._settings.dns) if self._settings.by_cni else gateway_of(pods)
 
     def _resize(self, links: Links) -> None:
         """Give pods that run the MTU of this moment: the uplink's was changed, or a tunnel came or went."""
@@ -151,7 +156,7 @@ class LinuxPodNetwork:
         before = frozenset(self._held_now(links))
         self._held = addresses
         if self._range is not None:
-            links.ensure_bridge(gateway_of(self._range), [self._settings.dns, *addresses], self._mtu)
+            links.ensure_bridge(self._gateway(self._range), [self._settings.dns, *addresses], self._mtu)
         for address in addresses:
             interface = links.towards(address, self._settings.address)
             if interface is not None:
@@ -159,6 +164,8 @@ class LinuxPodNetwork:
         return addresses - before
 
     def _attach(self, sandbox: str, namespace: Path) -> str:
+        if self._settings.by_cni:
+            raise NetworkError(f"{sandbox}: pod_transport is cni, but no CNI plugin has given the pod an address")
         pods = self._range
         if pods is None:
             raise NetworkError(f"{sandbox}: this node has no pod range yet (Node.spec.podCIDR)")

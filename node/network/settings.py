@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kybern.config import checking
 from kybern.config.families import SecondFamily, second_family
-from kybern.config.models import NodeConfig
+from kybern.config.models import DockerRuntime, NodeConfig
 from kybern.daemon import StartupError
 
 
@@ -34,6 +34,11 @@ class NetworkSettings:
     # The file of this node's private key for WireGuard.
     wireguard_key: Path = Path("wireguard.key")
 
+    @property
+    def by_cni(self) -> bool:
+        """Whether a CNI plugin makes the pod network: pods are then known by their addresses, not by our bridge."""
+        return self.transport == "cni"
+
 
 def settings_of(config: NodeConfig) -> NetworkSettings:
     """The settings in a node's configuration.
@@ -48,6 +53,11 @@ def settings_of(config: NodeConfig) -> NetworkSettings:
         second = second_family(config.cluster)
     except ValueError as error:
         raise StartupError(str(error)) from error
+    if config.cluster.pod_transport == "cni":
+        if second is not None:
+            raise StartupError("cluster.pod_transport: cni supports only IPv4: remove pod_cidr_v6 and service_cidr_v6")
+        if isinstance(config.runtime, DockerRuntime):
+            raise StartupError("cluster.pod_transport: cni needs containerd or CRI-O: Docker calls no CNI plugins")
     return NetworkSettings(
         node=config.name,
         address=address,

@@ -58,6 +58,11 @@ HOOKS = (
 ADMITTING_HOOKS = tuple(hook for hook in HOOKS if hook.chain in (Chain(FILTER, "INPUT"), Chain(FILTER, "FORWARD")))
 
 
+def _dns_for_pods(settings: NetworkSettings) -> str:
+    to = f"-d {settings.dns}/{settings.dns.max_prefixlen}"
+    return f"-s {settings.pods} {to} {ACCEPT}" if settings.by_cni else f"{to} -i {BRIDGE} {ACCEPT}"
+
+
 def compile_admission(settings: NetworkSettings, _: Iterable[Address]) -> Compiled:
     """The rules that let pods through and to the cluster DNS, whatever others drop; nothing is refused here."""
     pods = settings.pods
@@ -69,7 +74,7 @@ def compile_admission(settings: NetworkSettings, _: Iterable[Address]) -> Compil
                 f"-s {pods} {ACCEPT}",
                 f"-d {pods} {ACCEPT}",
             ),
-            INPUT: (f"-d {settings.dns}/{settings.dns.max_prefixlen} -i {BRIDGE} {ACCEPT}",),
+            INPUT: (_dns_for_pods(settings),),
         }
     )
 
@@ -95,7 +100,7 @@ def compile_base(settings: NetworkSettings, nodes: Iterable[Address]) -> Compile
             ),
             POSTROUTING: (
                 "-o lo -j RETURN",
-                f"-o {BRIDGE} -j {HAIRPIN.name}",
+                f"-d {pods} -j {HAIRPIN.name}" if settings.by_cni else f"-o {BRIDGE} -j {HAIRPIN.name}",
                 f"! -o {BRIDGE} -m mark --mark {FROM_OUTSIDE} {MASQUERADE}",
                 f"-s {pods} ! -o {BRIDGE} -j {EGRESS.name}",
             ),
@@ -119,7 +124,7 @@ def compile_base(settings: NetworkSettings, nodes: Iterable[Address]) -> Compile
             ),
             INPUT: (
                 # The cluster DNS serves this host and its pods, and is no open resolver for the neighbours.
-                f"-d {dns} -i {BRIDGE} {ACCEPT}",
+                _dns_for_pods(settings),
                 f"-d {dns} -i lo {ACCEPT}",
                 f"-d {dns} {DROP}",
                 f"{_NEW} -j {REFUSED.name}",

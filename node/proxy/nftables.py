@@ -80,7 +80,7 @@ def frame(settings: NetworkSettings, nodes: Iterable[Address]) -> Share:
         ),
         "postrouting": (
             "oifname lo return",
-            f"oifname {BRIDGE} ip saddr . ip daddr @hairpin {_MASQUERADE}",
+            f"ip saddr . ip daddr @hairpin {_MASQUERADE}",
             f"oifname {BRIDGE} return",
             f"meta mark & 0x8000 == 0x8000 {_MASQUERADE}",
             f"ip saddr != {pods} return",
@@ -91,6 +91,7 @@ def frame(settings: NetworkSettings, nodes: Iterable[Address]) -> Share:
         "filter-forward": (f"ip saddr {pods} ct state invalid drop", *refused, f"ip daddr {services} {_REFUSE}"),
         "filter-input": (
             f"ip daddr {dns} iifname {{ {BRIDGE}, lo }} accept",
+            *((f"ip daddr {dns} ip saddr {pods} accept",) if settings.by_cni else ()),
             f"ip daddr {dns} drop",
             *refused,
             *((f"ip daddr {{ {pool} }} meta l4proto != icmp {_REFUSE}",) if pool else ()),

@@ -42,6 +42,7 @@ from kybern.client.informer import Informers
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import StoreClient, prefix_end
 from kybern.config.models import Cluster
+from kybern.daemon import tune_collector
 from master.apiserver.bootstrap import Bootstrap
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -364,6 +365,7 @@ def main() -> None:
     parser.add_argument("nodes", type=int, nargs="?", default=5000)
     parser.add_argument("--only", nargs="+", choices=list(parts), default=list(parts))
     options = parser.parse_args()
+    tune_collector()  # as a master does
     for name in options.only:
         parts[name](options.nodes)
 

@@ -97,7 +97,7 @@ def run_virtual(main: Coroutine[Any, Any, T]) -> T:
 
 def rfc3339(moment: datetime) -> str:
     """A Kubernetes `Time`: UTC with whole seconds, as in `2026-11-20T10:00:00Z`."""
-    return moment.astimezone(UTC).replace(tzinfo=None).isoformat(timespec="seconds") + "Z"
+    return moment.astimezone(UTC).isoformat("T", "seconds")[:-6] + "Z"
 
 
 def rfc3339_micro(moment: datetime) -> str:

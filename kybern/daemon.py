@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import errno
 import fcntl
+import gc
 import logging
 import os
 import resource
@@ -110,6 +111,15 @@ class Daemon:
                     await self.stopping.wait()
             notify("WATCHDOG=1")
         notify("STOPPING=1")
+
+
+def tune_collector() -> None:
+    """Make the cycle collector run less often; call it once everything is imported.
+
+    Caches hold many objects and no cycles. With Python's thresholds, walking them takes a fifth of a busy master's CPU.
+    """
+    gc.freeze()
+    gc.set_threshold(20_000, 10, 10)
 
 
 def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str, log_format: logs.LogFormat) -> int:

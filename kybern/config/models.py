@@ -143,6 +143,9 @@ class SchedulerExtender(_Config):
     # Paths below the URL; empty for what it is not asked.
     filter: str = ""
     prioritize: str = ""
+    bind: str = ""
+    # Whether the names of the nodes are enough for it; if not, it is sent the whole Node objects.
+    node_cache_capable: bool = True
     weight: Annotated[float, msgspec.Meta(ge=0)] = 1.0
     # It is asked about pods that request one of these alone; about all when there is none.
     resources: list[str] = msgspec.field(default_factory=list)

@@ -136,6 +136,7 @@ class Tallies:
 
     def __init__(self) -> None:
         self._alike: dict[LabelKey, Alike] = {}
+        self._sweep_at = _IDLE
         self._by_pair: dict[_Pair, dict[LabelKey, Alike]] = {}
         self._counted: OrderedDict[Matcher, tuple[Counts, Counts]] = OrderedDict()
         self._counted_by_pair: dict[_Pair | None, dict[Matcher, tuple[Counts, Counts]]] = {}
@@ -145,7 +146,7 @@ class Tallies:
 
     def add(self, info: PodInfo, row: int, change: int) -> None:
         """A pod comes to a row (1) or goes from it (-1)."""
-        for term in info.anti_affinity:
+        for term in (*info.anti_affinity, *info.pulls):
             self._add_term(term, row, change)
         alike = self._of(info.label_key)
         live = not info.leaving
@@ -186,7 +187,11 @@ class Tallies:
 
     def repelling(self, info: PodInfo) -> Mapping[Term, Counts]:
         """Anti-affinity of placed pods that means this pod, with the pods that have it."""
-        return self._of(info.label_key).terms
+        return {term: counts for term, counts in self._of(info.label_key).terms.items() if not term.weight}
+
+    def pulling(self, info: PodInfo) -> list[tuple[Term, Counts]]:
+        """The same for their preferences (`PodInfo.pulls`)."""
+        return [(term, counts) for term, counts in self._of(info.label_key).terms.items() if term.weight]
 
     # --- within
 
@@ -218,8 +223,9 @@ class Tallies:
         found = self._alike.get(key)
         if found is not None:
             return found
-        if len(self._alike) > _IDLE and len(self._alike) > 2 * len(self._owners):
+        if len(self._alike) > self._sweep_at:
             self._forget_idle()
+            self._sweep_at = max(_IDLE, 2 * len(self._alike))
         found = self._alike[key] = Alike(key)
         pairs = _pairs_of(key)
         for pair in pairs:

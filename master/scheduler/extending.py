@@ -10,17 +10,24 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 import aiohttp
 import msgspec
 import numpy as np
 
+from kybern.api import resources
+from kybern.api.types import Object
+from kybern.client.interface import Client
 from kybern.config.models import SchedulerExtender
+from kybern.struct import Frozen
+from master.scheduler.plugins.base import Unfit
 from master.scheduler.pods import PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 # Largest answer that is read: 5,000 names and reasons are a tenth of it.
 _LARGEST = 16 << 20
@@ -42,6 +49,25 @@ class Verdict:
     refused: dict[str, str] = field(default_factory=dict)
 
 
+class _Answer(Frozen):
+    """What filtering and binding answer, with the keys in lower case."""
+
+    error: str = ""
+    nodenames: list[str] | None = None
+    nodes: _NodeList | None = None
+    failednodes: dict[str, str] = {}
+    failedandunresolvablenodes: dict[str, str] = {}
+
+
+class _NodeList(Frozen):
+    items: list[Object] | None = None
+
+
+class _Priority(Frozen):
+    host: str
+    score: float = 0.0
+
+
 async def post(url: str, document: Mapping[str, Any], timeout: float) -> Any:
     """See `Post`.
 
@@ -54,9 +80,11 @@ async def post(url: str, document: Mapping[str, Any], timeout: float) -> Any:
             session.post(url, json=document, allow_redirects=False) as answer,
         ):
             answer.raise_for_status()
-            body = await answer.content.read(_LARGEST + 1)
-            if len(body) > _LARGEST:
-                raise ExtenderError(f"{url}: the answer is larger than {_LARGEST} bytes")
+            body = bytearray()
+            async for chunk in answer.content.iter_any():
+                body += chunk
+                if len(body) > _LARGEST:
+                    raise ExtenderError(f"{url}: the answer is larger than {_LARGEST} bytes")
             return msgspec.json.decode(body)
     except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError) as error:
         raise ExtenderError(f"{url}: {str(error) or 'no answer in time'}") from error
@@ -67,7 +95,8 @@ class Verdicts:
 
     name = "Extenders"
 
-    def __init__(self, extenders: Sequence[SchedulerExtender], send: Post = post) -> None:
+    def __init__(self, extenders: Sequence[SchedulerExtender], client: Client, send: Post = post) -> None:
+        self._client = client
         self._extenders = extenders
         self._send = send
         self._verdicts: dict[str, Verdict] = {}
@@ -98,29 +127,62 @@ class Verdicts:
         self._verdicts[pod.uid] = verdict
 
     async def _ask(self, extender: SchedulerExtender, verdict: Verdict, document: Mapping[str, Any]) -> None:
-        url, timeout = extender.url.rstrip("/"), extender.timeout
         if extender.filter:
-            question = {"pod": document, "nodenames": sorted(verdict.nodes)}
-            answer = _object(url, await self._send(f"{url}/{extender.filter}", question, timeout))
-            if answer.get("error"):
-                raise ExtenderError(f"{url}: {answer['error']}")
-            refused = {**(answer.get("failedNodes") or {}), **(answer.get("failedAndUnresolvableNodes") or {})}
-            names = answer.get("nodenames")
-            good = set(names) if names is not None else verdict.nodes - refused.keys()
+            answer = await self._call(
+                extender, extender.filter, await self._question(extender, verdict, document), _Answer
+            )
+            refused = {**answer.failednodes, **answer.failedandunresolvablenodes}
+            if answer.nodenames is not None:
+                good = set(answer.nodenames)
+            elif answer.nodes is not None:
+                good = {node.name for node in answer.nodes.items or ()}
+            else:
+                # An empty list in Go may arrive as null.
+                good = verdict.nodes - refused.keys() if refused else set()
             for name in verdict.nodes - good:
-                verdict.refused[name] = str(refused.get(name) or f"node(s) were refused by {url}")
+                verdict.refused[name] = refused.get(name) or f"node(s) were refused by {extender.url}"
             verdict.nodes &= good
         if extender.prioritize and verdict.nodes:
-            question = {"pod": document, "nodenames": sorted(verdict.nodes)}
-            answer = await self._send(f"{url}/{extender.prioritize}", question, timeout)
-            for entry in answer or ():
-                host, score = entry.get("host"), float(entry.get("score") or 0)
-                # Extenders give 0 to 10.
-                verdict.points[host] = verdict.points.get(host, 0.0) + 10.0 * extender.weight * score
+            question = await self._question(extender, verdict, document)
+            try:
+                for entry in await self._call(extender, extender.prioritize, question, list[_Priority]):
+                    # Extenders give 0 to 10.
+                    points = 10.0 * extender.weight * entry.score
+                    verdict.points[entry.host] = verdict.points.get(entry.host, 0.0) + points
+            except ExtenderError as error:
+                log.warning("going on without an extender's preferences: %s", error)
 
-    def forget(self, pod: PodInfo) -> None:
-        """The pod was decided on: the next time it is asked about again."""
-        self._verdicts.pop(pod.uid, None)
+    async def _question(self, extender: SchedulerExtender, verdict: Verdict, pod: Mapping[str, Any]) -> dict[str, Any]:
+        if extender.node_cache_capable:
+            return {"pod": pod, "nodenames": sorted(verdict.nodes)}
+        nodes = map(msgspec.json.decode, (await self._client.list(resources.NODES)).items)
+        return {"pod": pod, "nodes": {"items": [n for n in nodes if n["metadata"]["name"] in verdict.nodes]}}
+
+    async def _call(self, extender: SchedulerExtender, verb: str, question: Mapping[str, Any], kind: type[T]) -> T:
+        url = f"{extender.url.rstrip('/')}/{verb}"
+        try:
+            answer = msgspec.convert(_folded(await self._send(url, question, extender.timeout)), kind)
+        except msgspec.ValidationError as error:
+            raise ExtenderError(f"{url}: the answer cannot be read: {error}") from error
+        if isinstance(answer, _Answer) and answer.error:
+            raise ExtenderError(f"{url}: {answer.error}")
+        return answer
+
+    async def bind(self, pod: PodInfo, node: str) -> bool:
+        """See BindPlugin."""
+        extender = next((e for e in self._extenders if e.bind and _meant(e, pod)), None)
+        if extender is None:
+            return False
+        question = {"podName": pod.key.name, "podNamespace": pod.namespace, "podUID": pod.uid, "node": node}
+        try:
+            await self._call(extender, extender.bind, question, _Answer)
+        except ExtenderError as error:
+            raise Unfit(str(error)) from error
+        return True
+
+    def forget(self, uid: str) -> None:
+        """The pod was decided on, or is gone: the next time it is asked about again."""
+        self._verdicts.pop(uid, None)
 
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
         """See FilterPlugin."""
@@ -151,7 +213,10 @@ def _meant(extender: SchedulerExtender, pod: PodInfo) -> bool:
     return not extender.resources or any(name in pod.requests for name in extender.resources)
 
 
-def _object(url: str, answer: Any) -> Mapping[str, Any]:
-    if not isinstance(answer, Mapping):
-        raise ExtenderError(f"{url}: the answer is no object")
+def _folded(answer: Any) -> Any:
+    """Go reads JSON keys in any case, so extenders write `NodeNames`, `nodeNames` or `nodenames`; null means absent."""
+    if isinstance(answer, list):
+        return [_folded(entry) for entry in answer]
+    if isinstance(answer, dict):
+        return {key.lower(): value for key, value in answer.items() if value is not None}
     return answer

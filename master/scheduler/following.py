@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kybern.api import resources
@@ -45,6 +46,8 @@ class Follower:
         self._pods = context.informers.of(kinds.PODS)
         self._informers: list[Informer[Any]] = [self._namespaces, self._nodes, self._pods]
         self._endings: list[Callable[[], None]] = []
+        # Pods whose affinity selects namespaces by label, by uid.
+        self._selecting: dict[str, Key] = {}
         # What pods are looked at with comes before them.
         self._follow(context, "v1", "PersistentVolume", Document, self._on_volume)
         self._follow(context, "v1", "PersistentVolumeClaim", Document, self._on_claim)
@@ -52,6 +55,7 @@ class Follower:
         self._follow(context, "storage.k8s.io/v1", "CSINode", Document, self._on_limits)
         self._follow(context, "policy/v1", "PodDisruptionBudget", Document, self._on_budget)
         self._follow(context, "scheduling.k8s.io/v1beta1", "PodGroup", Document, self._on_group)
+        self._endings.append(self._namespaces.on_change(self._on_namespace))
         self._endings += [self._nodes.on_change(self._on_node), self._pods.on_change(self._on_pod)]
 
     def _follow(
@@ -108,7 +112,7 @@ class Follower:
         if new.finished:
             self._gone(new)
         elif new.spec.node_name:
-            self._placed(old, new)
+            self._placed(new)
         elif new.spec.scheduler_name in self._scheduler.profiles and not new.deleting:
             self._unplaced(old, new)
         else:
@@ -117,7 +121,9 @@ class Follower:
     def _gone(self, pod: Pod) -> None:
         info, at = self._snapshot.pod(pod.uid), self._snapshot.node_of(pod.uid) or ""
         self._queue.remove(pod.uid)
+        self._selecting.pop(pod.uid, None)
         self._scheduler.teller.forget(pod.uid)
+        self._scheduler.verdicts.forget(pod.uid)
         self._scheduler.assumed.discard(pod.uid)
         self._scheduler.nominations.drop(pod.uid)
         if pod.spec.scheduling_group is not None:
@@ -126,13 +132,14 @@ class Follower:
         if info is not None:
             self._queue.changed(Change(What.GONE, info, at))
 
-    def _placed(self, old: Pod | None, new: Pod) -> None:
+    def _placed(self, new: Pod) -> None:
         self._queue.remove(new.uid)
         assumed = new.uid in self._scheduler.assumed
         self._scheduler.assumed.discard(new.uid)
         self._scheduler.nominations.drop(new.uid)
         known = self._snapshot.node_of(new.uid) == new.spec.node_name
-        if known and old is not None and pods.facts(old) == pods.facts(new):
+        before = self._snapshot.pod(new.uid)
+        if known and before is not None and pods.facts(before.pod) == pods.facts(new):
             return
         if (info := self._compile(new)) is None:
             return
@@ -167,13 +174,25 @@ class Follower:
 
     def _compile(self, pod: Pod) -> PodInfo | None:
         try:
-            return pods.compile_pod(pod, self._namespaces_of)
+            return pods.compile_pod(pod, partial(self._namespaces_of, pod))
         except ValueError as error:
             # Validation lets no such pod in; a pod that is there all the same must not stop the others.
             log.warning("%s cannot be scheduled: %s", pod.key, error)
             return None
 
-    def _namespaces_of(self, selector: Selector) -> frozenset[str]:
+    def _on_namespace(self, old: Object | None, new: Object | None) -> None:
+        """Namespace selectors are resolved when a pod is compiled, so those pods are compiled again."""
+        if new is None or (old is not None and old.metadata.labels == new.metadata.labels):
+            return
+        for pod in filter(None, map(self._pods.get, list(self._selecting.values()))):
+            if not pod.spec.node_name:
+                self._unplaced(None, pod)
+            elif (info := self._compile(pod)) is not None:
+                self._snapshot.place(info, pod.spec.node_name)
+                self._queue.changed(Change(What.NODE, at=pod.spec.node_name))
+
+    def _namespaces_of(self, pod: Pod, selector: Selector) -> frozenset[str]:
+        self._selecting[pod.uid] = pod.key
         return frozenset(n.name for n in self._namespaces.all() if selector.matches(n.metadata.labels))
 
     # --- what pods need beside nodes

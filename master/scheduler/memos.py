@@ -55,8 +55,8 @@ class Memo:
             before, after = self._mask[rows], _fits(pod, snapshot, rows, filters)
             self._mask[rows], points = after, _rates(pod, snapshot, rows, scores)
             self._points[rows] = points
-            if np.array_equal(before, after):
-                self.points[np.searchsorted(self.rows, rows[after])] = points[after]
+            if before.tobytes() == after.tobytes():
+                self.points[self.rows.searchsorted(rows[after])] = points[after]
             else:
                 self._choose()
 

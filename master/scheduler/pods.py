@@ -10,6 +10,7 @@ from kybern.api import quantity, selectors
 from kybern.api.selectors import Requirement, Selector
 from kybern.api.types import Container, Pod, Toleration
 from kybern.key import Key
+from kybern.struct import Frozen
 
 CPU = "cpu"
 MEMORY = "memory"
@@ -20,10 +21,11 @@ _USUAL_CPU = 100
 _USUAL_MEMORY = 200 * 2**20
 
 _ALL_ADDRESSES = "0.0.0.0"
+# No node has this much of anything (16 PiB), and hundreds of such requests add up without overflowing 64 bits.
+TOO_MUCH = 2**54
 
 
-@dataclass(frozen=True, slots=True)
-class Matcher:
+class Matcher(Frozen, cache_hash=True):
     """Pods by labels in some namespaces (None: in all)."""
 
     namespaces: frozenset[str] | None
@@ -34,8 +36,7 @@ class Matcher:
         return (self.namespaces is None or namespace in self.namespaces) and self.selector.matches(labels)
 
 
-@dataclass(frozen=True, slots=True)
-class Term:
+class Term(Frozen, cache_hash=True):
     """Pods, in the same domain of a topology. `weight` is that of a preference, 0 for a requirement."""
 
     matcher: Matcher
@@ -72,8 +73,7 @@ class NodeTerm:
         return self.labels.matches(labels) and self.fields.matches({"metadata.name": name})
 
 
-@dataclass(frozen=True, slots=True)
-class NodeChoice:
+class NodeChoice(Frozen, cache_hash=True):
     """The nodes that a pod may run on; one of `terms` must be met, if there are any."""
 
     selector: Selector = selectors.EVERYTHING
@@ -83,6 +83,17 @@ class NodeChoice:
     def any(self) -> bool:
         """Whether every node will do."""
         return self.selector.empty and self.terms is None
+
+    @property
+    def names(self) -> frozenset[str] | None:
+        """The only nodes that can match when every term names its nodes, as those of a DaemonSet's pods do."""
+        found: frozenset[str] = frozenset()
+        for term in self.terms or ():
+            named = next((r for r in term.fields.requirements if r.operator is selectors.Operator.IN), None)
+            if named is None:
+                return None
+            found |= named.values
+        return found or None
 
     def matches(self, labels: Mapping[str, str], name: str) -> bool:
         """Whether a node will do."""
@@ -136,6 +147,14 @@ class PodInfo:
     def uid(self) -> str:
         """The pod's uid."""
         return self.pod.uid
+
+    @property
+    def pulls(self) -> tuple[Term, ...]:
+        """How much it wants later pods near it, once placed; negative weights push them away."""
+        if not (self.affinity or self.preferred or self.avoided):
+            return ()
+        required = (Term(t.matcher, t.topology, 1) for t in self.affinity)
+        return (*required, *self.preferred, *(Term(t.matcher, t.topology, -t.weight) for t in self.avoided))
 
     def leaves(self) -> PodInfo:
         """The same pod once it was told to go."""
@@ -251,11 +270,13 @@ def total_requests(pod: Pod) -> dict[str, int]:
     total |= _of_the_whole(pod, total)
     _add(total, {name: amount_of(name, value) for name, value in pod.spec.overhead.items()})
     total[PODS] = 1
-    return total
+    return {name: min(amount, TOO_MUCH) for name, amount in total.items()}
 
 
 def _given(pod: Pod) -> Mapping[str, Mapping[str, str | int | float]]:
     """What the node has set aside for containers, where that is not what they ask for: while they are resized."""
+    if not pod.status.container_statuses and not pod.status.init_container_statuses:
+        return {}
     asked = {c.name: c.resources.requests for c in (*pod.spec.containers, *pod.spec.init_containers)}
     told = (*pod.status.container_statuses, *pod.status.init_container_statuses)
     has = {status.name: status.allocated_resources for status in told if status.allocated_resources}
@@ -332,6 +353,7 @@ def _node_term(term: Mapping[str, Any], weight: int = 0) -> NodeTerm:
 
 def _term(pod: Pod, term: Mapping[str, Any], weight: int, namespaces: NamespacesOf) -> Term:
     selector = _with_keys(pod, _selector(term.get("labelSelector")), term.get("matchLabelKeys") or ())
+    selector = _with_keys(pod, selector, term.get("mismatchLabelKeys") or (), selectors.Operator.NOT_IN)
     return Term(Matcher(_scope(pod, term, namespaces), selector), term.get("topologyKey") or "", weight)
 
 
@@ -352,9 +374,11 @@ def _selector(document: Mapping[str, Any] | None) -> Selector:
     return _NOTHING if found is None else found
 
 
-def _with_keys(pod: Pod, selector: Selector, keys: Iterable[str]) -> Selector:
+def _with_keys(
+    pod: Pod, selector: Selector, keys: Iterable[str], operator: selectors.Operator = selectors.Operator.IN
+) -> Selector:
     labels = pod.metadata.labels
-    same = [Requirement(k, selectors.Operator.IN, frozenset((labels[k],))) for k in keys if k in labels]
+    same = [Requirement(k, operator, frozenset((labels[k],))) for k in keys if k in labels]
     return Selector((*selector.requirements, *same)) if same else selector
 
 
@@ -375,7 +399,6 @@ def facts(pod: Pod) -> Sequence[object]:
     """All of a pod that a decision depends on: after another change it need not be compiled again."""
     return (
         pod.uid,
-        pod.spec.node_name,
         pod.metadata.labels,
         pod.metadata.generation,
         pod.deleting,

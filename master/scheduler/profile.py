@@ -90,8 +90,7 @@ def make_plugins(settings: SchedulerProfile, handle: Handle, shared: Shared) -> 
         if name not in TABLE and name not in settings.enabled:
             raise ValueError(f"profile {settings.name}: there is no plugin {name!r}; there are {', '.join(TABLE)}")
     result = []
-    # Those of others come before the binder, which takes every pod on.
-    for name in (*(n for n in TABLE if n != "DefaultBinder"), *settings.enabled, "DefaultBinder"):
+    for name in dict.fromkeys((*TABLE, *settings.enabled)):
         if name in settings.disabled:
             continue
         own = replace(handle, arguments=settings.arguments.get(name, {}))
@@ -115,7 +114,8 @@ def check_profiles(settings: SchedulerConfig) -> None:
     if not names or len(set(names)) != len(names) or "" in names:
         raise ValueError(f"profiles: there must be one at least, each with a name of its own, not {names}")
     for profile in settings.profiles:
-        make_plugins(profile, Handle(), Shared())
+        if not any(isinstance(p, base.BindPlugin) for p in make_plugins(profile, Handle(), Shared())):
+            raise ValueError(f"profile {profile.name}: no plugin binds pods; keep DefaultBinder or enable your own")
 
 
 def _load(name: str) -> Callable[[Handle], Any]:
@@ -140,6 +140,8 @@ class Profile:
         self.permits = [p for p in self.plugins if isinstance(p, base.PermitPlugin)]
         self.pre_binds = [p for p in self.plugins if isinstance(p, base.PreBindPlugin)]
         self.binds = [p for p in self.plugins if isinstance(p, base.BindPlugin)]
+        # The default binder takes every pod, so it comes last.
+        self.binds.sort(key=lambda p: isinstance(p, DefaultBinder))
         self._memos = Memos(self.filters, self.scores)
         self._wide_filters = [p for p in self.filters if not looks_closely(p, "local")]
         self._wide_scores = [p for p in self.scores if not looks_closely(p, "local_score")]
@@ -159,7 +161,9 @@ class Profile:
         rows, total = self._candidates(pod, snapshot)
         if not len(rows):
             refusal = self._refuse(pod, snapshot)
-            self._refused = pod, snapshot.changes, snapshot.volumes.version, refusal
+            # Extenders and other people's plugins may change their minds while the snapshot stands still.
+            if refusal.plugins <= TABLE.keys():
+                self._refused = pod, snapshot.changes, snapshot.volumes.version, refusal
             return refusal
         if len(rows) == 1:
             return node_name(snapshot, int(rows[0]))
@@ -215,6 +219,8 @@ class Profile:
         other, changes, volumes, refusal = self._refused
         same = (changes, volumes) == (snapshot.changes, snapshot.volumes.version)
         equal = same and not pod.claims and other.label_key == pod.label_key and other.pod.spec == pod.pod.spec
+        # The same namespace selector may have come to mean other namespaces.
+        equal = equal and (other.affinity, other.anti_affinity) == (pod.affinity, pod.anti_affinity)
         return refusal if equal else None
 
     def _refuse(self, pod: PodInfo, snapshot: Snapshot) -> Refusal:

@@ -74,6 +74,11 @@ class SchedulingQueue:
     def __contains__(self, uid: str) -> bool:
         return uid in self._entries
 
+    def get(self, uid: str) -> PodInfo | None:
+        """A pod that is in the queue's care."""
+        entry = self._entries.get(uid)
+        return entry.info if entry is not None else None
+
     def add(self, info: PodInfo) -> None:
         """A pod to schedule, or a changed one: it is tried as soon as its turn comes."""
         entry = self._entries.get(info.uid)

@@ -84,6 +84,10 @@ def _candidates(
     fullness = _fullness(snapshot)
     looked = 0
     for name in sorted(snapshot.rows, key=lambda n: -fullness[snapshot.rows[n]]):
+        node = snapshot.nodes[snapshot.rows[name]]
+        # A cordon is not a drain, and the pods of a node that is not ready have their tolerations.
+        if node is None or node.spec.unschedulable or not node.ready:
+            continue
         for info in sorted(snapshot.on(name), key=lambda i: i.priority):
             profile = profiles(info)
             if profile is None or not movable(info):
@@ -104,6 +108,7 @@ def movable(info: PodInfo) -> bool:
         owner is not None
         and owner.kind in _MOVABLE
         and not info.leaving
+        and not info.group
         and info.priority < _CRITICAL
         and info.pod.metadata.annotations.get(_SAFE) != "false"
         and not any(v.host_path is not None for v in spec.volumes)

@@ -24,6 +24,7 @@ from master.scheduler.following import Follower
 from master.scheduler.gangs import Gangs
 from master.scheduler.nominations import Nominations
 from master.scheduler.plugins.base import Change, Handle, Preemption, Unfit, What
+from master.scheduler.plugins.volumes import VolumeBinding
 from master.scheduler.pods import PodInfo
 from master.scheduler.preempting import Preemptor
 from master.scheduler.profile import Profile, Refusal, Shared, make_plugins
@@ -63,7 +64,7 @@ class Scheduler:
         self._budgets = shared.budgets
         handle = Handle(self._client, context.clock, context.rng)
         settings = settings or SchedulerConfig()
-        self.verdicts = Verdicts(settings.extenders)
+        self.verdicts = Verdicts(settings.extenders, self._client)
         extending = [self.verdicts] if settings.extenders else []
         self.profiles = {
             profile.name: Profile([*make_plugins(profile, handle, shared), *extending], handle)
@@ -88,7 +89,8 @@ class Scheduler:
             self._client,
             self._events,
             self.snapshot,
-            lambda info: self.profiles.get(info.pod.spec.scheduler_name),
+            # Pods that their budget holds back must not use up a round's moves.
+            lambda info: None if self._budgets.broken_by((info,)) else self.profiles.get(info.pod.spec.scheduler_name),
             settings.rebalance_interval,
         )
 
@@ -109,8 +111,8 @@ class Scheduler:
                 # No more decisions than can be carried out: others may have made better use of the room meanwhile.
                 await self._gate.acquire()
                 info = await self.queue.pop()
-                if self.verdicts.concerns_pod(info):
-                    tasks.create_task(self._ask(info), name=f"{NAME}-asks")
+                if unasked := self._unasked(info):
+                    tasks.create_task(self._ask(info, unasked), name=f"{NAME}-asks")
                     continue
                 first, *others = self.decide(info)
                 tasks.create_task(self._carry_out(first), name=f"{NAME}-bind")
@@ -124,19 +126,30 @@ class Scheduler:
     def _profile(self, info: PodInfo) -> Profile:
         return self.profiles[info.pod.spec.scheduler_name]
 
-    async def _ask(self, info: PodInfo) -> None:
-        """Hear the extenders about a pod, which is decided on after that."""
+    def _unasked(self, info: PodInfo) -> list[PodInfo]:
+        """Those of a pod and its gang that extenders have yet to be asked about."""
+        others = map(self.queue.get, self.gangs.others(info)) if info.group and not self.gangs.trouble(info) else ()
+        return [each for each in (info, *others) if each is not None and self.verdicts.concerns_pod(each)]
+
+    async def _ask(self, info: PodInfo, unasked: list[PodInfo]) -> None:
+        """Hear the extenders; the pod is decided on after that."""
         try:
-            mask = self._profile(info).feasible(info, self.snapshot)
-            names = [name for name, row in self.snapshot.rows.items() if mask[row]]
-            document = await self._client.get(resources.PODS, info.key.name, info.namespace)
-            await self.verdicts.ask(info, names, msgspec.json.decode(document))
+            for each in unasked:
+                mask = self._profile(each).feasible(each, self.snapshot)
+                if not mask.any() and (each.uid in self.nominations or self.snapshot.lesser(each.priority)):
+                    mask = self.snapshot.valid  # preemption may clear any node that the extenders accept
+                names = [name for name, row in self.snapshot.rows.items() if mask[row]]
+                document = await self._client.get(resources.PODS, each.key.name, each.namespace)
+                await self.verdicts.ask(each, names, msgspec.json.decode(document))
         except (ExtenderError, StatusError) as error:
             self.teller.say(info.pod, "SchedulerError", str(error))
             self.queue.retry(info.uid)
         else:
-            if info.uid in self.queue:
-                self.queue.add(info)
+            # It may have been placed with its gang meanwhile, or changed, or deleted.
+            if (latest := self.queue.get(info.uid)) is not None and info.uid not in self.assumed:
+                self.queue.add(latest)
+            else:
+                self.verdicts.forget(info.uid)
         finally:
             self._gate.release()
 
@@ -159,7 +172,7 @@ class Scheduler:
             return self._settled(decisions)
         # Whoever has a node waits there until lesser pods have made room for the rest, or gives it back.
         clearing = placed + sum(d.preemption is not None for d in decisions) >= missing
-        why = next(str(d.choice) for d in decisions if isinstance(d.choice, Refusal))
+        why = next((str(d.choice) for d in decisions if isinstance(d.choice, Refusal)), "the others are not ready")
         text = f'{placed} of the {missing} pods that podgroup "{info.group}" still needs would fit: {why}'
         return [self._postpone(d, text, clearing=clearing) for d in decisions]
 
@@ -181,8 +194,13 @@ class Scheduler:
     def _decide(self, info: PodInfo) -> Decision:
         try:
             return self._decide_now(info)
+        except Exception as error:
+            # A plugin that chokes on one pod must not keep all others from being scheduled.
+            log.exception("a plugin failed on %s", info.key)
+            self._take_back(info, quiet=True)
+            return self._refuse(info, Refusal(len(self.snapshot.rows), {}, general=f"a plugin failed: {error!r}"))
         finally:
-            self.verdicts.forget(info)
+            self.verdicts.forget(info.uid)
 
     def _decide_now(self, info: PodInfo) -> Decision:
         profile = self._profile(info)
@@ -291,6 +309,13 @@ class Scheduler:
             else:
                 # If it is bound all the same, the cache will show it, and it leaves the queue.
                 self.queue.retry(info.uid)
+                if isinstance(error, Unfit):
+                    self.teller.say(info.pod, "Unschedulable", f"not bound to {node}: {error}")
+        except Exception as error:
+            log.exception("a plugin failed on %s", info.key)
+            self._take_back(info)
+            self.teller.say(info.pod, "SchedulerError", f"a plugin failed: {error!r}")
+            self.queue.retry(info.uid)
         else:
             self.queue.remove(info.uid)
             self.teller.forget(info.uid)
@@ -300,7 +325,7 @@ class Scheduler:
         """Whatever has to be waited for before the pod is bound; others are bound meanwhile."""
         permits = profile.permits
         prepares = profile.pre_binds
-        if not permits and not info.claims and len(prepares) < 2:
+        if not permits and not info.claims and all(isinstance(p, VolumeBinding) for p in prepares):
             return
         self._gate.release()
         try:

@@ -15,7 +15,7 @@ import numpy.typing as npt
 
 from kybern.api.types import Node, Taint
 from master.scheduler.counts import Counts, Tallies, Topology
-from master.scheduler.pods import CPU, MEMORY, PODS, Matcher, PodInfo, Term, amount_of
+from master.scheduler.pods import CPU, MEMORY, PODS, TOO_MUCH, Matcher, PodInfo, Term, amount_of
 from master.scheduler.volumes import Volumes
 
 Mask = npt.NDArray[np.bool_]
@@ -50,6 +50,7 @@ class Snapshot:
         self.ports: dict[tuple[str, int], dict[int, list[str]]] = {}
         # Sizes of images by name and row.
         self.images: dict[str, dict[int, int]] = {}
+        self._image_sizes: dict[str, Floats] = {}
         # Volume claims in use by row, each as often as pods there use it.
         self.claims: dict[int, Counter[tuple[str, str]]] = {}
         self.volumes = Volumes()
@@ -81,7 +82,7 @@ class Snapshot:
             self.nodes[self.rows[node.name]] = node
             return False
         # All that can be unreadable comes first, so that nothing is half done.
-        amounts = {name: amount_of(name, value) for name, value in node.status.allocatable.items()}
+        amounts = {name: min(amount_of(name, value), TOO_MUCH - 1) for name, value in node.status.allocatable.items()}
         if row is None:
             row = self._new_row(node.name)
             self._set_images(row, None, node)
@@ -174,6 +175,7 @@ class Snapshot:
 
     def _set_images(self, row: int, old: Node | None, new: Node | None) -> None:
         self.layout += 1
+        self._image_sizes.clear()
         for image in old.status.images if old is not None else ():
             for name in image.names:
                 there = self.images.get(name, {})
@@ -264,6 +266,14 @@ class Snapshot:
             row[column] = amount
         return row
 
+    def image_sizes(self, name: str) -> Floats:
+        """The bytes of one of `images` by row; 0 where a node does not have it."""
+        sizes = self._image_sizes.get(name)
+        if sizes is None:
+            sizes = self._image_sizes[name] = np.zeros(len(self.nodes), np.float64)
+            sizes[list(self.images[name])] = list(self.images[name].values())
+        return sizes
+
     def static(self, key: Hashable, compute: Callable[[], V]) -> V:
         """What `compute` says, remembered until a node's labels or taints change or nodes come or go."""
         if key not in self._static:
@@ -309,6 +319,10 @@ class Snapshot:
         result: Ints = sums[topology.ids]
         return result
 
+    def siblings(self, owner: str) -> Counts | None:
+        """Pods of an owner; None when it has none."""
+        return self._tallies.owned(owner)
+
     def owned(self, owner: str) -> Ints | None:
         """Pods of an owner by row; None when it has none."""
         counts = self._tallies.owned(owner)
@@ -321,6 +335,10 @@ class Snapshot:
     def repelling(self, info: PodInfo) -> Mapping[Term, Counts]:
         """Anti-affinity of placed pods that means this pod, with the pods that have it."""
         return self._tallies.repelling(info)
+
+    def pulling(self, info: PodInfo) -> list[tuple[Term, Counts]]:
+        """Preferences of placed pods for or against this pod, with the pods that have them."""
+        return self._tallies.pulling(info)
 
     def below(self, priority: int) -> Ints:
         """What pods of less than a priority ask for, by row and resource."""

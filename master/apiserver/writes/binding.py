@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from kybern.api import errors, resources
+from kybern.api import errors
 from kybern.api.kinds.core import BINDINGS
-from kybern.api.managed_fields import track_update
-from kybern.api.metadata import copy_json
-from kybern.api.schema import load, load_kind
+from kybern.api.schema import load_kind
 from kybern.api.validation import validate
 from kybern.clock import rfc3339
 from master.apiserver.machinery import Machinery
 from master.apiserver.writes import bodies
 from master.apiserver.writes.committing import Committer, Next
-from master.apiserver.writes.creating import manager_of
 from master.apiserver.writes.updating import check_preconditions
 from master.interface import Body, Target, User, WriteOptions, Written
 
@@ -40,17 +37,8 @@ class Binder:
 
         async def transform(old: Document) -> Next:
             check_preconditions(target, binding["metadata"], old["metadata"])
-            new = _bound(target, binding, old, rfc3339(self._machinery.clock.now()))
-            track_update(
-                load(resources.PODS),
-                old,
-                new,
-                manager=manager_of(user, options),
-                api_version=resources.PODS.api_version,
-                subresource="binding",
-                now=self._machinery.clock.now(),
-            )
-            return Next(new)
+            # As in Kubernetes, no manager is recorded for what a binding sets.
+            return Next(_bound(target, binding, old, rfc3339(self._machinery.clock.now())))
 
         committed = await self._committer.change(target, transform, options)
         return Written(committed.document, created=True, warnings=warnings)
@@ -73,12 +61,17 @@ def _bound(target: Target, binding: Document, old: Document, now: str) -> Docume
         raise refuse(f'pod {target.name} is already assigned to node "{spec["nodeName"]}"')
     if spec.get("schedulingGates"):
         raise refuse(f"pod {target.name} has non-empty .spec.schedulingGates")
-    new: Document = copy_json(old)
-    new["spec"]["nodeName"] = binding["target"]["name"]
+    metadata, status = dict(old["metadata"]), dict(old.get("status") or {})
+    new: Document = {
+        **old,
+        "metadata": metadata,
+        "spec": {**spec, "nodeName": binding["target"]["name"]},
+        "status": status,
+    }
     for field in ("labels", "annotations"):
         if binding["metadata"].get(field):
-            new["metadata"].setdefault(field, {}).update(binding["metadata"][field])
-    status = new.setdefault("status", {})
+            metadata[field] = {**metadata.get(field, {}), **binding["metadata"][field]}
+    status.pop("nominatedNodeName", None)
     conditions = [c for c in status.get("conditions") or () if c.get("type") != "PodScheduled"]
     scheduled = {"type": "PodScheduled", "status": "True", "lastTransitionTime": now}
     status["conditions"] = [*conditions, scheduled]

@@ -145,6 +145,13 @@ def allowed(pod: PodInfo, snapshot: Snapshot) -> Mask | None:
     choice = pod.choice
     if choice.any:
         return None
+    if (names := choice.names) is not None:
+        # Each pod of a DaemonSet has its own choice; asking every node about each would be quadratic.
+        mask: Mask = np.zeros(len(snapshot.nodes), np.bool_)
+        for name in names:
+            if name in snapshot.rows and (node := snapshot.nodes[snapshot.rows[name]]) is not None:
+                mask[snapshot.rows[name]] = choice.matches(node.metadata.labels, name)
+        return mask
     return snapshot.where(choice, lambda node: choice.matches(node.metadata.labels, node.name))
 
 
@@ -167,19 +174,16 @@ class ImageLocality:
 
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
         """See ScorePlugin."""
-        present = [there for image in pod.images if (there := snapshot.images.get(_full(image)))]
+        present = [name for image in pod.images if (name := _full(image)) in snapshot.images]
         if not present:
             return None
-        total = np.zeros(len(snapshot.nodes), np.float64)
-        nodes = max(len(snapshot.rows), 1)
-        for there in present:
+        total = np.zeros(len(rows), np.float64)
+        for name in present:
             # So that one node that happens to have an image does not draw all of its pods.
-            spread = len(there) / nodes
-            total[np.fromiter(there, np.int64, len(there))] += spread * np.fromiter(
-                there.values(), np.float64, len(there)
-            )
+            spread = len(snapshot.images[name]) / max(len(snapshot.rows), 1)
+            total += spread * snapshot.image_sizes(name)[rows]
         most = self._MOST * len(pod.images)
-        points: Floats = 100.0 * (np.clip(total[rows], self._LEAST, most) - self._LEAST) / (most - self._LEAST)
+        points: Floats = 100.0 * (np.clip(total, self._LEAST, most) - self._LEAST) / (most - self._LEAST)
         return points
 
 

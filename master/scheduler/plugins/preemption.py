@@ -7,7 +7,7 @@ remembers what it allowed until the budget's status shows it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
@@ -17,12 +17,14 @@ from kybern.api import selectors
 from kybern.api.selectors import Selector
 from master.scheduler.plugins.base import FilterPlugin, Handle, Preemption
 from master.scheduler.plugins.resources import NodeResourcesFit
-from master.scheduler.pods import PodInfo
+from master.scheduler.pods import Matcher, PodInfo
 from master.scheduler.snapshot import Ints, Mask, Snapshot
 from master.scheduler.volumes import Document
 
 # Nodes whose victims are worked out for one decision: those that lack the least.
 _TRIED = 8
+# Further nodes that are tried when none of those will do without breaking a budget.
+_FURTHER = 100
 _LONG_AGO = datetime.min.replace(tzinfo=UTC)
 
 
@@ -86,6 +88,15 @@ class Budgets:
                         broken.add(pod.uid)
         return broken
 
+    def protected(self, snapshot: Snapshot) -> Ints:
+        """By row, the pods whose budget has nothing to spare."""
+        result = np.zeros(len(snapshot.nodes), np.int64)
+        for budget in self._budgets.values():
+            if budget.allowed <= len(budget.taken):
+                matcher = Matcher(frozenset((budget.namespace,)), budget.selector)
+                result += snapshot.count(matcher, live=True).array(len(result))
+        return result
+
     def take(self, pods: Iterable[PodInfo]) -> None:
         """These pods go."""
         for pod in pods:
@@ -118,10 +129,12 @@ class DefaultPreemption:
             rows = self._roomy(pod, snapshot, bound) & possible
             simple = rows & easy if not pod.affinity and (rows & easy).any() else np.zeros_like(rows)
             exact = not simple.any()
-            for row in self._nearest(pod, snapshot, np.flatnonzero(rows if exact else simple)):
+            for tried, row in enumerate(self._candidates(pod, snapshot, np.flatnonzero(rows if exact else simple)), 1):
                 found = self._victims(pod, snapshot, row, filters if exact else None)
                 if found is not None and (best is None or found[0] < best[0]):
                     best = found
+                if tried >= _TRIED and best is not None and not best[0][0]:
+                    break
             if best is not None and not best[0][0]:
                 break  # no budget is broken: a higher bound could only be worse
         return best[1] if best is not None else None
@@ -149,6 +162,13 @@ class DefaultPreemption:
                 left = snapshot.allocatable[:, column] - snapshot.requested[:, column] + below[:, column]
                 result &= left >= amount
         return result
+
+    def _candidates(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Iterator[int]:
+        """The rows that lack the least, then those with the fewest protected pods."""
+        nearest = self._nearest(pod, snapshot, rows)
+        yield from nearest
+        rest = np.setdiff1d(rows, nearest, assume_unique=True)
+        yield from rest[self.budgets.protected(snapshot)[rest].argsort(kind="stable")[:_FURTHER]].tolist()
 
     def _nearest(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> list[int]:
         """Some of the rows: those that lack the smallest part of their CPU and memory."""

@@ -89,18 +89,20 @@ class PodTopologySpread:
             # The more domains, the fewer pods there are in each, and the more one of them means.
             weight = math.log(snapshot.topology(spread.topology).size + 2)
             crowd += weight * snapshot.around(spread.topology, snapshot.count(spread.matcher, live=True))[rows]
+        labelled = _labelled(wished, snapshot)[rows]
+        # Nodes outside every domain come last; nothing is counted there, so they would attract all the pods.
+        crowd[~labelled] = crowd.max() + 1
         return _fewest(crowd)
 
     def _apart(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
         """Nodes with fewer pods of the same owner are better; among these, zones with fewer."""
-        siblings = snapshot.owned(pod.owner) if pod.owner else None
+        siblings = snapshot.siblings(pod.owner) if pod.owner else None
         if siblings is None:
             return None
-        zones = snapshot.topology(_ZONE)
+        zones, on_node = snapshot.topology(_ZONE), siblings.array(len(snapshot.nodes))[rows]
         if zones.size < 2:
-            return _fewest(siblings[rows])
-        sums = np.bincount(zones.ids, weights=siblings, minlength=zones.size + 1)
-        return _fewest(siblings[rows] + (sums / (len(snapshot.rows) + 1))[zones.ids[rows]])
+            return _fewest(on_node) if np.count_nonzero(on_node) else None
+        return _fewest(on_node + (siblings.sums(_ZONE, zones) / (len(snapshot.rows) + 1))[zones.ids[rows]])
 
 
 def _fewest(crowd: Ints | Floats) -> Floats | None:
@@ -195,9 +197,12 @@ class InterPodAffinity:
 
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
         """See ScorePlugin."""
-        if not pod.preferred and not pod.avoided:
+        pulling = snapshot.pulling(pod)
+        if not pod.preferred and not pod.avoided and not pulling:
             return None
         points = np.zeros(len(rows), np.float64)
+        for term, counts in pulling:
+            points += term.weight * snapshot.around(term.topology, counts)[rows]
         for terms, sign in ((pod.preferred, 1), (pod.avoided, -1)):
             for term in terms:
                 points += sign * term.weight * snapshot.around(term.topology, snapshot.count(term.matcher))[rows]

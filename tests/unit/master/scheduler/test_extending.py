@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.clock import run_virtual
+from kybern.client.fake import FakeClient
+from kybern.clock import LoopClock, run_virtual
 from kybern.config.models import SchedulerConfig, SchedulerExtender
 from master.scheduler.extending import ExtenderError, Verdicts
 from master.scheduler.plugins.base import Handle
@@ -18,6 +19,7 @@ from master.scheduler.profile import standard
 from master.scheduler.rebalancing import plan
 from tests.unit.master.scheduler.objects import info, node, snapshot
 from tests.unit.master.scheduler.test_scheduler import Cluster
+from tests.unit.master.scheduler.test_waiting import POD_GROUPS, group
 
 URL = "http://extender.test"
 
@@ -89,8 +91,68 @@ def test_an_extender_that_fails_holds_pods_up_unless_it_may_be_ignored(ignorable
     run_virtual(main())
 
 
+@pytest.mark.parametrize(
+    ("answer", "where"),
+    [
+        ({"Nodes": None, "NodeNames": ["n2"], "FailedNodes": None, "Error": ""}, "n2"),
+        ({"Nodes": {"metadata": {}, "items": [{"metadata": {"name": "n2"}}]}, "NodeNames": None}, "n2"),
+        ({"Nodes": None, "NodeNames": None}, ""),
+        ({"NodeNames": ["n2"], "Error": "out of licences"}, ""),
+        ({"NodeNames": 5}, ""),
+    ],
+)
+def test_answers_as_go_writes_them_and_an_extender_that_binds(answer: Any, where: str) -> None:
+    async def main() -> None:
+        cluster, _ = extended(bind="bind", node_cache_capable=False)
+        bound = []
+
+        async def send(url: str, document: Mapping[str, Any], timeout: float) -> Any:
+            if url.endswith("/bind"):
+                bound.append(document["node"])
+                return {"Error": ""}
+            assert document["nodes"]["items"][0]["status"]["allocatable"]
+            return answer if url.endswith("/filter") else "nonsense"
+
+        cluster.scheduler.verdicts._send = send
+        cluster.node("n1", cpu="64")
+        cluster.node("n2")
+        async with cluster.running():
+            await cluster.pod("a")
+            await asyncio.sleep(1)
+            assert bound == ([where] if where else [])
+            assert not cluster.where("a")
+            assert where or URL in cluster.condition("a")["message"]
+
+    run_virtual(main())
+
+
+def test_extenders_have_their_say_in_gangs_and_preemption() -> None:
+    async def main() -> None:
+        cluster, _ = extended()
+        cluster.node("n1", cpu="3")
+        cluster.node("n2", cpu="3")
+        cluster.client.put(POD_GROUPS, group("train", 3))
+        for name in "abc":
+            await cluster.pod(name, requests={"cpu": "1"}, schedulingGroup={"podGroupName": "train"})
+        async with cluster.running():
+            await asyncio.sleep(5)
+            assert [cluster.where(name) for name in "abc"] == ["n2"] * 3
+            await cluster.pod("filler", requests={"cpu": "3"}, nodeName="n1")
+            await cluster.pod("urgent", requests={"cpu": "1"}, priority=10)
+            await asyncio.sleep(5)
+            assert cluster.scheduler.snapshot.node_of(cluster.client.all(resources.PODS)[-1]["metadata"]["uid"]) == "n2"
+
+    run_virtual(main())
+
+
+def test_a_cordon_moves_nothing() -> None:
+    on = snapshot(node("n1", unschedulable=True), node("n2"))
+    on.place(info("owned", owner="rs"), "n1")
+    assert not plan(on, lambda _: standard())
+
+
 def test_nobody_is_asked_without_extenders() -> None:
-    assert not Verdicts(()).concerns_pod(info("p"))
+    assert not Verdicts((), FakeClient(LoopClock())).concerns_pod(info("p"))
 
 
 def test_pods_move_from_full_nodes_and_from_those_they_may_not_be_on() -> None:

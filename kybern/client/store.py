@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
+from kybern.struct import Frozen
+
 
 @dataclass(frozen=True, slots=True)
 class KeyValue:
@@ -33,8 +35,7 @@ class Target(Enum):
     VALUE = "value"
 
 
-@dataclass(frozen=True, slots=True)
-class Compare:
+class Compare(Frozen):
     """Holds when the key's `target` equals `expected`; a key that is absent has version and revisions 0."""
 
     key: bytes
@@ -42,8 +43,7 @@ class Compare:
     expected: int | bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Put:
+class Put(Frozen):
     """Set a key; the key is deleted when `lease` (0: none) ends."""
 
     key: bytes
@@ -51,15 +51,13 @@ class Put:
     lease: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(Frozen):
     """Delete a key; nothing happens when it is absent."""
 
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Get:
+class Get(Frozen):
     """Read a key as of the transaction."""
 
     key: bytes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from typing import Any
 
 from kybern.api import errors, quantity, resources
@@ -12,6 +13,7 @@ from kybern.api.kinds.scheduling import PRIORITY_CLASSES, RUNTIME_CLASSES
 from kybern.api.kinds.storage import IS_DEFAULT, STORAGE_CLASSES
 from kybern.api.resources import Resource
 from master.admission.request import Admission, Verb
+from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 
 Document = dict[str, Any]
@@ -54,8 +56,14 @@ class Priorities:
 
     def _default(self) -> Document:
         """Of several defaults the lowest counts, as in Kubernetes."""
-        marked = [d for e in self._lookup.all(PRIORITY_CLASSES) if (d := e.document()).get("globalDefault")]
+        marked = [e.document() for e in self._lookup.all(PRIORITY_CLASSES) if _is_global_default(e)]
         return min(marked, key=lambda d: int(d.get("value", 0)), default={})
+
+
+# Every new pod asks, and an entry never changes.
+@lru_cache(maxsize=256)
+def _is_global_default(entry: Entry) -> bool:
+    return bool(entry.document().get("globalDefault"))
 
 
 class Runtimes:

@@ -58,6 +58,9 @@ class Limits:
         new = request.verb is Verb.CREATE and not request.subresource
         if document is None or not (new or request.subresource == "resize"):
             return
+        items = list(_items(self._lookup, request.namespace))
+        if not items:
+            return
         if request.resource == resources.PODS:
             containers = [(c.get("resources") or {}) for c in (document.get("spec") or {}).get("containers") or ()]
             subjects = {"Container": containers, "Pod": [_sum(containers)]}
@@ -67,7 +70,7 @@ class Limits:
             return
         wrong = [
             text
-            for item in _items(self._lookup, request.namespace)
+            for item in items
             for subject in subjects.get(item.get("type", ""), ())
             for text in _compare(item, subject)
         ]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from kybern.api import errors, resources
 from kybern.api.errors import Cause
 from master.admission.request import Admission, Verb
@@ -48,6 +50,8 @@ class NamespaceLifecycle:
         return error
 
 
+# Every create asks, and an entry never changes.
+@lru_cache(maxsize=256)
 def _terminating(namespace: Entry) -> bool:
     document = namespace.document()
     phase = (document.get("status") or {}).get("phase")

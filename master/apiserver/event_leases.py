@@ -37,7 +37,7 @@ class EventLeases:
         number = math.floor(self._clock.monotonic() / self._slot)
         async with self._lock:
             if number != self._number:
-                async with store_errors():
+                with store_errors():
                     self._lease = await self._store.lease_grant(math.ceil(self._ttl + self._slot))
                 self._number = number
             return self._lease

@@ -323,11 +323,6 @@ class Snapshot:
         """Pods of an owner; None when it has none."""
         return self._tallies.owned(owner)
 
-    def owned(self, owner: str) -> Ints | None:
-        """Pods of an owner by row; None when it has none."""
-        counts = self._tallies.owned(owner)
-        return None if counts is None else counts.array(len(self.nodes))
-
     def count(self, matcher: Matcher, *, live: bool = False) -> Counts:
         """Pods that a matcher means; with `live` without those that are being deleted."""
         return self._tallies.count(matcher, live=live)

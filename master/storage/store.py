@@ -6,8 +6,8 @@ namespace, the leader's fence, and the claims on shared values that it makes and
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from kybern.api import errors
@@ -69,8 +69,8 @@ class LeaseEndedError(Exception):
     """A write with a lease was refused; as likely as not because the lease has ended."""
 
 
-@asynccontextmanager
-async def store_errors() -> AsyncIterator[None]:
+@contextmanager
+def store_errors() -> Iterator[None]:
     """Turns the store's absence into 503, and its refusals into 500."""
     try:
         yield
@@ -88,19 +88,19 @@ class Storage:
 
     async def revision(self) -> int:
         """The store's revision as of now; callers that wait at the same time share one question."""
-        async with store_errors():
+        with store_errors():
             return await self.store.revision()
 
     async def read(self, resource: Resource, namespace: str, name: str) -> Entry | None:
         """An object as of now."""
-        async with store_errors():
+        with store_errors():
             found = await self.store.range(keys.object_key(resource, namespace, name))
         return from_store(found.items[0], namespace, name) if found.items else None
 
     async def range(self, start: bytes, end: bytes, *, limit: int = 0, revision: int = 0) -> RangeResult:
         """Keys in order; StatusError 410 when the revision is no longer kept."""
         try:
-            async with store_errors():
+            with store_errors():
                 return await self.store.range(start, end, limit=limit, revision=revision)
         except Compacted as error:
             raise errors.expired(
@@ -118,7 +118,7 @@ class Storage:
         compares += [Compare(key, Target.MOD_REVISION, revision) for key, revision in change.guards]
         if change.fence is not None:
             compares.append(Compare(keys.fence_key(change.fence), Target.MOD_REVISION, change.fence.revision))
-        async with store_errors():
+        with store_errors():
             try:
                 result = await self.store.txn(compares, _operations(change), _questions(change))
             except StoreRefused as error:

@@ -30,7 +30,8 @@ class NodeUnschedulable:
 
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
         """See FilterPlugin."""
-        if not snapshot.unschedulable.any() or tolerated(Taint(UNSCHEDULABLE, "", "NoSchedule"), pod.tolerations):
+        cordoned = snapshot.static("cordoned", snapshot.unschedulable.any)
+        if not cordoned or tolerated(Taint(UNSCHEDULABLE, "", "NoSchedule"), pod.tolerations):
             return None
         return ~snapshot.unschedulable
 

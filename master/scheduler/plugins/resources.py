@@ -26,6 +26,10 @@ class Shares:
         return self._answer
 
     def _share(self, column: int, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats:
+        if len(rows) == 1:
+            # The node that took the previous pod. For one number, Python's arithmetic is several times faster.
+            at = rows.item(), column
+            return np.array([min((snapshot.usual.item(at) + pod.usual[column]) * snapshot.share.item(at), 1.0)])
         result: Floats = (snapshot.usual[:, column][rows] + pod.usual[column]) * snapshot.share[:, column][rows]
         return np.minimum(result, 1.0, out=result)
 
@@ -54,7 +58,14 @@ class NodeResourcesFit:
 
     def at(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Mask:
         """As `filter`, for some rows."""
-        return self._fits(pod, snapshot, rows)
+        if len(rows) != 1:
+            return self._fits(pod, snapshot, rows)
+        # As in `Shares`.
+        for name, amount in pod.requests.items():
+            at = rows.item(), snapshot.column(name)
+            if amount and snapshot.requested.item(at) + amount > snapshot.allocatable.item(at):
+                return np.array([False])
+        return np.array([True])
 
     def _fits(self, pod: PodInfo, snapshot: Snapshot, rows: Ints | slice) -> Mask:
         result: Mask | None = None

@@ -101,13 +101,14 @@ class PodTopologySpread:
             return None
         zones, on_node = snapshot.topology(_ZONE), siblings.array(len(snapshot.nodes))[rows]
         if zones.size < 2:
-            return _fewest(on_node) if np.count_nonzero(on_node) else None
+            return _fewest(on_node)
         return _fewest(on_node + (siblings.sums(_ZONE, zones) / (len(snapshot.rows) + 1))[zones.ids[rows]])
 
 
 def _fewest(crowd: Ints | Floats) -> Floats | None:
     """Points for the places with the fewest; None when all are the same."""
-    most, least = crowd.max(), crowd.min()
+    most = crowd.max()
+    least = crowd.min() if most else most
     return (most - crowd) * (100.0 / (most - least)) if most > least else None
 
 

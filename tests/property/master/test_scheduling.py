@@ -60,7 +60,8 @@ def test_the_arrays_say_what_is_there(script: list[tuple[str, object, object]]) 
                 snapshot.count(MATCHER)
     assert set(snapshot.rows) == set(nodes)
     assert int(np.count_nonzero(snapshot.valid)) == len(nodes)
-    counted, owners = snapshot.count(MATCHER).array(len(snapshot.nodes)), [snapshot.owned(f"rs{n}") for n in range(3)]
+    counted = snapshot.count(MATCHER).array(len(snapshot.nodes))
+    owners = [c.array(len(snapshot.nodes)) if (c := snapshot.siblings(f"rs{n}")) else None for n in range(3)]
     for name, row in snapshot.rows.items():
         there = [number for number, at in placed.items() if at == name]
         assert snapshot.allocatable[row, 0] == 1000 * nodes[name]

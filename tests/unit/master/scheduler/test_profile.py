@@ -235,8 +235,9 @@ def test_pods_of_one_owner_are_spread_over_nodes() -> None:
         choice = profile.decide(pod, on)
         assert isinstance(choice, str)
         on.place(pod, choice)
-    assert on.owned("rs") is not None
-    assert sorted(on.owned("rs")[list(on.rows.values())]) == [2, 2, 2, 2]  # type: ignore[index]
+    siblings = on.siblings("rs")
+    assert siblings is not None
+    assert sorted(siblings.rows.values()) == [2, 2, 2, 2]
 
 
 def test_the_emptier_and_the_more_balanced_node_win() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any
 
@@ -16,7 +16,7 @@ from kybern.api.metadata import qos_class
 
 Usage = dict[str, Decimal]
 
-_ONE = Decimal(1)
+_ZERO, _ONE = Decimal(0), Decimal(1)
 _CLASS = "storageclass.storage.k8s.io"
 # Kinds that older quotas count by their plain name.
 _PLAIN = frozenset({
@@ -53,21 +53,55 @@ def usage_of(resource: Resource, document: Mapping[str, Any]) -> Usage:
 
 
 def _amounts(spec: Mapping[str, Any]) -> Usage:
-    """Requests and limits of a pod: its containers together, or its largest init container if that is more."""
+    """Requests and limits of a pod: the most that runs at once, or what it states as a whole, plus its overhead."""
     used: Usage = {}
     for field in ("requests", "limits"):
-        together: Usage = {}
-        for container in spec.get("containers") or ():
-            for name, amount in ((container.get("resources") or {}).get(field) or {}).items():
-                together[name] = together.get(name, Decimal(0)) + quantity.of(amount)
+        sidecars: Usage = {}
+        peaks: list[Usage] = []
         for container in spec.get("initContainers") or ():
-            for name, amount in ((container.get("resources") or {}).get(field) or {}).items():
-                together[name] = max(together.get(name, Decimal(0)), quantity.of(amount))
-        for name, value in together.items():
+            peaks.append(_sum(sidecars, _stated(container, field)))
+            if container.get("restartPolicy") == "Always":
+                sidecars = peaks[-1]
+        peaks.append(_sum(sidecars, *(_stated(c, field) for c in spec.get("containers") or ())))
+        most = {name: max(p.get(name, _ZERO) for p in peaks) for name in _sum(*peaks)} | _stated(spec, field)
+        overhead = {
+            n: quantity.of(v) for n, v in (spec.get("overhead") or {}).items() if field == "requests" or n in most
+        }
+        for name, value in _sum(most, overhead).items():
             used[f"{field}.{name}"] = value
-            if field == "requests" and name in ("cpu", "memory", "ephemeral-storage"):
+            if field == "requests" and (
+                name in ("cpu", "memory", "ephemeral-storage") or name.startswith("hugepages-")
+            ):
                 used[name] = value
     return used
+
+
+def _stated(part: Mapping[str, Any], field: str) -> Usage:
+    return {name: quantity.of(amount) for name, amount in ((part.get("resources") or {}).get(field) or {}).items()}
+
+
+def _sum(*parts: Usage) -> Usage:
+    total: Usage = {}
+    for part in parts:
+        for name, amount in part.items():
+            total[name] = total.get(name, _ZERO) + amount
+    return total
+
+
+def unstated(hard: Iterable[str], spec: Mapping[str, Any]) -> dict[str, list[str]]:
+    """For each limit on CPU or memory, the containers of a pod that would escape it by stating no amount."""
+    containers = (*(spec.get("initContainers") or ()), *(spec.get("containers") or ()))
+    result = {}
+    for key in sorted(hard):
+        field, _, name = (key if "." in key else f"requests.{key}").partition(".")
+        if name in ("cpu", "memory") and name not in _stated(spec, field):
+            result[key] = sorted(c["name"] for c in containers if name not in _stated(c, field))
+    return {key: names for key, names in result.items() if names}
+
+
+def shown(amount: Decimal, limit: object) -> str:
+    """An amount as a quantity, in binary units if its limit is."""
+    return quantity.canonical(f"{amount / 1024:f}Ki" if str(limit).endswith("i") else str(amount))
 
 
 def counted(quota: Mapping[str, Any], resource: Resource, document: Mapping[str, Any]) -> bool:
@@ -93,5 +127,11 @@ def _in_scope(scope: Mapping[str, Any], spec: Mapping[str, Any]) -> bool:
             name = spec.get("priorityClassName") or ""
             (requirement,) = selectors.from_expressions([{**scope, "key": "name"}])
             return requirement.matches({"name": name} if name else {})
-        case _:
-            return False
+        case other:
+            return other == "CrossNamespacePodAffinity" and _crosses_namespaces(spec.get("affinity") or {})
+
+
+def _crosses_namespaces(affinity: Mapping[str, Any]) -> bool:
+    lists = (terms for kind in ("podAffinity", "podAntiAffinity") for terms in (affinity.get(kind) or {}).values())
+    terms = (entry.get("podAffinityTerm", entry) for entries in lists for entry in entries)
+    return any(term.get("namespaces") or "namespaceSelector" in term for term in terms)

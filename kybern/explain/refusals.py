@@ -36,6 +36,11 @@ def _quota(case: _Case) -> Finding:
     )  # fmt: skip
 
 
+def _unstated(case: _Case) -> Finding:
+    cause = f"The quota {case['name']} of namespace {case.where.namespace} requires {case['missing']}."
+    return Finding("QuotaNeedsAmounts", cause, edit(case.where, "Set these resources on each container"))
+
+
 def _range(case: _Case) -> Finding:
     cause = f"A LimitRange of namespace {case.where.namespace} forbids it: {case['rule']}."
     return Finding("LimitRange", cause, edit(case.where, "Ask for an amount within the range"))
@@ -93,6 +98,7 @@ _CASES: tuple[tuple[str, Callable[[_Case], Finding]], ...] = (
         r"exceeded quota: (?P<name>[^,]+), requested: (?P<requested>.*), used: (?P<used>.*), limited: (?P<limited>.*)",
         _quota,
     ),
+    (r"failed quota: (?P<name>[^:]+): must specify (?P<missing>.*)", _unstated),
     (r"(?P<rule>(?:maximum|minimum) .* usage per .*|.*(?:max|min) limit to request ratio per .*)", _range),
     (r'violates PodSecurity "(?P<level>[^"]*)": (?P<rules>.*)', _security),
     (r"no PriorityClass with name (?P<name>\S+) was found", _priority),

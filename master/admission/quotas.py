@@ -6,14 +6,16 @@ What a write that failed afterwards was charged, the quota controller gives back
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any
+from weakref import WeakValueDictionary
 
-from kybern.api import errors, quantity
+from kybern.api import errors, quantity, resources
 from kybern.api.kinds.core_limits import RESOURCE_QUOTAS
 from kybern.api.metadata import encode
-from kybern.api.usage import Usage, counted, usage_of
+from kybern.api.usage import Usage, counted, shown, unstated, usage_of
 from master.admission.request import Admission, Verb
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
@@ -28,6 +30,8 @@ class Quotas:
     def __init__(self, lookup: Lookup, storage: Storage) -> None:
         self._lookup = lookup
         self._storage = storage
+        # By quota. Without taking turns, most of a burst of creates would lose the compare-and-swap every time.
+        self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
 
     async def admit(self, request: Admission) -> None:
         """Charge every quota of the namespace that counts the object.
@@ -46,18 +50,23 @@ class Quotas:
             more = {k: v - before.get(k, Decimal(0)) for k, v in more.items()}
         more = {k: v for k, v in more.items() if v > 0}
         for entry in quotas if more else ():
-            await self._charge(request, entry, more)
+            spec = entry.document().get("spec") or {}
+            if not counted(spec, request.resource, request.document):
+                continue
+            hard = spec.get("hard") or {}
+            _check_stated(request, entry.name, hard)
+            if more.keys() & hard.keys():
+                async with self._turns.setdefault(entry.key, asyncio.Lock()):
+                    await self._charge(request, entry, more)
 
     async def _charge(self, request: Admission, entry: Entry, more: Usage) -> None:
-        current: Entry | None = entry
+        current = self._lookup.cached(RESOURCE_QUOTAS, entry.namespace, entry.name)
         for _ in range(_ATTEMPTS):
             if current is None:
                 return
             quota = current.document()
             spec = quota.get("spec") or {}
             hard = spec.get("hard") or {}
-            if not counted(spec, request.resource, request.document or {}):
-                return
             asked = {k: v for k, v in more.items() if k in hard}
             if not asked:
                 return
@@ -67,7 +76,7 @@ class Quotas:
             if request.dry_run:
                 return
             for name, amount in asked.items():
-                used[name] = quantity.canonical(str(quantity.of(used.get(name)) + amount))
+                used[name] = shown(quantity.of(used.get(name)) + amount, hard[name])
             status["used"], status["hard"] = used, hard
             outcome = await self._storage.commit(Change(current.key, current.revision, encode(quota)))
             if outcome.done:
@@ -76,15 +85,22 @@ class Quotas:
         raise errors.conflict("resourcequotas", "", entry.name, "it changes all the time")
 
 
+def _check_stated(request: Admission, name: str, hard: Mapping[str, Any]) -> None:
+    new_pod = request.resource == resources.PODS and request.verb is Verb.CREATE
+    if new_pod and (missing := unstated(hard, (request.document or {}).get("spec") or {})):
+        listed = "; ".join(f"{key} for: {','.join(containers)}" for key, containers in missing.items())
+        raise errors.forbidden("pods", "", request.name, f"failed quota: {name}: must specify {listed}")
+
+
 def _check(request: Admission, name: str, hard: Mapping[str, Any], used: Mapping[str, Any], asked: Usage) -> None:
     over = [k for k, v in asked.items() if quantity.of(used.get(k)) + v > quantity.of(hard[k])]
     if not over:
         return
-    shown = sorted(over)
+    over.sort()
     parts = (
-        ",".join(f"{k}={quantity.canonical(str(asked[k]))}" for k in shown),
-        ",".join(f"{k}={used.get(k, 0)}" for k in shown),
-        ",".join(f"{k}={hard[k]}" for k in shown),
+        ",".join(f"{k}={shown(asked[k], hard[k])}" for k in over),
+        ",".join(f"{k}={used.get(k, 0)}" for k in over),
+        ",".join(f"{k}={hard[k]}" for k in over),
     )
     text = f"exceeded quota: {name}, requested: {parts[0]}, used: {parts[1]}, limited: {parts[2]}"
     raise errors.forbidden(request.resource.plural, request.resource.group, request.name, text)

@@ -6,13 +6,17 @@ from typing import Any
 
 import msgspec
 
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.api.kinds.core_volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.resources import PODS
-from kybern.api.types import Pod
+from kybern.api.types import Object, Pod
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
+from kybern.client.events import WARNING
+from kybern.client.kinds import Kind
 from kybern.key import Key
+
+_CLAIM = "ephemeral-claim"
 
 
 def claims_of(document: dict[str, Any], owner: dict[str, Any]) -> list[dict[str, Any]]:
@@ -36,6 +40,9 @@ class EphemeralClaimController(Controller):
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
         self._pods = self.watch(kinds.PODS, _keys, facts=lambda p: (p.uid, p.deleting))
+        self._pods.index(_CLAIM, _claim_keys)
+        # An earlier pod of the same name may have left its claim, which is about to be collected.
+        self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Object), self._users, facts=lambda c: c.uid)
 
     async def reconcile(self, key: Key) -> float | None:
         """Make the claims that are not there."""
@@ -45,12 +52,29 @@ class EphemeralClaimController(Controller):
         # The view has no templates.
         document = msgspec.json.decode(await self.client.get(PODS, pod.name, pod.namespace))
         for claim in claims_of(document, pod.owner_reference()):
-            try:
-                await self.client.create(PERSISTENT_VOLUME_CLAIMS, claim, pod.namespace)
-            except StatusError as error:
-                if error.reason != Reason.ALREADY_EXISTS:
-                    raise
+            name = claim["metadata"]["name"]
+            present = self._claims.get(Key(pod.namespace, name))
+            if present is None:
+                await self._create(pod, claim)
+            elif present.controller is None or present.controller.uid != pod.uid:
+                self.events.record(pod, "FailedBinding", f"Claim {name} was not created for this pod", type=WARNING)
         return None
+
+    async def _create(self, pod: Pod, claim: dict[str, Any]) -> None:
+        try:
+            await self.client.create(PERSISTENT_VOLUME_CLAIMS, claim, pod.namespace)
+        except StatusError as error:
+            self.events.record(
+                pod, "FailedBinding", f"Error creating an ephemeral volume's claim: {error}", type=WARNING
+            )
+            raise
+
+    def _users(self, claim: Object) -> list[Key]:
+        return [pod.key for pod in self._pods.indexed(_CLAIM, str(claim.key))]
+
+
+def _claim_keys(pod: Pod) -> list[str]:
+    return [f"{pod.key}-{v.name}" for v in pod.spec.volumes if v.ephemeral is not None]
 
 
 def _keys(pod: Pod) -> list[Key]:

@@ -20,7 +20,7 @@ from master.scheduler.plugins import base
 from master.scheduler.plugins.base import Change, Handle, Preemption
 from master.scheduler.plugins.nodes import ImageLocality, NodeAffinity, NodeUnschedulable, TaintToleration
 from master.scheduler.plugins.preemption import Budgets, DefaultPreemption
-from master.scheduler.plugins.queueing import DefaultBinder, PrioritySort, SchedulingGates
+from master.scheduler.plugins.queueing import DefaultBinder, DynamicResources, PrioritySort, SchedulingGates
 from master.scheduler.plugins.resources import NodePorts, NodeResourcesBalancedAllocation, NodeResourcesFit, Shares
 from master.scheduler.plugins.topology import InterPodAffinity, PodTopologySpread
 from master.scheduler.plugins.volumes import NodeVolumeLimits, VolumeBinding, VolumeRestrictions
@@ -63,6 +63,7 @@ Maker = Callable[[Handle, Shared], Any]
 TABLE: Mapping[str, Maker] = {
     "PrioritySort": lambda handle, _: PrioritySort(handle),
     "SchedulingGates": lambda handle, _: SchedulingGates(handle),
+    "DynamicResources": lambda handle, _: DynamicResources(handle),
     "NodeUnschedulable": lambda handle, _: NodeUnschedulable(handle),
     "TaintToleration": lambda handle, _: TaintToleration(handle),
     "NodeAffinity": lambda handle, _: NodeAffinity(handle),

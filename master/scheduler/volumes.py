@@ -81,12 +81,15 @@ class Volumes:
         waiting: list[Need] = []
         alone: list[ClaimKey] = []
         drivers: dict[str, set[str]] = {}
+        ephemeral = {f"{info.pod.name}-{v.name}" for v in info.pod.spec.volumes if v.ephemeral is not None}
         for name in info.claims:
             claim = self.claims.get((info.namespace, name))
             if claim is None:
                 return Needs(f'persistentvolumeclaim "{name}" not found')
             if claim.deleting:
                 return Needs(f'persistentvolumeclaim "{name}" is being deleted')
+            if name in ephemeral and (claim.controller is None or claim.controller.uid != info.uid):
+                return Needs(f'persistentvolumeclaim "{name}" was not created for this pod')
             if "ReadWriteOncePod" in (claim.spec.get("accessModes") or ()):
                 alone.append((info.namespace, name))
             volume_name = claim.spec.get("volumeName")

@@ -556,6 +556,7 @@ class PodSpec(View):
     scheduler_name: str = "default-scheduler"
     scheduling_gates: tuple[SchedulingGate, ...] = ()
     scheduling_group: SchedulingGroup | None = None
+    resource_claims: tuple[dict[str, Any], ...] = ()
     priority: int = 0
     # `Never`: it takes no other pod's place.
     preemption_policy: str = "PreemptLowerPriority"

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from itertools import pairwise
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -12,6 +14,7 @@ from kybern.api.validation.field import (
     IMMUTABLE,
     Causes,
     forbidden,
+    in_range,
     invalid,
     non_negative,
     not_supported,
@@ -55,14 +58,11 @@ def _job_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
         detail = f"must be less than or equal to {_MOST_INDEXED} when completion mode is Indexed"
         out.append(invalid(f"{path}.parallelism", spec["parallelism"], detail))
     if not indexed:
-        for field in ("backoffLimitPerIndex", "maxFailedIndexes"):
+        for field in ("backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"):
             if spec.get(field) is not None:
                 out.append(invalid(f"{path}.{field}", spec[field], "requires indexed completion mode"))
-    for index, rule in enumerate((spec.get("podFailurePolicy") or {}).get("rules") or ()):
-        at = f"{path}.podFailurePolicy.rules[{index}]"
-        one_of(f"{at}.action", rule.get("action"), _ACTIONS, out)
-        if bool(rule.get("onExitCodes")) == bool(rule.get("onPodConditions")):
-            out.append(invalid(at, dict(rule), "specifying one of OnExitCodes and OnPodConditions is required"))
+    _failure_policy(spec, path, out)
+    _success_policy(spec, path, out)
     template = spec.get("template")
     if not template:
         out.append(required(f"{path}.template"))
@@ -76,13 +76,63 @@ def _job_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
         out.append(invalid(f"{path}.template.spec.restartPolicy", policy, detail))
 
 
+def _failure_policy(spec: Mapping[str, Any], path: str, out: Causes) -> None:
+    per_index, policy = spec.get("backoffLimitPerIndex") is not None, spec.get("podFailurePolicy")
+    if spec.get("maxFailedIndexes") is not None and not per_index:
+        out.append(required(f"{path}.backoffLimitPerIndex", "when maxFailedIndexes is specified"))
+    if policy and spec.get("podReplacementPolicy") == "TerminatingOrFailed":
+        out.append(not_supported(f"{path}.podReplacementPolicy", "TerminatingOrFailed", ["Failed"]))
+    pod = (spec.get("template") or {}).get("spec") or {}
+    names = {c.get("name") for field in ("containers", "initContainers") for c in pod.get(field) or ()}
+    for index, rule in enumerate((policy or {}).get("rules") or ()):
+        at, codes = f"{path}.podFailurePolicy.rules[{index}]", rule.get("onExitCodes")
+        one_of(f"{at}.action", rule.get("action"), _ACTIONS, out)
+        if rule.get("action") == "FailIndex" and not per_index:
+            out.append(invalid(f"{at}.action", "FailIndex", "requires backoffLimitPerIndex"))
+        if bool(codes) == bool(rule.get("onPodConditions")):
+            out.append(invalid(at, dict(rule), "specifying one of OnExitCodes and OnPodConditions is required"))
+        if not codes:
+            continue
+        one_of(f"{at}.onExitCodes.operator", codes.get("operator"), frozenset({"In", "NotIn"}), out)
+        if "containerName" in codes and codes["containerName"] not in names:
+            out.append(
+                invalid(f"{at}.onExitCodes.containerName", codes["containerName"], "the template has no such container")
+            )
+        if not codes.get("values"):
+            out.append(required(f"{at}.onExitCodes.values"))
+        elif codes.get("operator") == "In" and 0 in codes["values"]:
+            out.append(invalid(f"{at}.onExitCodes.values", 0, "must not be 0 for the In operator"))
+
+
+def _success_policy(spec: Mapping[str, Any], path: str, out: Causes) -> None:
+    total = spec.get("completions") or 0
+    for index, rule in enumerate((spec.get("successPolicy") or {}).get("rules") or ()):
+        at, text = f"{path}.successPolicy.rules[{index}]", rule.get("succeededIndexes")
+        if text is None and "succeededCount" not in rule:
+            out.append(required(at, "one of succeededCount and succeededIndexes must be specified"))
+        in_range(f"{at}.succeededCount", rule.get("succeededCount", 0), 0, total, out)
+        if text and not _are_indexes(text, total):
+            detail = f"must be increasing indexes below {total}, such as 0,2-4"
+            out.append(invalid(f"{at}.succeededIndexes", text, detail))
+
+
+def _are_indexes(text: str, below: int) -> bool:
+    if not all(re.fullmatch(r"[0-9]{1,10}(-[0-9]{1,10})?", part) for part in text.split(",")):
+        return False
+    return all(a < b for a, b in pairwise([*map(int, re.split("[,-]", text)), below]))
+
+
+_FIXED = (
+    "completions", "selector", "template", "completionMode", "podFailurePolicy", "backoffLimitPerIndex",
+    "successPolicy", "managedBy",
+)  # fmt: skip
 _SCHEDULING = ("nodeSelector", "tolerations", "schedulingGates", "affinity")
 
 
 def job_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
     """Complain about a change of what a Job's pods were made from; where they run may change while it is suspended."""
     now, then = new.get("spec") or {}, old.get("spec") or {}
-    for field in ("completions", "selector", "template", "completionMode", "podFailurePolicy", "backoffLimitPerIndex"):
+    for field in _FIXED:
         before, after = then.get(field), now.get(field)
         if field == "template" and then.get("suspend"):
             before, after = _but_scheduling(before), _but_scheduling(after)

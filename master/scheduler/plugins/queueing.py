@@ -38,6 +38,21 @@ class SchedulingGates:
         return "SchedulingGated", f"Scheduling is blocked due to non-empty scheduling gates: {[g.name for g in gates]}"
 
 
+class DynamicResources:
+    """Holds back pods with ResourceClaims. Nodes cannot prepare such devices, so the pod would run without them."""
+
+    name = "DynamicResources"
+
+    def __init__(self, handle: Handle) -> None:
+        pass
+
+    def hold(self, pod: PodInfo) -> tuple[str, str] | None:
+        """See PreEnqueuePlugin."""
+        if not pod.pod.spec.resource_claims:
+            return None
+        return "Unschedulable", "spec.resourceClaims: dynamic resource allocation is not supported"
+
+
 class DefaultBinder:
     """Binds through the API's own subresource."""
 

@@ -69,8 +69,7 @@ def test_a_budget_holds_while_its_status_is_stale() -> None:
     run_virtual(main())
 
 
-@pytest.mark.parametrize("scalable", [True, False])
-def test_a_budget_goes_by_the_scale_of_a_custom_owner(scalable: bool) -> None:
+async def define_herds(world: ServedWorld, *, scalable: bool = False) -> Resource:
     scale = {"scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}}
     version = {
         "name": "v1", "served": True, "storage": True, "subresources": scale if scalable else {},
@@ -82,16 +81,20 @@ def test_a_budget_goes_by_the_scale_of_a_custom_owner(scalable: bool) -> None:
         "names": {"kind": "Herd", "plural": "herds"},
         "versions": [version],
     }
+    await world.client.create(kind("CustomResourceDefinition"), {"metadata": {"name": "herds.a.test"}, "spec": spec})
+    await asyncio.sleep(5)
+    return Resource("a.test", "v1", "Herd", "herds")
+
+
+@pytest.mark.parametrize("scalable", [True, False])
+def test_a_budget_goes_by_the_scale_of_a_custom_owner(scalable: bool) -> None:
     herd = {"apiVersion": "a.test/v1", "kind": "Herd"}
 
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
-            await world.client.create(
-                kind("CustomResourceDefinition"), {"metadata": {"name": "herds.a.test"}, "spec": spec}
-            )
-            await asyncio.sleep(5)
+            herds = await define_herds(world, scalable=scalable)
             document = {**herd, "metadata": {"name": "h"}, "spec": {"replicas": 3}}
-            made = json.loads(await world.client.create(Resource("a.test", "v1", "Herd", "herds"), document, NAMESPACE))
+            made = json.loads(await world.client.create(herds, document, NAMESPACE))
             owner = {**herd, "name": "h", "uid": made["metadata"]["uid"], "controller": True}
             await protect(world)
             for name in "abc":

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
+from kybern.api.errors import StatusError
 from kybern.client.interface import Propagation
 from kybern.clock import run_virtual
 from tests.integration.control.served import ServedWorld, serving
@@ -187,5 +188,41 @@ def test_a_deleted_pod_that_never_had_a_node_is_replaced() -> None:
             await world.until(lambda: bool(world.pods()))
             await world.client.delete(resources.PODS, world.pods()[0]["metadata"]["name"], NAMESPACE)
             await world.until(lambda: status(world).get("failed") == 1 and bool(world.pods()))
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize(
+    ("spec", "field"),
+    [
+        ({"maxFailedIndexes": 1}, "backoffLimitPerIndex: Required"),
+        ({"successPolicy": {"rules": [{"succeededIndexes": "1-3"}]}}, "increasing indexes below 3"),
+        ({"successPolicy": {"rules": [{"succeededCount": 4}]}}, "succeededCount"),
+        (
+            {"podFailurePolicy": {"rules": [{"action": "FailJob", "onExitCodes": {"operator": "in", "values": [1]}}]}},
+            "operator",
+        ),
+    ],
+)
+def test_policies_that_cannot_work_are_refused(spec: dict[str, Any], field: str) -> None:
+    async def main() -> None:
+        async with serving(nodes=0) as world:
+            with pytest.raises(StatusError, match=field):
+                await create(world, 3, **spec)
+
+    run_virtual(main())
+
+
+def test_suspension_deadline_and_time_to_live() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, 2, activeDeadlineSeconds=10, ttlSecondsAfterFinished=5)
+            await world.client.patch(JOBS, "job", {"spec": {"suspend": True}}, NAMESPACE)
+            await asyncio.sleep(15)
+            assert (outcome(world), world.pods()) == ({"Suspended": "JobSuspended"}, [])
+            await world.client.patch(JOBS, "job", {"spec": {"suspend": False}}, NAMESPACE)
+            assert await world.until(lambda: outcome(world).get("Failed") == "DeadlineExceeded") > 9
+            assert status(world)["failed"] == 2
+            assert await world.until(lambda: not world.client.all(JOBS)) > 3
 
     run_virtual(main())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -11,9 +12,12 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds.core_limits import RESOURCE_QUOTAS
 from kybern.api.kinds.kind import Resource
 from kybern.clock import run_virtual
+from kybern.explain.answer import Ref
+from kybern.explain.refusals import refused
 from tests.integration.control.served import ServedWorld, serving
+from tests.integration.control.test_evictions import define_herds
 from tests.integration.control.test_workloads import kind
-from tests.unit.master.cluster import NAMESPACE
+from tests.unit.master.cluster import NAMESPACE, deployment
 
 LABELS = {"app": "web"}
 TEMPLATE = {"metadata": {"labels": LABELS}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
@@ -90,5 +94,49 @@ def test_scopes_tell_pods_apart() -> None:
             await world.until(lambda: counts() == "1111")
             await world.client.delete(resources.PODS, "a", NAMESPACE)
             await world.until(lambda: counts() == "0110")
+
+    run_virtual(main())
+
+
+def test_a_pod_must_state_what_is_limited_and_its_sidecars_count() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await limit(world, "q", {"memory": "4Gi"})
+            with pytest.raises(StatusError, match="failed quota: q: must specify memory for: c") as caught:
+                await world.client.create(resources.PODS, pod("a"), NAMESPACE)
+            assert "requires memory for: c" in refused(str(caught.value), Ref("Pod", "a")).cause
+            amounts = {"requests": {"memory": "512Mi"}}
+            sidecar = {"name": "s", "image": "i", "restartPolicy": "Always", "resources": amounts}
+            await world.client.create(resources.PODS, pod("b", {"memory": "1Gi"}, initContainers=[sidecar]), NAMESPACE)
+            await world.client.create(resources.PODS, pod("c", resources=amounts), NAMESPACE)
+            await asyncio.sleep(3)
+            assert used(world) == {"memory": "2Gi"}
+
+    run_virtual(main())
+
+
+def test_a_burst_of_custom_resources_gets_exactly_its_quota() -> None:
+    async def main() -> None:
+        async with serving(nodes=0) as world, world.reign("m1"):
+            herds = await define_herds(world)
+            await limit(world, "q", {"count/herds.a.test": "30"})
+            herd = {"apiVersion": "a.test/v1", "kind": "Herd", "metadata": {"generateName": "h"}}
+            for too_many in (10, 40):
+                burst = (world.client.create(herds, herd, NAMESPACE) for _ in range(40))
+                answers = await asyncio.gather(*burst, return_exceptions=True)
+                assert [a.code for a in answers if isinstance(a, StatusError)] == [403] * too_many
+                await asyncio.sleep(3)
+
+    run_virtual(main())
+
+
+def test_pods_on_a_lost_node_give_their_quota_back() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await limit(world, "q", {"pods": "2"})
+            await world.client.create(resources.DEPLOYMENTS, deployment(replicas=2), NAMESPACE)
+            await world.until(lambda: len(world.ready()) == 2)
+            world.agents.down.add("n1")
+            await world.until(lambda: [p["spec"]["nodeName"] for p in world.ready()] == ["n2", "n2"])
 
     run_virtual(main())

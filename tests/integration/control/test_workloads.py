@@ -301,3 +301,17 @@ def test_an_owner_in_another_namespace_counts_as_gone_and_is_reported() -> None:
             assert len(world.events("OwnerRefInvalidNamespace")) == 2
 
     run_virtual(main())
+
+
+def test_an_ephemeral_volume_waits_until_the_claim_of_its_name_is_its_own() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await world.client.create(CLAIMS, {**DATA, "metadata": {"name": "web-0-tmp"}}, NAMESPACE)
+            volume = {"name": "tmp", "ephemeral": {"volumeClaimTemplate": {"spec": DATA["spec"]}}}
+            await create(world, SETS, template=template(volumes=[volume]))
+            await asyncio.sleep(10)
+            assert not world.ready()
+            await world.client.delete(CLAIMS, "web-0-tmp", NAMESPACE)
+            await world.until(lambda: len(world.ready()) == 1)
+
+    run_virtual(main())

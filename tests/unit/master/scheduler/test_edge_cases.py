@@ -119,3 +119,15 @@ def test_a_plugin_that_fails_on_one_pod_does_not_stop_the_others() -> None:
 def test_a_profile_needs_a_binder() -> None:
     with pytest.raises(ValueError, match="no plugin binds"):
         check_profiles(SchedulerConfig([SchedulerProfile(disabled=["DefaultBinder"])]))
+
+
+def test_a_pod_is_not_started_without_the_devices_it_claims() -> None:
+    async def main() -> None:
+        cluster = Cluster()
+        cluster.node("n1")
+        async with cluster.running():
+            await cluster.pod("gpu", resourceClaims=[{"name": "gpu", "resourceClaimName": "gpu"}])
+            await asyncio.sleep(5)
+            assert "not supported" in cluster.condition("gpu")["message"]
+
+    run_virtual(main())

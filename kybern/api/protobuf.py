@@ -14,7 +14,9 @@ Other zero values are left out, as in the JSON that Kubernetes writes.
 from __future__ import annotations
 
 import base64
+import math
 import re
+import struct
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -83,11 +85,15 @@ def _envelope(body: bytes, depth: int = 0) -> dict[str, Any]:
     return {"apiVersion": api_version, "kind": kind, **_decode(_message(name), raw, depth + 1)}
 
 
-def _json_object(raw: bytes) -> dict[str, Any]:
+def _json(raw: bytes) -> Any:
     try:
-        value = msgspec.json.decode(raw)
+        return msgspec.json.decode(raw)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise _DamagedError(f"embedded JSON: {error}") from None
+
+
+def _json_object(raw: bytes) -> dict[str, Any]:
+    value = _json(raw)
     if not isinstance(value, dict):
         raise _DamagedError("embedded JSON must be an object")
     return value
@@ -136,7 +142,7 @@ class _Slot:
     """How one field is decoded."""
 
     name: str
-    # 0 for integers, 2 for everything with a length.
+    # 0 for integers, 1 for doubles, 2 for everything with a length.
     wire: int
     read: Reader
     inline: bool = False
@@ -193,10 +199,10 @@ def _map_entry(read: Reader, wire: int) -> Reader:
 
     def entry(data: bytes, depth: int) -> tuple[str, Any]:
         key, value = "", zero
-        for number, _, item in _fields(data):
+        for number, found, item in _fields(data):
             if number == 1:
                 key = _text(item, depth)
-            elif number == 2:
+            elif number == 2 and found == wire:
                 value = item
         return key, read(value, depth)
 
@@ -228,7 +234,7 @@ _FIXED = {1: 8, 5: 4}
 
 
 def _fields(data: bytes) -> list[tuple[int, int, Any]]:
-    """The fields on the wire: number, wire type (0 or 2), integer or bytes."""
+    """The fields on the wire: number, wire type, integer or bytes."""
     result: list[tuple[int, int, Any]] = []
     at, end = 0, len(data)
     while at < end:
@@ -244,7 +250,7 @@ def _fields(data: bytes) -> list[tuple[int, int, Any]]:
             value, at = _varint(data, at)
             result.append((tag >> 3, 0, value))
         elif wire in _FIXED:
-            # No field of the table is of these types: an unknown one, which is skipped.
+            result.append((tag >> 3, wire, data[at : at + _FIXED[wire]]))
             at += _FIXED[wire]
             if at > end:
                 raise _DamagedError("a field is cut off")
@@ -402,12 +408,34 @@ def _embedded(data: bytes, depth: int) -> dict[str, Any] | None:
     return _json_object(raw)
 
 
+def _double(data: bytes, _: int) -> float:
+    value: float = struct.unpack("<d", data)[0]
+    if not math.isfinite(value):
+        raise _DamagedError("a number is not finite")
+    return int(value) if value.is_integer() and abs(value) < 2**53 else value
+
+
+def _any_json(data: bytes, _: int) -> Any:
+    return _json(next((value for number, wire, value in _fields(data) if number == 1 and wire == 2), b"") or b"null")
+
+
+def _schema_or(kind: str, otherwise: bool | None) -> Reader:
+    """Messages of two fields that stand for either: a schema, or what may be written in its place."""
+
+    def read(data: bytes, depth: int) -> Any:
+        both = _decode(_message(f"apiextensions.v1.JSONSchemaPropsOr{kind}"), data, depth)
+        return both.get("schema", next(iter(both.values()), otherwise))
+
+    return read
+
+
 _SCALARS: Mapping[str, tuple[Reader, int]] = {
     "string": (_text, 2),
     "bytes": (_bytes, 2),
     "int32": (_int32, 0),
     "int64": (_int64, 0),
     "bool": (_bool, 0),
+    "double": (_double, 1),
 }
 _SPECIAL: Mapping[str, Reader] = {
     "api.resource.Quantity": _quantity,
@@ -418,5 +446,9 @@ _SPECIAL: Mapping[str, Reader] = {
     "apis.meta.v1.Duration": _duration,
     "apis.meta.v1.FieldsV1": _embedded,
     "runtime.RawExtension": _embedded,
+    "apiextensions.v1.JSON": _any_json,
+    "apiextensions.v1.JSONSchemaPropsOrArray": _schema_or("Array", None),
+    "apiextensions.v1.JSONSchemaPropsOrBool": _schema_or("Bool", False),
+    "apiextensions.v1.JSONSchemaPropsOrStringArray": _schema_or("StringArray", None),
 }
 _LISTS = frozenset({"Verbs", "ExtraValue", "AttestationValue"})

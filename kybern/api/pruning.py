@@ -188,9 +188,21 @@ class _Walk:
             if self._in_status:
                 if child.type is not SchemaType.OBJECT and child.format != "date-time":
                     value[key] = _zero(child)
+            elif f"{schema.definition.rpartition('.')[2]}.{key}" in _ZERO_WILL_DO:
+                value[key] = self._value(child, _zero(child), f"{path}.{key}")
             else:
                 self._found.causes.append(Cause(f"{path}.{key}" if path else key, "Required value", CauseType.REQUIRED))
 
+
+# The definitions call these required, but Kubernetes reads their absence as zero and accepts that.
+_ZERO_WILL_DO = frozenset(
+    {
+        "CSIDriver.spec", "CSINode.spec", "CSINodeSpec.drivers", "CustomResourceDefinitionVersion.served",
+        "CustomResourceDefinitionVersion.storage", "Event.involvedObject", "HTTPHeader.value", "LimitRangeSpec.limits",
+        "PodFailurePolicy.rules", "PreferredSchedulingTerm.preference", "ResourcePool.generation",
+        "SleepAction.seconds", "Sysctl.value", "TokenRequest.audience",
+    }
+)  # fmt: skip
 
 _ZEROS: Mapping[SchemaType, Callable[[], Any]] = {
     SchemaType.OBJECT: dict,

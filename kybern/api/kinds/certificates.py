@@ -8,16 +8,23 @@ from typing import Any
 
 from kybern.api import names, printers
 from kybern.api.kinds.kind import STATUS, Document, Kind, Resource, Subresource
+from kybern.api.metadata import copy_json
 from kybern.api.printers.base import NAME, NONE, Cell, Column, table
 from kybern.api.validation import certificates, pod_certificates
 from kybern.api.validation.field import same_spec
+
+
+def _keep_spec(new: Document, old: Mapping[str, Any]) -> None:
+    """Changes are ignored, as in Kubernetes: a manifest that is applied again lacks the requester that we wrote."""
+    new["spec"] = copy_json(old["spec"])
+
 
 CERTIFICATE_REQUESTS = Resource(
     "certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests", namespaced=False,
     short_names=("csr",), status_isolated=True, subresources=(STATUS, Subresource("approval", STATUS.verbs)),
     selectable_fields=("spec.signerName",),
     definition=Kind(
-        validate=certificates.request, validate_change=certificates.request_update,
+        validate=certificates.request, validate_change=certificates.request_update, carry_over=_keep_spec,
         validate_status=certificates.request_status, printer=printers.certificates.CERTIFICATE_REQUESTS,
     ),
 )  # fmt: skip

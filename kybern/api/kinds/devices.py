@@ -25,7 +25,9 @@ def _default_requests(document: Document) -> None:
                     asked.setdefault("count", 1)
 
 
-DEVICE_CLASSES = Resource(_GROUP, "v1", "DeviceClass", "deviceclasses", namespaced=False, has_generation=True)
+DEVICE_CLASSES = Resource(
+    _GROUP, "v1", "DeviceClass", "deviceclasses", namespaced=False, has_generation=True, delete_returns_object=True
+)
 
 
 def _claim_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:

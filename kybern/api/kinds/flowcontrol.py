@@ -15,7 +15,9 @@ _TYPES = frozenset({"Limited", "Exempt"})
 
 
 def _default_schema(document: Document) -> None:
-    document.setdefault("spec", {}).setdefault("matchingPrecedence", 1000)
+    spec = document.setdefault("spec", {})
+    # Go clients write 0 for what they have not set.
+    spec["matchingPrecedence"] = spec.get("matchingPrecedence") or 1000
 
 
 def _schema(document: Mapping[str, Any], out: Causes) -> None:
@@ -57,9 +59,8 @@ def _default_level(document: Document) -> None:
         limited.setdefault("lendablePercent", 0)
         queuing = limited.setdefault("limitResponse", {"type": "Reject"}).get("queuing")
         if queuing is not None:
-            queuing.setdefault("queues", 64)
-            queuing.setdefault("handSize", 8)
-            queuing.setdefault("queueLengthLimit", 50)
+            for field, default in (("queues", 64), ("handSize", 8), ("queueLengthLimit", 50)):
+                queuing[field] = queuing.get(field) or default
     elif spec.get("type") == "Exempt":
         exempt = spec.setdefault("exempt", {})
         exempt.setdefault("nominalConcurrencyShares", 0)

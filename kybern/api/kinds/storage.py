@@ -10,7 +10,7 @@ from kybern.api.defaults import storage as defaults
 from kybern.api.kinds.kind import STATUS, Causes, Document, Kind, Resource
 from kybern.api.printers.base import AGE, NAME, UNSET, Cell, Column, Printer, Row, number, table
 from kybern.api.validation import storage
-from kybern.api.validation.field import IMMUTABLE, invalid, required
+from kybern.api.validation.field import required, same_spec
 
 IS_DEFAULT = "storageclass.kubernetes.io/is-default-class"
 
@@ -27,11 +27,6 @@ def _needs(*fields: str) -> Any:
                 out.append(required(path))
 
     return check
-
-
-def _same_spec(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    if new.get("spec") != old.get("spec"):
-        out.append(invalid("spec", new.get("spec"), IMMUTABLE))
 
 
 def _class_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
@@ -121,7 +116,7 @@ VOLUME_ATTACHMENTS = Resource(
     "storage.k8s.io", "v1", "VolumeAttachment", "volumeattachments", namespaced=False, delete_returns_object=True,
     status_isolated=True, subresources=(STATUS,),
     definition=Kind(
-        validate=_needs("spec.attacher", "spec.nodeName", "spec.source"), validate_change=_same_spec,
+        validate=_needs("spec.attacher", "spec.nodeName", "spec.source"), validate_change=same_spec,
         first_status=_not_attached, status_annotations=False,
         printer=table(
             (NAME, Column("Attacher"), Column("PV"), Column("Node"), Column("Attached"), AGE), _attachment_row
@@ -130,6 +125,7 @@ VOLUME_ATTACHMENTS = Resource(
 )  # fmt: skip
 VOLUME_ATTRIBUTES_CLASSES = Resource(
     "storage.k8s.io", "v1", "VolumeAttributesClass", "volumeattributesclasses", namespaced=False, short_names=("vac",),
+    delete_returns_object=True,
     definition=Kind(
         validate=_needs("driverName"),
         printer=table((NAME, Column("DriverName"), AGE), lambda it, _: (it.get("driverName", ""),)),

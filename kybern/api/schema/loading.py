@@ -100,6 +100,9 @@ def _zero_scalars(definition: str) -> frozenset[str]:
 
     The definitions do not say it; the table of Protobuf fields does, by what it marks as optional or always written.
     """
+    if not definition.startswith(("io.k8s.api.", _META)):
+        # CRDs and APIServices keep their zeros: published ones are full of them, and would differ at every apply.
+        return frozenset()
     message = ".".join(definition.rsplit(".", 3)[-3:])
     try:
         return _unmarked(f"apis.{message}" if message.startswith("meta.") else message)

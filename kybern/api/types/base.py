@@ -47,7 +47,7 @@ class ObjectMeta(View):
 class Condition(View):
     """One aspect of an object's state. `status` is `True`, `False` or `Unknown`."""
 
-    type: str
+    type: str = ""
     status: str = "Unknown"
     reason: str = ""
     message: str = ""

@@ -10,7 +10,8 @@ from typing import Any
 
 from kybern.api.errors import Cause
 from kybern.api.kinds.kind import Part, Resource
-from kybern.api.validation import metadata
+from kybern.api.schema import load
+from kybern.api.validation import metadata, structs
 from kybern.api.validation.field import Causes
 
 __all__ = ["validate", "validate_status"]
@@ -27,6 +28,8 @@ def validate(
     rules = resource.definition
     metadata.validate(resource, new.get("metadata") or {}, out)
     rules.validate(new, out)
+    if resource.schema is None:
+        structs.validate(load(resource), new, old, out)
     if old is None:
         rules.validate_new(new, out)
         return out

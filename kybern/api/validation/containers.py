@@ -366,6 +366,6 @@ def _security(security: Mapping[str, Any], path: str, out: Causes) -> None:
         if security.get("privileged"):
             detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true"
             out.append(invalid(path, security, detail))
-        elif "SYS_ADMIN" in ((security.get("capabilities") or {}).get("add") or ()):
+        elif "CAP_SYS_ADMIN" in ((security.get("capabilities") or {}).get("add") or ()):
             detail = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN"
             out.append(invalid(path, security, detail))

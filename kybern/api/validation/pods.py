@@ -119,12 +119,6 @@ def _security(security: Mapping[str, Any], path: str, out: Causes) -> None:
 # --- fields that few pods have
 
 
-def _pull_secrets(spec: Mapping[str, Any], path: str, out: Causes) -> None:
-    for index, reference in enumerate(spec["imagePullSecrets"]):
-        if not reference.get("name"):
-            out.append(required(f"{path}[{index}].name"))
-
-
 def _host_aliases(spec: Mapping[str, Any], path: str, out: Causes) -> None:
     for index, alias in enumerate(spec["hostAliases"]):
         address = alias.get("ip") or ""
@@ -176,7 +170,6 @@ def _overhead(spec: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 _RARE: Mapping[str, Callable[[Mapping[str, Any], str, Causes], None]] = {
-    "imagePullSecrets": _pull_secrets,
     "hostAliases": _host_aliases,
     "dnsConfig": _dns_config,
     "readinessGates": _readiness_gates,

@@ -99,15 +99,18 @@ _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 _PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
+def node_selector(selector: Mapping[str, Any], path: str, out: Causes) -> None:
+    """Complain about a NodeSelector."""
+    at, terms = f"{path}.nodeSelectorTerms", selector.get("nodeSelectorTerms") or ()
+    if not terms:
+        out.append(required(at, "must have at least one node selector term"))
+    for index, term in enumerate(terms):
+        _node_term(term, f"{at}[{index}]", out)
+
+
 def _node_affinity(affinity: Mapping[str, Any], path: str, out: Causes) -> None:
-    needed = affinity.get(_REQUIRED)
-    if needed is not None:
-        at = f"{path}.{_REQUIRED}.nodeSelectorTerms"
-        terms = needed.get("nodeSelectorTerms") or ()
-        if not terms:
-            out.append(required(at, "must have at least one node selector term"))
-        for index, term in enumerate(terms):
-            _node_term(term, f"{at}[{index}]", out)
+    if affinity.get(_REQUIRED) is not None:
+        node_selector(affinity[_REQUIRED], f"{path}.{_REQUIRED}", out)
     for index, preference in enumerate(affinity.get(_PREFERRED) or ()):
         at = f"{path}.{_PREFERRED}[{index}]"
         _weight(preference, at, out)

@@ -57,7 +57,7 @@ def workload(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> Non
     for field in ("updatedReplicas", "readyReplicas", "availableReplicas", "fullyLabeledReplicas"):
         if (status.get(field) or 0) > replicas:
             out.append(invalid(f"status.{field}", status[field], "cannot be greater than status.replicas"))
-    if (status.get("availableReplicas") or 0) > (status.get("readyReplicas") or 0):
+    if (status.get("availableReplicas") or 0) > max(status.get("readyReplicas") or 0, 0):
         detail = "cannot be greater than readyReplicas"
         out.append(invalid("status.availableReplicas", status["availableReplicas"], detail))
 

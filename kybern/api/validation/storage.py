@@ -53,7 +53,7 @@ def volume(document: Mapping[str, Any], out: Causes) -> None:
             out.append(required("spec.nodeAffinity", "Local volume requires node affinity"))
     if "hostPath" in spec and not (spec["hostPath"] or {}).get("path"):
         out.append(required("spec.hostPath.path"))
-    _class_name(spec, out)
+    _class_name(spec, "spec", out)
 
 
 def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
@@ -69,23 +69,27 @@ def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -
         out.append(invalid("spec.nodeAffinity", now.get("nodeAffinity"), "field is immutable"))
 
 
-def _class_name(spec: Mapping[str, Any], out: Causes) -> None:
+def _class_name(spec: Mapping[str, Any], path: str, out: Causes) -> None:
     name = spec.get("storageClassName")
     if name:
-        out += [invalid("spec.storageClassName", name, w) for w in names.subdomain(name)]
+        out += [invalid(f"{path}.storageClassName", name, w) for w in names.subdomain(name)]
 
 
 def claim(document: Mapping[str, Any], out: Causes) -> None:
     """Complain about a PersistentVolumeClaim."""
-    spec = document.get("spec") or {}
-    _access_modes(spec.get("accessModes"), "spec.accessModes", out)
-    selectors.validate(spec.get("selector"), "spec.selector", out)
+    claim_spec(document.get("spec") or {}, "spec", out)
+
+
+def claim_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
+    """Complain about what a claim, or a template of claims, asks for."""
+    _access_modes(spec.get("accessModes"), f"{path}.accessModes", out)
+    selectors.validate(spec.get("selector"), f"{path}.selector", out)
     requests = (spec.get("resources") or {}).get("requests") or {}
     if "storage" not in requests:
-        out.append(required("spec.resources[storage]"))
-    validate_amounts(requests, "spec.resources.requests", out)
-    one_of("spec.volumeMode", spec.get("volumeMode"), _VOLUME_MODES, out)
-    _class_name(spec, out)
+        out.append(required(f"{path}.resources[storage]"))
+    validate_amounts(requests, f"{path}.resources.requests", out)
+    one_of(f"{path}.volumeMode", spec.get("volumeMode"), _VOLUME_MODES, out)
+    _class_name(spec, path, out)
 
 
 def claim_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:

@@ -113,6 +113,9 @@ class Updater:
                 now=self._machinery.clock.now(),
                 status_isolated=resource.status_isolated,
             )
+            if not resource.defined_by:
+                # A configuration need not be complete, but the object must be.
+                bodies.conform(resource, schema, result, options)
             return await versions.to_working(resource, result)
 
         async def transform(old: Document) -> Next:

@@ -58,15 +58,29 @@ def main() -> int:
     how = Options(seed, options.rounds, faults, seconds=options.seconds, kill_all_every_round=not options.single)
     if options.keep is not None:
         options.keep.mkdir(parents=True, exist_ok=True)
-        summary = asyncio.run(_run(options.keep, how))
+        summary = _run_to_end(options.keep, how)
     else:
         with own_folder() as folder:
-            summary = asyncio.run(_run(folder, how))
+            summary = _run_to_end(folder, how)
     summary.left_out = left_out
     if "fail-point" in faults and summary.fail_points_missed:
         _say(f"steps that no member was at: {', '.join(summary.fail_points_missed)}")
     print(json.dumps(asdict(summary)), flush=True)
     return 1 if summary.violations else 0
+
+
+def _run_to_end(folder: Path, how: Options) -> Summary:
+    """SIGTERM cancels the run. An exception from a signal handler could strike while a member is half started."""
+
+    async def run() -> Summary:
+        task = asyncio.create_task(_run(folder, how))
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        return await task
+
+    try:
+        return asyncio.run(run())
+    except asyncio.CancelledError:
+        sys.exit(128 + signal.SIGTERM)
 
 
 async def _run(folder: Path, options: Options) -> Summary:

@@ -121,3 +121,8 @@ async def test_who_may_not_approve(signing: Api) -> None:
     await ann.patch(CERTIFICATE_REQUESTS, "eve", decided(), "", sub="status")
     assert not (await signing.get(CERTIFICATE_REQUESTS, "eve", "")).get("status", {}).get("conditions")
     await forbidden(signing.create(CERTIFICATE_REQUESTS, request("root", ("system:masters",))), "system:masters")
+
+
+async def test_a_request_stays_as_it_was_made(api: Api) -> None:
+    made = await api.create(CERTIFICATE_REQUESTS, request("ann"))
+    assert await api.patch(CERTIFICATE_REQUESTS, "ann", {"spec": {"username": "other"}}) == made

@@ -11,6 +11,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds import core_workloads, events
 from kybern.api.managed_fields.last_applied import ANNOTATION
+from kybern.client import kinds
 from kybern.client.interface import PatchType
 from tests.integration.apiserver.api import Api, config_map, deployment, namespace, pod
 
@@ -272,3 +273,14 @@ async def test_the_scale_of_a_replication_controller_names_its_pods(api: Api) ->
     kind, template = core_workloads.REPLICATION_CONTROLLERS, deployment("web")["spec"]["template"]
     await api.create(kind, {"metadata": {"name": "web"}, "spec": {"template": template}})
     assert (await api.get(kind, "web", sub="scale"))["status"]["selector"] == "app=web"
+
+
+async def test_nothing_is_stored_that_controllers_cannot_read(api: Api) -> None:
+    lacking = pod("p", containers=[{"name": "c", "image": "i", "restartPolicy": "Never", "restartPolicyRules": [{}]}])
+    with pytest.raises(StatusError, match="action: Required value"):
+        await api.patch(resources.PODS, "p", lacking, kind=PatchType.APPLY, field_manager="m")
+    await api.create(resources.DEPLOYMENTS, deployment("web"))
+    with pytest.raises(StatusError, match="readyReplicas"):
+        await api.patch(resources.DEPLOYMENTS, "web", {"status": {"readyReplicas": -1}}, sub="status")
+    odd = await api.patch(resources.DEPLOYMENTS, "web", {"status": {"conditions": [{"reason": "R"}]}}, sub="status")
+    assert kinds.DEPLOYMENTS.read(json.dumps(odd).encode()).status.conditions[0].reason == "R"

@@ -1,7 +1,8 @@
-"""Requests that nobody thought of: each gets an answer, and none is a fault of the server.
+"""Requests that nobody thought of: each is answered, none with a fault of the server, and refused ones change nothing.
 
-They are generated from what the API says of itself: its resources, their schemas, verbs and options. The same few
-hundred are sent each time; KYBERN_REQUESTS asks for more, KYBERN_SEED for others.
+They are generated from the resources, verbs and schemas that the OpenAPI documents are made of. A third has anything in
+path, options, headers and body. Those seldom get far, so the others write a valid object with one field changed.
+The same few hundred are sent each time; KYBERN_REQUESTS asks for more, KYBERN_SEED for others.
 """
 
 from __future__ import annotations
@@ -9,11 +10,14 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 
@@ -21,11 +25,13 @@ from kybern.api import resources, schema
 from kybern.api.resources import Resource
 from kybern.client.memory_store import MemoryStore
 from master.apiserver.server import ApiServer
+from tests.integration.apiserver import test_lifecycles as valid
 from tests.integration.apiserver.api import Api
+from tests.integration.apiserver.variants import variants
 from tests.integration.rest.serving import serve
 from tests.property.api import strategies
 
-COUNT = int(os.environ.get("KYBERN_REQUESTS", "300"))
+COUNT = int(os.environ.get("KYBERN_REQUESTS", "600"))
 SEED = int(os.environ.get("KYBERN_SEED", "1"))
 
 ODD = st.sampled_from(["", "0", "-1", "true", "x", "a=b", "!", "a in (b", "99", "All", "é\0", "None", "{}"])
@@ -47,6 +53,8 @@ NAMESPACES = ("/namespaces/default",) * 8 + ("/namespaces/none", "")
 NAMES = ("",) * 4 + ("/a",) * 6 + ("/default", "/%00")
 # There is no node behind this server, and a proxied request is not its own.
 ELSEWHERE = ("log", "exec", "attach", "portforward", "proxy")
+# These have the rules of pods and containers once more, or contain themselves.
+REPEATED = (".template.spec", ".initContainers", ".ephemeralContainers", ".openAPIV3Schema", ".managedFields")
 
 
 @dataclass(frozen=True)
@@ -89,7 +97,7 @@ def generate() -> list[Request]:
 
     @seed(SEED)
     @settings(
-        max_examples=COUNT,
+        max_examples=COUNT // 3,
         database=None,
         deadline=None,
         phases=[Phase.generate],
@@ -100,32 +108,64 @@ def generate() -> list[Request]:
         found.append(request)
 
     collect()
-    return found
+    return found + list(nearly_valid(COUNT - len(found)))
 
 
+def nearly_valid(count: int) -> Iterator[Request]:
+    """Writes of every verb, to objects that are made first."""
+    rng = Random(SEED)
+    for index, resource in enumerate(valid.STORED):
+        prefix = f"/apis/{resource.api_version}" if resource.group else "/api/v1"
+        path = f"{prefix}{'/namespaces/default' if resource.namespaced else ''}/{resource.plural}"
+        one, two = valid.NAMES.get(resource.kind, ("one", "two"))
+        base = {"apiVersion": resource.api_version, "kind": resource.kind, **valid.made(resource, one)}
+        yield Request("POST", path, {}, {"Content-Type": TYPES[0]}, json.dumps(base).encode())
+        changed = list(variants(schema.load(resource), base, REPEATED))
+        for change, document in rng.choices(changed, k=(count + index) // len(valid.STORED) - 1):
+            method, name, media_type = rng.choice(
+                [
+                    ("POST", two, TYPES[0]),
+                    ("PATCH", two, TYPES[6]),
+                    ("PUT", one, TYPES[0]),
+                    *(("PATCH", one, t) for t in TYPES[4:7]),
+                ]
+            )
+            status = "/status" if name == one and change.startswith(".status") else ""
+            body = json.dumps({**document, "metadata": {**document.get("metadata", {}), "name": name}}).encode()
+            # Writes to the object that exists are real, so that a refused one could leave a trace.
+            query = {"fieldManager": "test", **({"dryRun": "All"} if name == two else {})}
+            headers = {"Content-Type": media_type, "Accept": rng.choice((ACCEPTED[0], ACCEPTED[4]))}
+            yield Request(method, path if method == "POST" else f"{path}/{name}{status}", query, headers, body)
+
+
+@pytest.mark.timeout(300 + COUNT // 10)
 async def test_every_request_is_answered_and_none_is_a_fault_of_the_server(tmp_path: Path) -> None:
     wanted = await asyncio.to_thread(generate)
     store = MemoryStore()
-    faults, codes = [], dict[int, int]()
+    faults, codes = [], Counter[int]()
     async with ApiServer(store, rng=Random(1)) as server:
         await Api(server).prepare()
-        async with (
-            serve(server.handlers, server.authenticator, tmp_path) as served,
-            served.session() as session,
-            asyncio.timeout(250),
-        ):
+        async with serve(server.handlers, server.authenticator, tmp_path) as served, served.session() as session:
             for one in wanted:
-                async with session.request(
-                    one.method, one.path, params=one.query, headers=one.headers, data=one.body or None
-                ) as response:
+                before = await server.storage.revision()
+                async with (
+                    asyncio.timeout(60),
+                    session.request(
+                        one.method, one.path, params=one.query, headers=one.headers, data=one.body or None
+                    ) as response,
+                ):
                     text = await response.text()
-                codes[response.status] = codes.get(response.status, 0) + 1
+                codes[response.status] += 1
                 # 504 is what Kubernetes says of a resourceVersion that is still to come.
-                if response.status >= 500 and response.status != 504:
+                if response.status >= 500 and (response.status != 504 or "resourceVersion" not in one.query):
                     faults.append((one, text))
                 elif response.status >= 400 and one.method != "HEAD":
                     assert '"Status"' in text or "kind: Status" in text, one
+                if (
+                    response.status >= 400 or one.query.get("dryRun") == "All"
+                ) and await server.storage.revision() != before:
+                    faults.append((one, "changed the store"))
     await store.close()
-    print("answers:", dict(sorted(codes.items())))
+    print("answers:", dict(sorted(codes.items())), *faults, sep="\n")
     assert faults == []
-    assert codes.keys() & {200, 201}
+    assert codes[200] + codes[201] > COUNT // 10

@@ -16,6 +16,7 @@ from kybern.api.errors import StatusError
 from tests.property.api import strategies
 
 _TYPES = {
+    "double": descriptor_pb2.FieldDescriptorProto.TYPE_DOUBLE,
     "string": descriptor_pb2.FieldDescriptorProto.TYPE_STRING,
     "bytes": descriptor_pb2.FieldDescriptorProto.TYPE_BYTES,
     "int32": descriptor_pb2.FieldDescriptorProto.TYPE_INT32,
@@ -185,7 +186,7 @@ KINDS = [
     ("coordination.k8s.io/v1", "Lease"), ("v1", "DeleteOptions"), ("networking.k8s.io/v1", "Ingress"),
     ("rbac.authorization.k8s.io/v1", "Role"), ("autoscaling/v2", "HorizontalPodAutoscaler"),
     ("authorization.k8s.io/v1", "SubjectAccessReview"), ("resource.k8s.io/v1", "ResourceClaim"),
-    ("apiextensions.k8s.io/v1", "DeleteOptions"),
+    ("apiextensions.k8s.io/v1", "DeleteOptions"), ("apiregistration.k8s.io/v1", "APIService"),
 ]  # fmt: skip
 
 
@@ -214,6 +215,17 @@ def test_damaged_bodies_are_refused_or_read_but_never_crash(data: st.DataObject)
         assert error.code == 400
 
 
+def test_the_schema_of_a_definition_is_read() -> None:
+    def part(name: str, **fields: Any) -> Any:
+        return filled(f"apiextensions.v1.{name}", fields)
+
+    number = part("JSONSchemaProps", minimum=0.0, maximum=1.5, default=part("JSON", raw=b"0"), nullable=False)
+    items, closed = part("JSONSchemaPropsOrArray", schema=number), part("JSONSchemaPropsOrBool", allows=False)
+    raw = part("JSONSchemaProps", items=items, additionalProperties=closed).SerializeToString()
+    read = protobuf.decode_protobuf(enveloped("apiextensions.k8s.io/v1", "JSONSchemaProps", raw))
+    assert (read["items"], read["additionalProperties"]) == ({"minimum": 0, "maximum": 1.5, "default": 0}, False)
+
+
 def test_the_table_names_known_types_and_each_number_once() -> None:
     known = set(protobuf.messages())
     for name in known:
@@ -230,8 +242,8 @@ def test_the_table_names_known_types_and_each_number_once() -> None:
 def test_the_table_agrees_with_the_schemas() -> None:
     """The JSON names of the table are the names in the definitions, kind by kind."""
     for resource in resources.BUILT_IN:
-        # Clients send these as JSON: their messages are not among those of Kubernetes' own API.
-        if resource.group in ("apiextensions.k8s.io", "apiregistration.k8s.io") or resource.kind == "PodGroup":
+        # An alpha kind, whose messages the table does not have.
+        if resource.kind == "PodGroup":
             continue
         if resource.computed:
             continue  # nobody sends them
@@ -241,7 +253,7 @@ def test_the_table_agrees_with_the_schemas() -> None:
 
 
 def compare(name: str, node: schema.Schema, seen: set[str]) -> None:
-    if name in seen or not node.properties:
+    if name in seen or "PropsOr" in name or not node.properties:
         return
     seen.add(name)
     for field_name, field in protobuf.fields_of(name).items():

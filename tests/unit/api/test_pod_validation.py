@@ -86,7 +86,7 @@ C = "spec.containers[0]"
         ({"lifecycle": {"preStop": {"sleep": {"seconds": -1}}}}, f"{C}.lifecycle.preStop.sleep.seconds: Invalid value: -1"),
         ({"securityContext": {"runAsUser": -1}}, f"{C}.securityContext.runAsUser: Invalid value: -1"),
         ({"securityContext": {"privileged": True, "allowPrivilegeEscalation": False}}, "cannot set `allowPrivilegeEscalation` to false and `privileged` to true"),
-        ({"securityContext": {"capabilities": {"add": ["SYS_ADMIN"]}, "allowPrivilegeEscalation": False}}, "CAP_SYS_ADMIN"),
+        ({"securityContext": {"capabilities": {"add": ["CAP_SYS_ADMIN"]}, "allowPrivilegeEscalation": False}}, "CAP_SYS_ADMIN"),
         ({"restartPolicy": "Sometimes"}, f'{C}.restartPolicy: Unsupported value: "Sometimes"'),
     ],
 )  # fmt: skip
@@ -119,7 +119,6 @@ def test_containers(fields: Document, complaint: str) -> None:
         ({"preemptionPolicy": "Always"}, 'spec.preemptionPolicy: Unsupported value: "Always"'),
         ({"nodeSelector": {"a b": "c"}}, 'spec.nodeSelector: Invalid value: "a b"'),
         ({"hostNetwork": True, "containers": [container(ports=[{"containerPort": 80, "hostPort": 81}])]}, "spec.containers[0].ports[0].hostPort: Invalid value: 81: must match `containerPort` when `hostNetwork` is true"),
-        ({"imagePullSecrets": [{}]}, "spec.imagePullSecrets[0].name: Required value"),
         ({"hostAliases": [{"ip": "x", "hostnames": ["A"]}]}, 'spec.hostAliases[0].hostnames[0]: Invalid value: "A"'),
         ({"readinessGates": [{"conditionType": "a b"}]}, 'spec.readinessGates[0].conditionType: Invalid value: "a b"'),
         ({"schedulingGates": [{"name": "a"}, {"name": "a"}]}, 'spec.schedulingGates[1]: Duplicate value: "a"'),

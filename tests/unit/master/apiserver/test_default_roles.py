@@ -61,7 +61,7 @@ def authorizer() -> RoleAuthorizer:
 
 
 def default_authorizer() -> RoleAuthorizer:
-    """Each default cluster role is bound to a user of its name, in the namespace `team`."""
+    """Each default cluster role is bound to the user `as ROLE`, in the namespace `team`."""
     feed = Feed()
     result = RoleAuthorizer(feed)  # type: ignore[arg-type]
     objects = list(standard())
@@ -79,7 +79,7 @@ def default_authorizer() -> RoleAuthorizer:
         feed.add(it.resource, it.namespace, document)
     for name in known:
         reference = {"kind": "ClusterRole", "name": name}
-        subjects = [{"kind": "User", "name": name}]
+        subjects = [{"kind": "User", "name": f"as {name}"}]
         feed.add(rbac.ROLE_BINDINGS, "team", {"metadata": {"name": name}, "roleRef": reference, "subjects": subjects})
     return result
 
@@ -109,11 +109,12 @@ def test_roles_for_people(authorizer: RoleAuthorizer, role: str) -> None:
         (verb, resource.qualified)
         for resource in resources.BUILT_IN
         for verb in (*READ, *WRITE)
-        if authorizer.decide(Access(User(role), verb, resource, "team")).allowed != expected(role, verb, resource)
+        if authorizer.decide(Access(User(f"as {role}"), verb, resource, "team")).allowed
+        != expected(role, verb, resource)
     ]
     assert wrong == []
     # A binding in one namespace gives nothing in another.
-    assert not authorizer.decide(Access(User(role), "get", resources.PODS, "other")).allowed
+    assert not authorizer.decide(Access(User(f"as {role}"), "get", resources.PODS, "other")).allowed
 
 
 @pytest.mark.parametrize(

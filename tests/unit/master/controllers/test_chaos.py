@@ -110,7 +110,6 @@ def test_everything_comes_right_after_faults_of_every_kind(seed: int) -> None:
                         await asyncio.sleep(rng.uniform(0, 3))
             # The faults end.
             await chaos.heal()
-            world.client.fail_next("none", unavailable(""), times=0)
             async with world.leading(seed=99):
                 await world.until(lambda: settled(world, chaos), within=400)
                 await asyncio.sleep(120)

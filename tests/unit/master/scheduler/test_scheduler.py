@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.api.errors import conflict, unavailable
+from kybern.api.errors import unavailable
 from kybern.client.controller import ControllerContext
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
@@ -159,7 +159,6 @@ def test_a_pod_that_somebody_else_bound_counts_where_it_is() -> None:
         cluster.node("n2", cpu="1")
         async with cluster.running():
             await asyncio.sleep(1)
-            cluster.client.fail_next("create", conflict("pods", "", "a", "already assigned"), times=0)
             await cluster.pod("a", requests={"cpu": "1"}, nodeName="n1")
             await cluster.pod("b", requests={"cpu": "1"})
             await asyncio.sleep(2)

@@ -61,6 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     async def run(process: daemon.Daemon) -> None:
         await serve(config, process)
 
+    daemon.tune_collector()
     return daemon.run(NAME, run, log_level=config.log.level, log_format=config.log.format)
 
 

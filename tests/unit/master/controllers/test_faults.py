@@ -77,7 +77,6 @@ def test_a_used_up_quota_is_asked_a_few_times_only_and_reported() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
-            world.client.fail_next("create", unavailable("busy"), times=0)
             original = world.client.create
             asked = 0
 

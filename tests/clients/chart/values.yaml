@@ -1,0 +1,3 @@
+version: 1
+# The command that the hook ends with.
+migration: "true"

@@ -109,7 +109,7 @@ class Updater:
                 api_version=resource.api_version,
                 subresource=target.subresource,
                 force=force,
-                default=lambda document: apply_defaults(resource, document),
+                default=lambda document: _complete(resource, document, live or {}),
                 now=self._machinery.clock.now(),
                 status_isolated=resource.status_isolated,
             )
@@ -215,6 +215,12 @@ class Updater:
             causes = causes or check_ranges(resource, new, old, self._machinery.allocator)
         if causes:
             raise errors.invalid(resource.kind, resource.group, target.name, causes)
+
+
+def _complete(resource: Resource, document: Document, live: Document) -> None:
+    """Fill in what the server keeps or defaults, whatever was sent."""
+    resource.definition.carry_over(document, live)
+    apply_defaults(resource, document)
 
 
 async def _view(resource: Resource, old: Document) -> Document:

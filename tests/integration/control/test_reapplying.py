@@ -10,9 +10,11 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.api.resources import Resource
 from kybern.client.interface import PatchType, WriteOptions
 from kybern.clock import run_virtual
+from tests.integration.apiserver.test_certificate_requests import request
 from tests.integration.control.served import serving
 
 FIRST, SECOND = WriteOptions(field_manager="first"), WriteOptions(field_manager="second")
@@ -46,5 +48,19 @@ def test_a_value_that_differs_only_by_defaults_is_no_conflict() -> None:
             await apply(manifest(policies), options=SECOND)
             with pytest.raises(StatusError, match='conflict with "first"'):
                 await apply(manifest(policies, 81), options=SECOND)
+
+    run_virtual(main())
+
+
+def test_a_value_that_the_server_overrides_is_no_conflict() -> None:
+    async def main() -> None:
+        kind = CERTIFICATE_REQUESTS
+        document: dict[str, Any] = {"apiVersion": kind.api_version, "kind": kind.kind, **request("eve")}
+        document["spec"]["username"] = "somebody"
+        async with serving(0) as world:
+            await world.client.create(kind, document, options=FIRST)
+            assert b"somebody" not in await world.client.patch(
+                kind, "eve", document, type=PatchType.APPLY, options=SECOND
+            )
 
     run_virtual(main())

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.linux import signal_if
 from lab import network
 from lab.names import Names
 
@@ -60,19 +61,9 @@ class Process(msgspec.Struct, frozen=True):
     def signal(self, number: int) -> bool:
         """Send a signal; False when the process has ended."""
         try:
-            descriptor = os.pidfd_open(self.pid)
+            return signal_if(self.pid, number, lambda: bool(self.state))
         except ProcessLookupError:
             return False
-        try:
-            # The descriptor holds on to one process: what is true of it now is true of it when the signal arrives.
-            if not self.state:
-                return False
-            signal.pidfd_send_signal(descriptor, number)
-        except ProcessLookupError:
-            return False
-        finally:
-            os.close(descriptor)
-        return True
 
 
 @dataclass(frozen=True, slots=True)

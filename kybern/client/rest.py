@@ -17,6 +17,7 @@ from yarl import URL
 
 from kybern.api import errors
 from kybern.client.kubeconfig import Access, KubeconfigError
+from kybern.linux import memory_file
 
 _CONNECT_SECONDS = 10.0
 _SECONDS = 60.0
@@ -44,12 +45,10 @@ def context_of(access: Access) -> ssl.SSLContext:
 @contextlib.contextmanager
 def _file(data: bytes) -> Iterator[str]:
     """A name for data that never reaches a disk: `ssl` reads keys from files alone."""
-    descriptor = os.memfd_create("kybern", os.MFD_CLOEXEC)
-    try:
-        os.write(descriptor, data)
-        yield f"/proc/self/fd/{descriptor}"
-    finally:
-        os.close(descriptor)
+    with memory_file("kybern") as file:
+        file.write(data)
+        file.flush()
+        yield f"/proc/self/fd/{file.fileno()}"
 
 
 class Api:

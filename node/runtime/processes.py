@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 import re
 import signal
 from pathlib import Path
+
+from kybern.linux import signal_if
 
 
 def signal_of(name: str) -> int | None:
@@ -20,17 +20,6 @@ def signal_of(name: str) -> int | None:
 def kill_member(pid: int, container_id: str, number: int = signal.SIGKILL) -> bool:
     """A signal to a process of this container; False when the number is not one of its processes (any more)."""
     try:
-        # The descriptor means this very process, whatever happens to its number after the look at its group.
-        descriptor = os.pidfd_open(pid)
+        return signal_if(pid, number, lambda: container_id in Path(f"/proc/{pid}/cgroup").read_text())
     except OSError:
         return False
-    try:
-        if container_id not in Path(f"/proc/{pid}/cgroup").read_text():
-            return False
-        signal.pidfd_send_signal(descriptor, number)
-    except OSError:
-        return False
-    finally:
-        with contextlib.suppress(OSError):
-            os.close(descriptor)
-    return True

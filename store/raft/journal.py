@@ -291,7 +291,8 @@ class Journal:
         data = segments.encode_batch(batch.sequence, [segments.encode_record(i, t, p) for i, t, p in batch.entries])
         descriptor = self._files[batch.segment]
         self._make_room(descriptor, batch.offset, len(data))
-        if not failpoints.armed():
+        # Portable builds of Python lack the flag.
+        if not failpoints.armed() and hasattr(os, "RWF_DSYNC"):
             # Written and durable in one call: after each, the thread waits for the interpreter, often longer than for
             # the disk.
             _pwrite_all(descriptor, memoryview(data), batch.offset, os.RWF_DSYNC)

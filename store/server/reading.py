@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Sequence
 from typing import BinaryIO, Self
 
+from kybern.linux import memory_file
 from kybern.pb.etcd import kv_pb2
 from store.mvcc.errors import StoreError
 from store.mvcc.outcomes import DeleteOutcome, RangeOutcome
@@ -109,7 +109,7 @@ class _Joiner:
             raise Refused(_TOO_LARGE)
         if self._size - self._written >= _JOINED:
             if self._file is None:
-                self._file = os.fdopen(os.memfd_create("kybern-range", os.MFD_CLOEXEC), "w+b")
+                self._file = memory_file("kybern-range")
             self._file.write(self._rest())
 
     async def joined(self) -> bytes:

@@ -224,6 +224,8 @@ class _Node:
                 wait = int((self.config.shutdown_grace_seconds + 10) * 1e6)
                 daemon.notify(f"EXTEND_TIMEOUT_USEC={wait}")
                 await self.agent.shut_down(lambda: daemon.notify("WATCHDOG=1"))
+            else:
+                await self.agent.step_out()
             for part in parts:
                 part.cancel()
 

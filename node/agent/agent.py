@@ -208,6 +208,10 @@ class Agent:
         await self.registration.registered.wait()
         await self.runtime_ready.wait()
 
+    async def step_out(self) -> None:
+        """The agent stops while its pods keep running, as in an upgrade: keep them from being evicted meanwhile."""
+        await self._lease.extend()
+
     async def shut_down(self, alive: Callable[[], None]) -> None:
         """The host goes down: end the pods in order; `alive` is called all the while."""
         self._closing = True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable
 
@@ -16,6 +17,8 @@ log = logging.getLogger(__name__)
 
 NAMESPACE = "kube-node-lease"
 _OPTIONS = WriteOptions(field_manager="kybern-node")
+# Seconds that a restart of the agent may take, and that it spends on telling the masters.
+_RESTART, _TELLING = 60.0, 2.0
 
 
 class NodeLease:
@@ -26,6 +29,7 @@ class NodeLease:
         self._client = client
         self._clock = clock
         self._uid = uid
+        self._duration = config.cluster.node_grace_period
         self._failing = False
 
     async def run(self) -> None:
@@ -48,11 +52,18 @@ class NodeLease:
                 wait = min(1.0, interval / 2)
             await asyncio.sleep(max(0.05, wait))
 
+    async def extend(self) -> None:
+        """Ask for enough time to restart. On a busy machine the grace period is too short, and all pods would move."""
+        self._duration = max(self._duration, _RESTART)
+        with contextlib.suppress(StatusError, TimeoutError):
+            async with asyncio.timeout(_TELLING):
+                await self._renew()
+
     async def _renew(self) -> None:
         name = self._config.name
         spec = {
             "holderIdentity": name,
-            "leaseDurationSeconds": max(1, round(self._config.cluster.node_grace_period)),
+            "leaseDurationSeconds": max(1, round(self._duration)),
             "renewTime": rfc3339_micro(self._clock.now()),
         }
         try:

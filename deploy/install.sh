@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # Installs Kybern on this host: a virtual environment in /opt/kybern, then `kybern install` (programs of the system,
-# commands on the PATH, systemd units). Doing it again upgrades. Nothing is started here.
+# commands on the PATH, systemd units). Running it again upgrades. Nothing is started here.
 #
 #   sudo deploy/install.sh [--node] [--runtime RUNTIME] [--dry-run] [SOURCE]
 #
-#   --node     also what a node needs (a container runtime, iptables, conntrack)
+#   --node     also what a node needs (a container runtime, iptables, nftables, conntrack)
 #   --runtime  what runs its containers: docker (the default), containerd, or cri for another one that you install
-#   --dry-run  say what would be done, and what is in the way
+#   --dry-run  show what would be done, and any problems
 #   SOURCE     what to install: a folder, a wheel, or git+https://HOST/kybern.git; by default the checkout of this script
 #
 # For hosts without internet, PIP_FIND_LINKS and PIP_NO_INDEX=1 name a folder of wheels (`pip wheel -w FOLDER SOURCE`).
 set -euo pipefail
+# Every user may run `kybern`, and systemd-networkd reads its settings without being root.
+umask 022
 
 PREFIX=${KYBERN_PREFIX:-/opt/kybern}
 UNITS=${KYBERN_UNITS:-/etc/systemd/system}
@@ -23,7 +25,7 @@ options=() source= dry= runtime=
 while [ $# -gt 0 ]; do
   case $1 in
   --node) options+=(--node) ;;
-  --runtime) [ $# -gt 1 ] || die "--runtime needs a word: docker, containerd or cri"; runtime=$2; shift ;;
+  --runtime) [ $# -gt 1 ] || die "--runtime needs a value: docker, containerd or cri"; runtime=$2; shift ;;
   --runtime=*) runtime=${1#*=} ;;
   --dry-run) dry=yes ;;
   -h | --help) sed -n '2,/^set /{/^#/s/^# \{0,1\}//p}' "$0"; exit 0 ;;
@@ -34,7 +36,7 @@ while [ $# -gt 0 ]; do
 done
 if [ -n "$runtime" ]; then
   case $runtime in docker | containerd | cri) ;; *) die "--runtime $runtime: must be docker, containerd or cri" ;; esac
-  [ ${#options[@]} -gt 0 ] || die "--runtime is for nodes: say --node too"
+  [ ${#options[@]} -gt 0 ] || die "--runtime is for nodes: add --node"
   options+=("--runtime=$runtime")
 fi
 if [ -z "$source" ]; then
@@ -70,7 +72,8 @@ if [ ${#need[@]} -gt 0 ]; then
   command -v apt-get >/dev/null || die "these are missing, and there is no apt-get here: ${need[*]}"
   echo "==> installing ${need[*]}"
   apt-get -qq update
-  DEBIAN_FRONTEND=noninteractive apt-get -qq -y install --no-install-recommends "${need[@]}" >/dev/null
+  DEBIAN_FRONTEND=noninteractive apt-get -qq -y -o DPkg::Lock::Timeout=300 install --no-install-recommends \
+    "${need[@]}" >/dev/null
 fi
 
 # A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.
@@ -88,12 +91,17 @@ echo "==> $PREFIX"
 if [ -f "$HERE/constraints.txt" ]; then
   export PIP_CONSTRAINT=$HERE/constraints.txt PIP_BUILD_CONSTRAINT=$HERE/constraints.txt
 fi
-# A copy, not a link to a checkout: the daemons must not change when the checkout does. It is built once, and put there
-# even when its version is there already, since a checkout changes without a new number.
+# A copy, not a link to a checkout: the daemons must not change when the checkout does. Packages are told apart by
+# their digest, since a checkout changes without a new version number.
 wheels=$(mktemp -d)
 trap 'rm -rf "$wheels"' EXIT
 pip=("$PREFIX/bin/python" -m pip --quiet --disable-pip-version-check)
-"${pip[@]}" wheel --no-deps --wheel-dir "$wheels" "$source"
-"${pip[@]}" install --upgrade "$wheels"/kybern-*.whl
-"${pip[@]}" install --force-reinstall --no-deps "$wheels"/kybern-*.whl
+if [[ $source == *.whl && -f $source ]]; then cp "$source" "$wheels"
+else "${pip[@]}" wheel --no-deps --wheel-dir "$wheels" "$source"; fi
+wheel=$(compgen -G "$wheels/kybern-*.whl") || die "$source is not Kybern"
+digest=$(sha256sum <"$wheel" | cut -d' ' -f1)
+# pip records the digest of the URL that it installed from (PEP 610).
+installed() { grep -qs "$digest" "$PREFIX"/lib/python*/site-packages/kybern-*.dist-info/direct_url.json; }
+installed || "${pip[@]}" install --upgrade "file://$wheel#sha256=$digest"
+installed || "${pip[@]}" install --force-reinstall --no-deps "file://$wheel#sha256=$digest"
 "$PREFIX/bin/kybern" install --units "$UNITS" --commands "$COMMANDS" "${options[@]}"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Stops Kybern on this host, ends its pods, and removes what install.sh put there. Configuration (/etc/kybern) and data
-# (/var/lib/kybern) stay unless --purge is said.
+# (/var/lib/kybern) stay unless you add --purge.
 #
 #   sudo deploy/uninstall.sh [--purge]
 set -euo pipefail
@@ -19,7 +19,7 @@ if [ -x "$PREFIX/bin/kybern" ]; then
   "$PREFIX/bin/kybern" reset --yes $keep || die "something is left (see above); nothing was uninstalled"
 fi
 rm -f "$UNITS"/kybern-{store,master,node,renew}.service "$UNITS/kybern-renew.timer"
-rm -f /etc/systemd/networkd.conf.d/kybern.conf
+rm -f /etc/systemd/networkd.conf.d/kybern.conf /etc/systemd/network/05-kybern.network /var/lib/systemd/timers/stamp-kybern-renew.timer
 for command in kybern kybern-store kybern-master kybern-node; do
   [ ! -L "$COMMANDS/$command" ] || rm -f "$COMMANDS/$command"
 done

@@ -152,7 +152,7 @@ async def _all(addresses: list[str], tls: Tls) -> dict[bytes, KeyValue]:
 
 @contextlib.contextmanager
 def _serving(copy: Path, place: Path) -> Iterator[Scratch]:
-    """Restore a copy and serve it, to this process alone: its certificates are made for this."""
+    """Restore a copy and serve it only to this process, with throwaway certificates."""
     config, client = _configured(place)
     restore = ["restore", f"--config={place / 'store.yaml'}", "--bump-revision=0", "--", str(copy)]
     (place / "store.yaml").write_text(dump(config))

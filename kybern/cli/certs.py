@@ -16,6 +16,7 @@ from kybern.cli import hosts
 from kybern.cli.asking import PATIENCE, reason
 from kybern.cli.cluster import Layout
 from kybern.cli.errors import CliError
+from kybern.cli.files import read_cluster
 from kybern.cli.options import ETC, FolderOption, ForceOption
 from kybern.config.models import NodeConfig, Tls
 from kybern.pb.v1 import joining_pb2, joining_pb2_grpc
@@ -74,6 +75,10 @@ def certs_renew(
         bool,
         typer.Option("--due", help="Only if less than a third of their lifetime is left. The daily timer does this."),
     ] = False,
+    authority: Annotated[
+        bool,
+        typer.Option("--authority", help="On a master without the authorities' keys: fetch them from another master."),
+    ] = False,
     folder: FolderOption = ETC,
 ) -> None:
     """Renew this machine's certificates. Running daemons pick them up without a restart.
@@ -82,18 +87,19 @@ def certs_renew(
     a new token: kybern join node --force --master ADDRESS --token TOKEN --ca FINGERPRINT.
     """
     folder = folder.absolute()
+    if authority and not hosts.own_master(folder):
+        raise CliError("--authority is for masters, and this machine is not one")
     if due and (until := near_end(folder, utc_now())) is None:
         typer.echo("the certificates are valid for long enough; nothing was renewed")
         return
     if bundle is not None:
         written = hosts.renew_from(folder, bundle)
-    elif (
-        Layout(folder, folder).key("ca").exists()
-        or (node := hosts.configured(folder / "node.yaml", NodeConfig)) is None
-    ):
+    elif Layout(folder, folder).key("ca").exists():
         written = hosts.renew(folder, utc_now())
     else:
-        written = _renewed_by_a_master(folder, node)
+        written = _renewed_by_a_master(folder, authority=authority)
+    if authority and hosts.complete(folder):
+        typer.echo("Machines can join through this master after `systemctl restart kybern-master`.")
     for name in written:
         typer.echo(f"{folder / name}: renewed")
     if "admin.kubeconfig" in written:
@@ -117,12 +123,19 @@ def near_end(folder: Path, now: datetime) -> datetime | None:
     return min(ends, default=None)
 
 
-def _renewed_by_a_master(folder: Path, node: NodeConfig) -> list[str]:
-    data = asyncio.run(_ask(node.masters, node.tls, node.address))
+def _renewed_by_a_master(folder: Path, *, authority: bool) -> list[str]:
+    file, bundles = read_cluster(folder), []
+    if own := hosts.own_master(folder):
+        others = [f"{address}:{file.ports.grpc}" for name, address in file.members.items() if name != own]
+        bundles.append(asyncio.run(_ask(others, Layout(folder, folder).tls("master-client", "ca"), file.members[own])))
+    if (node := hosts.configured(folder / "node.yaml", NodeConfig)) is not None:
+        bundles.append(asyncio.run(_ask(hosts.masters_of(node), node.tls, node.address)))
+    written = []
     with tempfile.TemporaryDirectory() as scratch:
-        bundle = Path(scratch) / "renewed.tar"
-        write_private(bundle, data)
-        return hosts.renew_from(folder, bundle)
+        for data in bundles:
+            write_private(bundle := Path(scratch) / "renewed.tar", data)
+            written += hosts.renew_from(folder, bundle, authority=authority)
+    return written
 
 
 async def _ask(masters: list[str], tls: Tls, address: str) -> bytes:

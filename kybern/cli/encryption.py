@@ -1,4 +1,4 @@
-"""`kybern encryption`: switches encryption in the store on, and writes stored objects anew with the present key."""
+"""`kybern encryption`: switches encryption in the store on, and rewrites stored objects with the current key."""
 
 from __future__ import annotations
 
@@ -63,9 +63,9 @@ def status(folder: LookedAtOption = ETC) -> None:
 @encryption.command()
 def rewrite(
     folder: LookedAtOption = ETC,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say what would be written.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be written.")] = False,
 ) -> None:
-    """Write anew what is stored in plain text, or with another key than the configuration's first."""
+    """Rewrite what is stored in plain text, or with a key other than the first in the configuration."""
     found = run("writing", _all(_master(folder), rewrite=not dry_run))
     _say(found)
     typer.echo(f"{found.rewritten} objects {'would be' if dry_run else 'were'} written anew.")
@@ -100,7 +100,7 @@ async def _all(config: MasterConfig, *, rewrite: bool) -> Outcome:
 
 
 async def renewed(store: StoreClient, keyring: Keyring, *, rewrite: bool) -> Outcome:
-    """Look at every stored object, and write anew what would be written in another way today.
+    """Look at every stored object, and rewrite those that would be written differently today.
 
     An object that somebody changes meanwhile is left to them: they write it with the present key.
     """

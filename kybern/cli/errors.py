@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class CliError(Exception):
-    """Something that whoever typed the command can mend. `hint` says how; it is printed on a line of its own."""
+    """A problem that the user can fix. `hint` says how; it is printed on a line of its own."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)

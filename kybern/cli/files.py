@@ -39,7 +39,7 @@ def existing(folder: Path, names: Iterable[str]) -> list[str]:
 
 
 def write(folder: Path, files: Files, *, force: bool) -> None:
-    """Write all files; private ones (keys, kubeconfigs) are readable by their owner alone.
+    """Write all files; private ones (keys, kubeconfigs) are readable only by their owner.
 
     Raises:
         CliError: when one is there already and `force` is off (nothing is written then), or cannot be written.
@@ -99,7 +99,7 @@ def pack(manifest: Manifest, files: Files) -> bytes:
 
 
 def unpack(path: Path) -> tuple[Manifest, Files]:
-    """What a bundle holds. Entries are taken as names alone: none of them can lead out of the folder.
+    """What a bundle holds. Entries are taken only as names: none of them can lead out of the folder.
 
     Raises:
         CliError: when the file cannot be read or is not a bundle.

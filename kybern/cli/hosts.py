@@ -1,7 +1,7 @@
 """`kybern init`, `kybern certs` and `kybern join`: how hosts become parts of a cluster.
 
-The first master makes the authorities and issues bundles: what another host shows to others, and what it must know. A
-bundle is carried there by hand (scp); the host makes its configuration out of it.
+The first master creates the authorities. Masters issue bundles: a host's certificates and what it must know about the
+cluster. A host gets its bundle with a token, or as a file, and writes its configuration from it.
 """
 
 from __future__ import annotations
@@ -45,10 +45,12 @@ from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from kybern.daemon import StartupError
 
 LIFETIME = timedelta(days=365)
+# The agent keeps this file in its data directory.
+LEARNED_MASTERS = "masters.json"
 
 
 def init(file: ClusterFile, name: str, layout: Layout, now: datetime, *, force: bool = False) -> None:
-    """Begin a cluster: this host becomes its first master.
+    """Create a cluster: this host becomes its first master.
 
     Raises:
         CliError: when the cluster's settings are wrong or the folder has files already.
@@ -163,6 +165,15 @@ def own_master(folder: Path) -> str:
     return store.name if store is not None else ""
 
 
+def masters_of(node: NodeConfig) -> list[str]:
+    """The gRPC addresses of all masters that a node knows: those it joined with may all have been replaced since."""
+    try:
+        learned = msgspec.json.decode((node.data_dir / LEARNED_MASTERS).read_bytes(), type=list[str])
+    except (OSError, msgspec.MsgspecError):
+        learned = []
+    return list(dict.fromkeys([*node.masters, *learned]))
+
+
 def node_bundle(folder: Path, name: str, address: str, now: datetime) -> bytes:
     """A bundle for the node `name`.
 
@@ -206,7 +217,7 @@ def join_node(bundle: Path, layout: Layout, options: NodeOptions, *, force: bool
 
 
 def renew(folder: Path, now: datetime) -> list[str]:
-    """Issue this host's own certificates anew; which files were written. The running daemons take them up themselves.
+    """Reissue this host's certificates; returns the files that were written. Running daemons pick them up.
 
     Raises:
         CliError: when this host cannot issue, or is no part of a cluster.
@@ -222,8 +233,10 @@ def renew(folder: Path, now: datetime) -> list[str]:
     return _replace_certificates(folder, files)
 
 
-def renew_from(folder: Path, bundle: Path) -> list[str]:
-    """Take this host's certificates, and nothing else, from a bundle that was issued anew; which files were written.
+def renew_from(folder: Path, bundle: Path, *, authority: bool = True) -> list[str]:
+    """Take this host's certificates from a new bundle; returns the files that were written.
+
+    The authorities' keys, if the bundle has them, are taken only with `authority`.
 
     Raises:
         CliError: when the bundle is another host's or another cluster's.
@@ -237,6 +250,8 @@ def renew_from(folder: Path, bundle: Path) -> list[str]:
     if config is None or config.name != manifest.name:
         is_one = f"the {manifest.kind} {config.name}" if config is not None else f"no {manifest.kind}"
         raise CliError(f"{bundle} was issued for the {manifest.kind} {manifest.name}; this host is {is_one}")
+    if not authority:
+        files = {name: data for name, data in files.items() if name not in ("pki/ca.key", "pki/store-ca.key")}
     return _replace_certificates(folder, files)
 
 
@@ -250,7 +265,7 @@ def load_authorities(folder: Path) -> Authorities:
     if not layout.key("ca").exists():
         raise CliError(
             f"this host cannot issue certificates: {layout.key('ca')} is not here",
-            "run this on the first master, or on one that joined with a bundle made with --authority",
+            "run this on the first master; on another master, `kybern certs renew --authority` fetches the keys",
         )
     master = configured(folder / "master.yaml", MasterConfig)
     encryption = master.encryption if master is not None else None

@@ -43,7 +43,7 @@ def install(
     """
     places = Places(units=units, commands=commands)
     if runtime and (runtime not in machine.RUNTIMES or not node):
-        rule = f"must be one of {', '.join(machine.RUNTIMES)}" if node else "is for nodes: say --node too"
+        rule = f"must be one of {', '.join(machine.RUNTIMES)}" if node else "is for nodes: add --node"
         raise CliError(f"--runtime {runtime}: {rule}")
     if dry_run:
         host = machine.survey(node=node, runtime=runtime)
@@ -84,4 +84,4 @@ def install_here(*, node: bool, runtime: str = "", places: Places | None = None,
     if host.member and complete(ETC):
         typer.echo("master.yaml: hosts can join with tokens once kybern-master is restarted", err=True)
     if host.member and (changed := renew_defaults(ETC)):
-        typer.echo(f"{', '.join(changed)}: the defaults of this version take the place of earlier ones", err=True)
+        typer.echo(f"{', '.join(changed)}: updated to this version's defaults", err=True)

@@ -26,14 +26,8 @@ NODE_PORTS = {10250: "node agent"}
 SYSTEMD = Path("/run/systemd/system")
 ADMIN_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 DOCKER_SETTINGS = Path("/etc/docker/daemon.json")
-NETWORKD_SETTINGS = Path("/etc/systemd/networkd.conf.d/kybern.conf")
-# What systemd-networkd did not make itself it removes when a link changes, the routes between nodes among it.
-_NETWORKD = """\
-# Written by `kybern install`: the routes to other nodes' pods are Kybern's.
-[Network]
-ManageForeignRoutes=no
-ManageForeignRoutingPolicyRules=no
-"""
+# They keep systemd-networkd away from the pods' links and routes. deploy/networkd has a file of each name.
+NETWORKD_SETTINGS = (Path("/etc/systemd/networkd.conf.d/kybern.conf"), Path("/etc/systemd/network/05-kybern.network"))
 # What runs a node's containers: Docker, containerd, or (`cri`) another CRI runtime, which its owner installs.
 DOCKER, CONTAINERD, CRI = RUNTIMES = ("docker", "containerd", "cri")
 _DOCKER_SOCKET = Path("/var/run/docker.sock")
@@ -47,11 +41,15 @@ _NODE_PROGRAMS = {
     "conntrack": "conntrack",
     "busybox": "busybox-static",
     "ip": "iproute2",
+    # NetworkPolicies are enforced with it, whatever routes the Services.
+    "nft": "nftables",
 }
 # Of kybern.config.checking, which needs more than Python's own library.
 LONGEST_NODE_NAME, LONGEST_MASTER_NAME = 52, 43
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 _CONTROLLERS = ("cpu", "memory", "pids")
+# Without these, the engine starts no container or pods have no network.
+_KERNEL_OPTIONS = ("NET_NS", "OVERLAY_FS", "VETH", "BRIDGE", "NF_CONNTRACK", "NF_NAT", "NF_TABLES")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +82,7 @@ class Host:
     member: bool = False
     taken_ports: Sequence[int] = ()
     controllers: frozenset[str] = frozenset(_CONTROLLERS)
+    kernel_lacks: Sequence[str] = ()
     # None when nobody can tell.
     clock_in_step: bool | None = True
     swap: bool = False
@@ -102,7 +101,7 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """Something to do. `done` tells that it would change nothing."""
+    """Something to do."""
 
     text: str
     act: Callable[[], None]
@@ -128,6 +127,7 @@ def survey(*, node: bool, runtime: str = "") -> Host:
         member=Path("/etc/kybern/cluster.yaml").exists(),
         taken_ports=[port for port in ports if _taken(port)],
         controllers=_controllers(),
+        kernel_lacks=lacking_options(_read(f"/boot/config-{os.uname().release}")),
         clock_in_step=_clock() if systemd else None,
         swap=len(_read("/proc/swaps").splitlines()) > 1,
         memory=memory,
@@ -152,24 +152,38 @@ def problems(host: Host, *, node: bool) -> list[Problem]:
         found.append(
             Problem(f"{', '.join(packages)} are missing", "install them: there is no apt-get here", fatal=True)
         )
-    if node and (absent := [c for c in _CONTROLLERS if c not in host.controllers]):
-        remedy = "boot with cgroup_enable=memory" if "memory" in absent else "use a kernel that has them"
-        found.append(Problem(f"the kernel offers no cgroups for {', '.join(absent)}", remedy, fatal=True))
-    if node and host.runtime == CONTAINERD and host.cri_disabled:
-        remedy = f"take cri out of disabled_plugins in {_CONTAINERD_SETTINGS}, then `systemctl restart containerd`"
-        found.append(Problem("containerd runs without its CRI plugin, through which pods are started", remedy))
-    if node and host.runtime == DOCKER and host.docker_settings is None:
-        remedy = 'put "live-restore": true in it yourself, so that pods go on while the engine is restarted'
-        found.append(Problem(f"{DOCKER_SETTINGS} is not JSON", remedy))
     if host.clock_in_step is False:
         remedy = "`apt-get install systemd-timesyncd`, or chrony: certificates and leases need clocks that agree"
         found.append(Problem("the clock is not synchronized", remedy))
-    if node and host.swap:
-        remedy = "`swapoff -a`, and take it out of /etc/fstab: pods that swap are slow before they reach their limit"
-        found.append(Problem("swap is on", remedy))
     if host.memory < 900 << 20:
         found.append(Problem(f"there are only {host.memory >> 20} MiB of memory", "give this host 1 GiB or more"))
+    return found + (_node_problems(host) if node else [])
+
+
+def _node_problems(host: Host) -> list[Problem]:
+    found = []
+    if host.kernel_lacks:
+        remedy = "boot the distribution's standard kernel: pods need these"
+        found.append(Problem(f"the kernel was built without {', '.join(host.kernel_lacks)}", remedy))
+    if absent := [c for c in _CONTROLLERS if c not in host.controllers]:
+        remedy = "boot with cgroup_enable=memory" if "memory" in absent else "use a kernel that has them"
+        found.append(Problem(f"the kernel offers no cgroups for {', '.join(absent)}", remedy, fatal=True))
+    if host.runtime == CONTAINERD and host.cri_disabled:
+        remedy = f"take cri out of disabled_plugins in {_CONTAINERD_SETTINGS}, then `systemctl restart containerd`"
+        found.append(Problem("containerd runs without its CRI plugin, through which pods are started", remedy))
+    if host.runtime == DOCKER and host.docker_settings is None:
+        remedy = 'put "live-restore": true in it yourself, so that pods go on while the engine is restarted'
+        found.append(Problem(f"{DOCKER_SETTINGS} is not JSON", remedy))
+    if host.swap:
+        remedy = "`swapoff -a`, and take it out of /etc/fstab: pods that swap are slow before they reach their limit"
+        found.append(Problem("swap is on", remedy))
     return found
+
+
+def lacking_options(kernel_config: str) -> list[str]:
+    """What a node needs and a kernel's build configuration lacks; nothing when the configuration is unknown. Pure."""
+    present = set(re.findall(r"^CONFIG_(\w+)=[ym]$", kernel_config, re.MULTILINE))
+    return [f"CONFIG_{option}" for option in _KERNEL_OPTIONS if present and option not in present]
 
 
 def missing(host: Host, *, node: bool) -> list[str]:
@@ -191,9 +205,9 @@ def plan(host: Host, places: Places, units: Path, *, node: bool) -> list[Step]:
     if docker and host.docker_settings is not None and "live-restore" not in host.docker_settings:
         text = f"let pods go on while the Docker engine is restarted (live-restore in {DOCKER_SETTINGS})"
         steps.append(Step(text, lambda: _live_restore(host)))
-    if node and host.networkd and _read(str(NETWORKD_SETTINGS)) != _NETWORKD:
-        text = f"let systemd-networkd leave the routes between nodes alone ({NETWORKD_SETTINGS})"
-        steps.append(Step(text, _foreign_routes))
+    if node and host.networkd:
+        text = f"let systemd-networkd leave the pods' links and routes alone ({', '.join(map(str, NETWORKD_SETTINGS))})"
+        steps.append(Step(text, lambda: _configure_networkd(units.parent / "networkd")))
     names = ", ".join(COMMANDS)
     steps.append(Step(f"put the commands {names} into {places.commands}", lambda: _link(places)))
     steps.append(Step(f"put the systemd units into {places.units}", lambda: _units(places, units, host)))
@@ -202,8 +216,14 @@ def plan(host: Host, places: Places, units: Path, *, node: bool) -> list[Step]:
 
 def _install(packages: Sequence[str]) -> None:
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    command = ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0"]
+    # On a new machine, unattended upgrades often hold the lock.
+    command = ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0", "-o", "DPkg::Lock::Timeout=300"]
     subprocess.run([*command, "update"], env=environment, check=False, stdin=subprocess.DEVNULL)
+    # Debian 13 has the `docker` command in a package that the engine only recommends.
+    if "docker.io" in packages and "Recommends: docker-cli" in _says(
+        "env", "LC_ALL=C", "apt-cache", "depends", "docker.io"
+    ):
+        packages = [*packages, "docker-cli"]
     install = [*command, "-y", "install", "--no-install-recommends", *packages]
     subprocess.run(install, env=environment, check=True, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
 
@@ -216,11 +236,14 @@ def _live_restore(host: Host) -> None:
         subprocess.run(["systemctl", "reload", "docker"], check=False, capture_output=True)
 
 
-def _foreign_routes() -> None:
-    NETWORKD_SETTINGS.parent.mkdir(parents=True, exist_ok=True)
-    NETWORKD_SETTINGS.write_text(_NETWORKD)
-    # It reads this file only when it starts, and keeps addresses and links meanwhile.
-    subprocess.run(["systemctl", "try-restart", "systemd-networkd"], check=False, capture_output=True)
+def _configure_networkd(source: Path) -> None:
+    stale = [path for path in NETWORKD_SETTINGS if _read(str(path)) != (source / path.name).read_text()]
+    for path in stale:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(source / path.name, path)
+    if stale:
+        # It reads its settings only when it starts, and keeps addresses and links meanwhile.
+        subprocess.run(["systemctl", "try-restart", "systemd-networkd"], check=False, capture_output=True)
 
 
 def _link(places: Places) -> None:

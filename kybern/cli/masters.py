@@ -1,4 +1,4 @@
-"""`kybern master`: take a master out of the cluster."""
+"""`kybern master`: take a master out of the cluster, or continue with the only one that is left."""
 
 from __future__ import annotations
 
@@ -11,19 +11,24 @@ import typer
 
 from kybern.cli import files as on_disk
 from kybern.cli import store_calls
-from kybern.cli.errors import CliError
+from kybern.cli.cluster import Layout
+from kybern.cli.errors import CliError, invoke
+from kybern.cli.hosts import configured
 from kybern.cli.leaving import Leaving, leaving
-from kybern.cli.options import ETC, FolderOption
+from kybern.cli.options import DATA, ETC, DataOption, FolderOption
+from kybern.cli.services import services_of
+from kybern.cli.store import store
 from kybern.cli.store_calls import Access, MemberRow
 from kybern.cli.tables import OutputOption
 from kybern.cli.talking import asked, run
+from kybern.config.models import StoreConfig
 from kybern.rpc.credentials import channel_credentials
 
-master = typer.Typer(help="Remove masters from the cluster.", no_args_is_help=True)
+master = typer.Typer(help="Remove a master, or recover from the loss of most of them.", no_args_is_help=True)
 
 _FILES_ONLY = "--files-only"
 _STORE_IS_AWAY = (
-    f"{_FILES_ONLY} leaves the store as it is and changes this host's files alone, as before "
+    f"{_FILES_ONLY} leaves the store as it is and changes only this host's files, as before "
     "`kybern store snapshot restore`"
 )
 
@@ -46,14 +51,14 @@ def remove(
         bool, typer.Option(_FILES_ONLY, help="Do not ask the store, nor remove a member from it.")
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what would be done; change nothing.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would be done; change nothing.")] = False,
     output: OutputOption = "table",
     folder: FolderOption = ETC,
 ) -> None:
     """Take a master out of the cluster: its member out of the store, and its name out of this host's files.
 
-    The store refuses when the members that stay and answer would be no majority. Say it on the other hosts too: each
-    has files of its own. Saying it again does no harm.
+    The store refuses when the members that stay and answer would be no majority. Run it on the other hosts too: each
+    has its own files. Running it again does no harm.
     """
     folder = folder.absolute()
     found = leaving(folder, name)
@@ -69,8 +74,57 @@ def remove(
     typer.echo(msgspec.json.encode(removal).decode() if output == "json" else described(removal, found, folder))
 
 
+@master.command("recover")
+def recover(
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show how far this master's data goes; only restart its daemons.")
+    ] = False,
+    folder: FolderOption = ETC,
+    data: DataOption = DATA,
+) -> None:
+    """Continue with this master as the only one, after most masters were lost for good.
+
+    It checks that there is no majority, shows what this master has, asks, and restarts it as a cluster of one. Writes
+    that reached only the lost masters are gone.
+    """
+    folder = folder.absolute()
+    members, config = on_disk.read_cluster(folder).members, configured(folder / "store.yaml", StoreConfig)
+    if config is None:
+        raise CliError("this machine is not a master", "run this on a master that is left")
+    if run("looking for a majority", _has_majority(config)):
+        raise CliError(
+            "the store has a majority, so there is nothing to recover; nothing was changed",
+            "`kybern master remove NAME` takes a lost master out",
+        )
+    lost = [name for name in members if name != config.name]
+    services = services_of(Layout(folder, data.absolute()))
+    services.stop(["kybern-master", "kybern-store"])
+    try:
+        options = [option for option, given in (("--yes", yes), ("--dry-run", dry_run)) if given]
+        if invoke(store, "kybern store", ["--config", str(folder / "store.yaml"), "recover", *options]) != 0:
+            raise typer.Exit(1)
+        if dry_run:
+            return
+        for name in lost:
+            on_disk.write(folder, leaving(folder, name).files, force=True)
+    finally:
+        services.start(["kybern-store", "kybern-master"])
+    typer.echo(f"{config.name} has been started as the only master. `kybern token create --master` adds new ones.")
+    if lost:
+        typer.echo(f"Run `kybern reset` on {' and '.join(lost)} before you use them again.")
+
+
+async def _has_majority(config: StoreConfig) -> bool:
+    try:
+        await store_calls.members(Access(sorted(config.clients.values()), config.tls, partial=True), by_quorum=True)
+    except CliError:
+        return False
+    return True
+
+
 def own_member(known: Sequence[MemberRow], found: Leaving) -> MemberRow | None:
-    """The store's member of a master; one that was added and never came has its address alone."""
+    """The store's member of a master; one that was added and never started has only an address."""
     peer = f"{found.address}:{found.file.ports.peers}"
     return next((m for m in known if m.name == found.name or (not m.name and m.peer_address == peer)), None)
 

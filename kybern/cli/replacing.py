@@ -1,14 +1,15 @@
 """Puts another version of Kybern on this host and restarts its daemons; goes back when they do not serve.
 
-It needs Python's own library alone, since it runs out of the new version's wheel, with the old one still installed:
+It uses only the standard library, since it runs from the new version's wheel, with the old one still installed:
 
-    PYTHONPATH=kybern-X.whl /opt/kybern/bin/python -m kybern.cli.replacing kybern-X.whl [BUNDLE]
+    PYTHONPATH=kybern-X.whl /opt/kybern/bin/python -m kybern.cli.replacing kybern-X.whl
 
-The bundle has the authorities' keys, for a master of a version that left them on the first one.
+Early versions left the authorities' keys on the first master. The others fetch them here, once it has been upgraded.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import shutil
@@ -31,7 +32,7 @@ class Failed(Exception):  # noqa: N818 - of the upgrade
     """The new version is not installed, or does not serve."""
 
 
-def replace(wheel: Path, prefix: Path, bundle: Path | None = None) -> None:
+def replace(wheel: Path, prefix: Path) -> None:
     """Install a wheel over what is in `prefix`, and restart this host's daemons.
 
     Raises:
@@ -39,7 +40,7 @@ def replace(wheel: Path, prefix: Path, bundle: Path | None = None) -> None:
     """
     kept = keep(prefix)
     try:
-        _install(wheel, prefix, bundle)
+        _install(wheel, prefix)
         restart(prefix)
     except (Failed, subprocess.CalledProcessError) as error:
         print(f"restoring the old version: {_said(error)}", file=sys.stderr, flush=True)
@@ -100,7 +101,7 @@ def restart(prefix: Path) -> None:
 
 
 def own_name(kind: str) -> str:
-    """The name in a daemon's configuration: its top level alone has fields that are not indented."""
+    """The name in a daemon's configuration: only its top-level fields are not indented."""
     lines = (ETC / f"{kind}.yaml").read_text().splitlines()
     return next(line.removeprefix("name:").strip().strip("'\"") for line in lines if line.startswith("name:"))
 
@@ -120,18 +121,28 @@ def _problem(prefix: Path, kind: str) -> str:
     return "" if own[0]["state"] == "Serving" else own[0]["detail"] or own[0]["state"]
 
 
-def _install(wheel: Path, prefix: Path, bundle: Path | None) -> None:
+def _install(wheel: Path, prefix: Path) -> None:
     pip = [str(prefix / "bin" / "python"), "-m", "pip", "--quiet", "--disable-pip-version-check", "install"]
     kybern = str(prefix / "bin" / "kybern")
-    node = ["--node"] if (ETC / "node.yaml").exists() else []
-    lacks_keys = bundle is not None and not (ETC / "pki" / "ca.key").exists()
-    for command in (
-        [*pip, "--upgrade", str(wheel)],
-        [*pip, "--force-reinstall", "--no-deps", str(wheel)],
-        *([[kybern, "certs", "renew", "--bundle", str(bundle)]] if lacks_keys else []),
-        [kybern, "install", *node],
-    ):
-        subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+    # A checkout changes without a new version number, so packages are told apart by the digest that pip records.
+    digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
+    for options in (["--upgrade"], ["--force-reinstall", "--no-deps"]):
+        records = prefix.glob("lib/python*/site-packages/kybern-*.dist-info/direct_url.json")
+        if not any(digest in record.read_text() for record in records):
+            _run(*pip, *options, f"{wheel.as_uri()}#sha256={digest}")
+    if (ETC / "master.yaml").exists() and not (ETC / "pki" / "ca.key").exists():
+        try:
+            _run(kybern, "certs", "renew", "--authority")
+        except subprocess.CalledProcessError as error:
+            # It serves without them, as it did before.
+            remedy = "upgrade the first master, then run `kybern certs renew --authority` here"
+            print(f"note: this master cannot issue certificates yet: {remedy} ({_said(error)})", file=sys.stderr)
+    _run(kybern, "install", *(["--node"] if (ETC / "node.yaml").exists() else []))
+
+
+def _run(*command: str) -> None:
+    # With a stricter umask, only root could run `kybern` afterwards.
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, umask=0o022)
 
 
 def _said(error: Exception) -> str:
@@ -145,8 +156,7 @@ def main(arguments: Sequence[str]) -> int:
     # It leads into the wheel, and what is asked below must be what is installed.
     os.environ.pop("PYTHONPATH", None)
     try:
-        bundle = Path(arguments[1]).absolute() if len(arguments) > 1 else None
-        replace(Path(arguments[0]).absolute(), Path(sys.prefix), bundle)
+        replace(Path(arguments[0]).absolute(), Path(sys.prefix))
     except Failed as error:
         print(f"kybern upgrade: {error}", file=sys.stderr)
         return 1

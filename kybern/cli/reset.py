@@ -7,15 +7,16 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.cli import hosts
+from kybern.cli import draining, hosts
 from kybern.cli.cluster import Layout
 from kybern.cli.errors import CliError
 from kybern.cli.files import read_cluster
@@ -25,7 +26,7 @@ from kybern.cli.services import services_of
 from kybern.cli.talking import asked
 from kybern.client.grpc import GrpcClient
 from kybern.config.models import NodeConfig, Tls
-from kybern.daemon import require_root
+from kybern.daemon import StartupError, require_root
 
 # For the other masters to answer, in seconds.
 _PATIENCE = 10.0
@@ -36,10 +37,13 @@ def reset(
     keep_data: Annotated[
         bool, typer.Option("--keep-data", help="Stop the daemons and remove the pods, but keep configuration and data.")
     ] = False,
+    drain: Annotated[
+        bool, typer.Option(help="Move the node's pods to other nodes first, as disruption budgets allow.")
+    ] = True,
     folder: FolderOption = ETC,
     data: DataOption = DATA,
 ) -> None:
-    """Take this machine out of its cluster: stop the daemons, remove pods, network, configuration and data.
+    """Take this machine out of its cluster: drain it, stop the daemons, remove pods, network, configuration and data.
 
     It reports each step. The program stays; deploy/uninstall.sh removes that too.
     """
@@ -53,9 +57,36 @@ def reset(
         )
         if asked(f"Type its name ({own}) to go on: ") != own:
             raise CliError("not confirmed; nothing was changed", "--yes skips the question")
+    if drain and node is not None:
+        typer.echo(f"drain: {asyncio.run(_drain(node, comes_back=keep_data))}")
     left = list(_leave(layout, node, keep_data=keep_data))
     if left:
         raise CliError(f"could not remove {'; '.join(left)}", "fix that, then run `kybern reset` again")
+
+
+async def _drain(node: NodeConfig, *, comes_back: bool) -> str:
+    """Drain this node if that can help its pods; returns what was done.
+
+    Raises:
+        CliError: when pods do not leave.
+    """
+    try:
+        client = GrpcClient(hosts.masters_of(node), node.tls)
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(client.close)
+            async with asyncio.timeout(_PATIENCE):
+                nodes = [msgspec.json.decode(item) for item in (await client.list(resources.NODES)).items]
+            if reason := draining.pointless(node.name, nodes):
+                return f"skipped, {reason}"
+            cordoned = await draining.cordon(client, node.name)
+            evicted = await draining.evict(client, node.name, typer.echo)
+    except (StatusError, StartupError, TimeoutError) as error:
+        # A machine whose cluster or certificates are gone must be able to start over.
+        return f"skipped, the API does not answer ({str(error) or 'timed out'})"
+    except CliError as error:
+        raise CliError(f"{error}; it stays cordoned", "--no-drain stops the pods regardless") from error
+    later = f"; if it comes back: kubectl uncordon {node.name}" if cordoned and comes_back else ""
+    return f"{evicted} pods evicted{later}"
 
 
 def _leave(layout: Layout, node: NodeConfig | None, *, keep_data: bool) -> Iterator[str]:

@@ -42,11 +42,11 @@ class Systemd:
     """Units that `kybern install` put there."""
 
     def start(self, names: Sequence[str]) -> None:
-        """As `Services.start`."""
+        """Enable and start the units, and the timer that renews certificates."""
         self._ask("enable", "--now", *names, f"{RENEWAL}.timer")
 
     def stop(self, names: Sequence[str]) -> list[str]:
-        """As `Services.stop`."""
+        """Disable and stop the units and the timer."""
         ran = [name for name in names if self._active(name)]
         for name in (*names, f"{RENEWAL}.timer"):
             subprocess.run(["systemctl", "disable", "--now", name], capture_output=True, check=False)
@@ -60,7 +60,7 @@ class Systemd:
     def _ask(self, *words: str) -> None:
         done = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
         if done.returncode != 0:
-            said = " ".join(done.stderr.split())
+            said = " ".join(line for line in done.stderr.splitlines() if not line.startswith("Created symlink"))
             if "does not exist" in said or "not found" in said:
                 raise CliError(f"the systemd units are not installed: {said}", "`kybern install` puts them there")
             failed = next((w for w in words if w.startswith("kybern-") and not self._active(w)), "kybern-master")
@@ -74,13 +74,13 @@ class Processes:
         self._layout = layout
 
     def start(self, names: Sequence[str]) -> None:
-        """As `Services.start`."""
+        """Start those that do not run, one after the other."""
         for name in names:
             if self._pid(name) is None:
                 self._begin(name)
 
     def stop(self, names: Sequence[str]) -> list[str]:
-        """As `Services.stop`."""
+        """Send SIGTERM, and SIGKILL to those that take too long."""
         ran = []
         for name in names:
             pid = self._pid(name)
@@ -141,7 +141,7 @@ class Processes:
 
 
 def services_of(layout: Layout) -> Services:
-    """Whoever runs this host's daemons: units read /etc/kybern alone."""
+    """Whoever runs this host's daemons: units read only /etc/kybern."""
     return Systemd() if SYSTEMD.is_dir() and layout.folder == ETC else Processes(layout)
 
 

@@ -26,12 +26,12 @@ from kybern.rpc.credentials import channel_credentials
 from kybern.tls import client_context
 
 store = typer.Typer(
-    help="Look at the store and look after it. Connection options come before the command. A real etcd works as well.",
+    help="Inspect and maintain the store. Connection options come before the command. A real etcd works as well.",
     no_args_is_help=True,
 )
 member = typer.Typer(help="List and change the members.", no_args_is_help=True)
 snapshot = typer.Typer(help="Copies of the whole state.", no_args_is_help=True)
-alarm = typer.Typer(help="What a person must see to. NOSPACE: writes are refused.", no_args_is_help=True)
+alarm = typer.Typer(help="List and disarm alarms. NOSPACE: writes are refused.", no_args_is_help=True)
 store.add_typer(member, name="member")
 store.add_typer(snapshot, name="snapshot")
 store.add_typer(alarm, name="alarm")
@@ -41,7 +41,7 @@ BumpOption = Annotated[
     int | None,
     typer.Option(
         metavar="N",
-        help="Leave out so many revisions and compact what is before, so that watchers begin anew; default 1000000000.",
+        help="Skip this many revisions and compact earlier ones, so that watchers start over. Default: 1000000000.",
     ),
 ]
 FileArgument = Annotated[Path, typer.Argument(help="File of a snapshot.")]
@@ -262,7 +262,7 @@ def snapshot_restore(
     """Make this host's member one of a NEW group with a file's state; the member must not have data yet.
 
     Do the same for every member, with the same file and options, and then start them. Members of the old group, and
-    those that were given something else, have no part in it. Needs no store that runs; `--config` comes before the
+    those that were given something else, have no part in it. Needs no running store; `--config` comes before the
     command, and names the member's store.yaml.
     """
     words: list[str] = []
@@ -279,7 +279,7 @@ def snapshot_restore(
 def recover(
     context: typer.Context,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Say what the member has; change nothing.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what the member has; change nothing.")] = False,
     bump_revision: BumpOption = None,
 ) -> None:
     """When the majority is lost for good: let this host's member, which must be stopped, go on ALONE with what it has.
@@ -297,9 +297,9 @@ def join(
     context: typer.Context,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
 ) -> None:
-    """Let this host's member join the store that runs: a further one, or one whose disk was lost. It must be stopped.
+    """Let this host's member join the running store: a new member, or one whose disk was lost. It must be stopped.
 
-    It begins with nothing and is sent everything by the others. A member of its name is removed from the store before.
+    It starts empty and gets all data from the others. An existing member with its name is removed first.
     Needs a store that runs without this member; `--config` comes before the command, and names the member's store.yaml.
     """
     config = load(_connection(context).config, StoreConfig)
@@ -311,7 +311,7 @@ def join(
     own = find_own(known, config)
     if own is not None:
         typer.echo(
-            f"{config.name} is a member already. It will be removed and join anew, with nothing: do this when its data "
+            f"{config.name} is a member already. It will be removed and join again, empty: do this when its data "
             f"in {config.data_dir} is lost for good. While it learns, the store survives one loss less."
         )
         if not yes and _asked(f"Type the member's name ({config.name}) to go on: ") != config.name:
@@ -329,7 +329,7 @@ def join(
 
 
 def find_own(known: Sequence[MemberRow], config: StoreConfig) -> MemberRow | None:
-    """The member that a configuration is for; one that was added and has not come has its address alone.
+    """The member that a configuration is for; one that was added and has not started has only an address.
 
     Raises:
         CliError: when its address is another member's, or the other way round.
@@ -346,7 +346,7 @@ def find_own(known: Sequence[MemberRow], config: StoreConfig) -> MemberRow | Non
 
 
 def _here(command: str, context: typer.Context, bump: int | None, words: Sequence[str]) -> None:
-    """Let kybern-store do something to this host's data directory: what is in there is its alone to know."""
+    """Let kybern-store do something to this host's data directory: only it knows the format."""
     given = [] if bump is None else [f"--bump-revision={bump}"]
     config = f"--config={_connection(context).config.absolute()}"
     # Not the current folder's modules: -P.

@@ -144,7 +144,7 @@ def _ip(*words: str) -> str:
     try:
         return subprocess.run(["ip", "-4", "-json", *words], capture_output=True, text=True, check=False).stdout
     except FileNotFoundError as error:
-        raise CliError("the program ip is not installed", "apt-get install iproute2, or say --address") from error
+        raise CliError("the program ip is not installed", "apt-get install iproute2, or pass --address") from error
 
 
 def _configure(layout: Layout, name: str, address: str, options: NodeOptions) -> None:

@@ -3,36 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import os
 import shlex
 import subprocess
 import sys
-import tarfile
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from kybern.cli import asking, hosts
+from kybern.api.errors import StatusError
+from kybern.cli import asking, draining, hosts
 from kybern.cli.cluster import ClusterFile, Layout
 from kybern.cli.errors import CliError
 from kybern.cli.files import read_cluster
 from kybern.cli.options import ETC
 from kybern.cli.status import credentials, gather
+from kybern.client.grpc import GrpcClient
 from kybern.config.models import NodeConfig
 from kybern.daemon import require_root
-from kybern.pki import utc_now
 
-SSH = "ssh -o BatchMode=yes -o ConnectTimeout=10"
+SSH = "ssh -o BatchMode=yes -o ConnectTimeout=30"
 
 
 def upgrade(
     source: Annotated[str, typer.Argument(help="A wheel, a checkout, or git+https://HOST/kybern.git.")],
     here: Annotated[bool, typer.Option("--here", help="Upgrade only this machine.")] = False,
     user: Annotated[str, typer.Option(help="User for ssh to the other machines; needs sudo there.")] = "root",
+    drain: Annotated[
+        bool, typer.Option("--drain", help="Move each node's pods elsewhere first, as disruption budgets allow.")
+    ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="List the machines in order; change nothing.")] = False,
 ) -> None:
     """Upgrade every machine of the cluster: the masters one at a time, then the nodes.
@@ -43,8 +46,15 @@ def upgrade(
     require_root("upgrading")
     file = read_cluster(ETC)
     own = _own_addresses()
-    everyone = _everyone(file)
-    order = [one for one in everyone if one[1] in own] if here else everyone
+    node = hosts.configured(ETC / "node.yaml", NodeConfig)
+    if not here and not hosts.own_master(ETC):
+        raise CliError("only a master can upgrade the cluster", "`kybern upgrade --here` upgrades only this machine")
+    # --here asks nobody: it must work when the cluster does not.
+    nodes = ([(node.name, node.address)] if node is not None else []) if here else _nodes(file)
+    # One that has the authorities' keys goes first: the others may have to fetch them from it.
+    first = own if Layout(ETC, ETC).key("ca").exists() else set()
+    masters = sorted(file.members.items(), key=lambda member: member[1] not in first)
+    order = order_of([member for member in masters if not here or member[1] in own], nodes)
     if dry_run:
         for name, address in order:
             typer.echo(f"{name}   {address}{'   (this host)' if address in own else ''}")
@@ -53,18 +63,20 @@ def upgrade(
         raise CliError(
             f"the cluster has a problem, so nothing was upgraded: {problems[0]}", "`kybern status` shows more"
         )
+    for name, address in order:
+        if address not in own:
+            _check_ssh(name, address, user)
+    to_drain = {address: name for name, address in nodes if drain}
     with tempfile.TemporaryDirectory(prefix="kybern-upgrade-") as folder:
-        # Readable for those who copy it elsewhere.
         wheel = _built(source, Path(folder))
         for name, address in order:
             typer.echo(f"==> {name}")
-            bundle = _bundle(name) if name in file.members else b""
-            code = _replace(wheel) if address in own else _replace_there(wheel, address, user, bundle)
+            with _drained(file, to_drain[address]) if address in to_drain else nullcontext():
+                code = _replace(wheel) if address in own else _replace_there(wheel, address, user)
             if code != 0:
-                raise CliError(
-                    f"{name} and the machines after it were not upgraded", "fix the problem, then run the command again"
-                )
-    typer.echo(f"Upgraded {len(order)} machines.")
+                which = f"{name} was" if name == order[-1][0] else f"{name} and the machines after it were"
+                raise CliError(f"{which} not upgraded", "fix the problem, then run the command again")
+    typer.echo(f"Upgraded {', '.join(name for name, _ in order)}.")
 
 
 def order_of(masters: Sequence[tuple[str, str]], nodes: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
@@ -73,14 +85,39 @@ def order_of(masters: Sequence[tuple[str, str]], nodes: Sequence[tuple[str, str]
     return [*masters, *((name, address) for name, address in nodes if address not in seen)]
 
 
-def _everyone(file: ClusterFile) -> list[tuple[str, str]]:
+def _nodes(file: ClusterFile) -> list[tuple[str, str]]:
     tls, _ = credentials(ETC)
     known = asyncio.run(asking.nodes([f"{a}:{file.ports.grpc}" for a in file.members.values()], tls))
     if known is None:
         raise CliError(
             "no master answers, so the nodes are unknown", "`kybern upgrade --here` upgrades only this machine"
         )
-    return order_of(list(file.members.items()), [(n.name, n.address.rpartition(":")[0]) for n in known if n.address])
+    return [(n.name, n.address.rpartition(":")[0]) for n in known if n.address]
+
+
+@contextmanager
+def _drained(file: ClusterFile, name: str) -> Iterator[None]:
+    """Keep a node empty meanwhile. One that was already cordoned stays cordoned."""
+    node = hosts.configured(ETC / "node.yaml", NodeConfig)
+    masters = hosts.masters_of(node) if node is not None else [f"{a}:{file.ports.grpc}" for a in file.members.values()]
+    tls = node.tls if node is not None and node.name == name else Layout(ETC, ETC).tls("admin", "ca")
+
+    async def ask(work: Callable[[GrpcClient], Awaitable[int]]) -> int:
+        client = GrpcClient(masters, tls)
+        try:
+            return await work(client)
+        except StatusError as error:
+            raise CliError(f"cannot cordon or uncordon {name}: {error.message}") from error
+        finally:
+            await client.close()
+
+    cordoned = asyncio.run(ask(lambda client: draining.cordon(client, name)))
+    try:
+        typer.echo(f"pods evicted: {asyncio.run(ask(lambda client: draining.evict(client, name, typer.echo)))}")
+        yield
+    finally:
+        if cordoned:
+            asyncio.run(ask(lambda client: draining.cordon(client, name, on=False)))
 
 
 def _own_addresses() -> set[str]:
@@ -101,34 +138,30 @@ def _built(source: str, folder: Path) -> Path:
 
 
 def _replace(wheel: Path) -> int:
-    command = [sys.executable, "-m", "kybern.cli.replacing", str(wheel)]
+    command = [sys.executable, "-P", "-m", "kybern.cli.replacing", str(wheel)]
     return subprocess.run(command, env={**os.environ, "PYTHONPATH": str(wheel)}, check=False).returncode
 
 
-def _bundle(master: str) -> bytes:
-    """What a master needs to issue certificates; empty when this host does not have it either."""
-    if not Layout(ETC, ETC).key("ca").exists():
-        return b""
-    return hosts.master_bundle(ETC, master, utc_now(), authority=True)
+def _check_ssh(name: str, address: str, user: str) -> None:
+    command = _ssh(address, user, "true")
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        raise CliError(
+            f"cannot run commands on {name}, so nothing was upgraded: {' '.join(done.stderr.split())}",
+            f"`sudo ssh {user}@{address}` must work without questions; or run `kybern upgrade --here` on each machine",
+        )
 
 
-def _replace_there(wheel: Path, address: str, user: str, bundle: bytes) -> int:
-    """All goes through ssh's standard input, so that nothing but ssh is needed."""
-    name = shlex.quote(wheel.name)
+def _replace_there(wheel: Path, address: str, user: str) -> int:
+    """The wheel goes through ssh's standard input, so that nothing but ssh is needed."""
+    copy = f"$d/{shlex.quote(wheel.name)}"
     script = (
-        f"set -e; umask 077; d=$(mktemp -d); trap 'rm -rf $d' EXIT; tar -x -C $d; "
-        f"PYTHONPATH=$d/{name} /opt/kybern/bin/python -m kybern.cli.replacing $d/{name}"
-    ) + (" $d/bundle.tar" if bundle else "")
+        f"set -e; d=$(mktemp -d); trap 'rm -rf $d' EXIT; cat >{copy}; "
+        f"PYTHONPATH={copy} /opt/kybern/bin/python -P -m kybern.cli.replacing {copy}"
+    )
+    return subprocess.run(_ssh(address, user, script), input=wheel.read_bytes(), check=False).returncode
+
+
+def _ssh(address: str, user: str, script: str) -> list[str]:
     sudo = "" if user == "root" else "sudo "
-    command = [*SSH.split(), f"{user}@{address}", f"{sudo}bash -c {shlex.quote(script)}"]
-    return subprocess.run(command, input=_packed({wheel.name: wheel.read_bytes()}, bundle), check=False).returncode
-
-
-def _packed(files: dict[str, bytes], bundle: bytes) -> bytes:
-    out = io.BytesIO()
-    with tarfile.open(fileobj=out, mode="w") as archive:
-        for name, data in {**files, **({"bundle.tar": bundle} if bundle else {})}.items():
-            entry = tarfile.TarInfo(name)
-            entry.size, entry.mode = len(data), 0o600
-            archive.addfile(entry, io.BytesIO(data))
-    return out.getvalue()
+    return [*SSH.split(), "-l", user, address, f"{sudo}bash -c {shlex.quote(script)}"]

@@ -186,11 +186,8 @@ def _recover(options: argparse.Namespace) -> None:
     finally:
         survivor.close()
     print(f"{config.name} is alone in a new group now, at revision {revision}.")
-    print(f"What was is kept in {kept}; remove it when all is well.")
-    print(
-        "Next: start kybern-store here. Then, on the host of each further member, which must not run yet: "
-        "`kybern store join`, and start it."
-    )
+    print(f"The old data is kept in {kept}; remove it when all is well.")
+    print("Once kybern-store runs here, other members can join it: `kybern store join` on their hosts.")
 
 
 def _join(options: argparse.Namespace) -> None:

@@ -291,7 +291,7 @@ def test_what_is_not_this_hosts_is_not_taken(first: Path, tmp_path: Path, capsys
     refused("is not that of whoever issued these certificates", "kybern join --force")
     (first / "pki/ca.key").unlink()
     before = contents(first)
-    assert run(["certs", "renew", "--dir", str(first)]) == 1
+    assert run(["certs", "master", "m2", "--out", str(bundle), "--dir", str(first), "--force"]) == 1
     assert "cannot issue certificates" in capsys.readouterr().err
     assert contents(first) == before
 

@@ -14,7 +14,7 @@ from kybern.cli.machine import Host, Places, missing, plan, problems
 from kybern.config import checking
 from kybern.config.models import Cluster
 
-READY = Host(programs=frozenset({"dockerd", "iptables-restore", "conntrack", "busybox", "ip"}))
+READY = Host(programs=frozenset({"dockerd", "iptables-restore", "conntrack", "busybox", "ip", "nft"}))
 
 
 def test_a_host_that_has_all_needs_commands_and_units() -> None:
@@ -29,7 +29,7 @@ def test_a_host_that_has_all_needs_commands_and_units() -> None:
 
 def test_a_node_gets_what_its_pods_need() -> None:
     bare = Host(apparmor=True, networkd=True)
-    packages = ["docker.io", "iptables", "conntrack", "busybox-static", "iproute2", "apparmor"]
+    packages = ["docker.io", "iptables", "conntrack", "busybox-static", "iproute2", "nftables", "apparmor"]
     assert missing(bare, node=True) == packages
     assert missing(bare, node=False) == []
     texts = " ".join(step.text for step in plan(bare, Places(), Path(), node=True))
@@ -78,6 +78,11 @@ def test_the_longest_names_are_those_that_are_checked_later() -> None:
         (replace(READY, apt=False, programs=frozenset()), "docker.io", True),
         (replace(READY, controllers=frozenset({"cpu", "pids"})), "memory", True),
         (replace(READY, clock_in_step=False), "clock", False),
+        (
+            replace(READY, kernel_lacks=machine.lacking_options("CONFIG_BRIDGE=m\n# CONFIG_VETH is not set\n")),
+            "CONFIG_VETH, CONFIG_NF_CONNTRACK",
+            False,
+        ),
         (replace(READY, swap=True), "swap", False),
         (replace(READY, memory=512 << 20), "512 MiB", False),
         (replace(READY, docker_settings=None), "daemon.json", False),

@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from kybern.cli.files import read_cluster
+from kybern.cli.hosts import masters_of
 from kybern.cli.main import run
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
+from node.masters import FILE
 from tests.unit.cli.test_hosts import changed, contents, init
 
 
@@ -120,3 +123,11 @@ def test_a_store_that_nobody_answers_for_is_not_passed_over(first: Path, capsys:
     assert "no member of the store can do this now" in said
     assert "--files-only leaves the store as it is" in said
     assert contents(first) == before
+
+
+def test_commands_on_a_node_know_the_masters_that_its_agent_has_found(first: Path, tmp_path: Path) -> None:
+    config = load(node(first, tmp_path / "n1") / "node.yaml", NodeConfig)
+    config = msgspec.structs.replace(config, data_dir=tmp_path)  # type: ignore[type-var]
+    assert masters_of(config) == config.masters
+    (tmp_path / FILE).write_text('["192.168.1.14:6444"]')
+    assert masters_of(config) == [*config.masters, "192.168.1.14:6444"]

@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[3]
 UNITS = sorted((ROOT / "deploy" / "systemd").glob("*.service"))
 # What runs once a day is no daemon.
 DAEMONS = [unit for unit in UNITS if unit.stem != "kybern-renew"]
-SCRIPTS = [ROOT / "deploy" / "install.sh", ROOT / "deploy" / "uninstall.sh", ROOT / "vagrant" / "provision.sh"]
+SCRIPTS = [ROOT / "deploy" / "install.sh", ROOT / "deploy" / "uninstall.sh", *sorted(ROOT.glob("vagrant/*.sh"))]
 
 
 def service(unit: Path) -> configparser.SectionProxy:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shlex
 import signal
 import subprocess
 import time
@@ -19,16 +18,10 @@ from pathlib import Path
 ROOT = Path(__file__).parents[3]
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 PATIENCE = 300.0
-# What this machine may run, and the hosts need not.
-MASKED = (
-    "etcd",
-    "postgresql",
-    "containerd-lab",
-    "systemd-networkd-wait-online",
-    "apt-daily",
-    "apt-daily-upgrade",
-    "man-db",
-)
+# Where commands are typed, below a host's root.
+CHECKOUT = "usr/local/src/kybern"
+# Of the units that are enabled on this machine, the hosts start only these.
+ENABLED = ("docker", "containerd")
 
 
 @dataclass
@@ -39,6 +32,9 @@ class Host:
     address: str
     folder: Path
     prefix: str
+    # What it has in CHECKOUT, and the file system that it is a copy of.
+    source: Path
+    system: Path
     process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -62,16 +58,45 @@ class Host:
         enter = ["nsenter", "-t", str(self.leader), "-m", "-u", "-i", "-n", "-p", "-C", "--"]
         clean = ["env", "-i", f"PATH={PATH}", "HOME=/root", "LANG=C.UTF-8", "TERM=dumb", f"HOSTNAME={self.name}"]
         # Root needs no sudo, and not every machine has it.
-        typed = f"cd {shlex.quote(str(ROOT))}; {command.replace('sudo ', '')}"
+        typed = f"cd /{CHECKOUT}; {command.replace('sudo ', '')}"
         return subprocess.run(
-            [*enter, *clean, "bash", "-c", typed], capture_output=True, text=True, check=False, timeout=timeout
+            [*enter, *clean, "bash", "-c", typed],
+            input="",
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=timeout,
         )
 
     def __call__(self, command: str, timeout: float = PATIENCE) -> str:
         """The output of a command that must succeed."""
         done = self.run(command, timeout)
-        assert done.returncode == 0, f"{self.name}: {command}: {done.stdout[-2000:]} {done.stderr[-2000:]}"
+        assert done.returncode == 0, self._failure(command, done)
         return done.stdout
+
+    def insist(self, command: str) -> str:
+        """The output of a command that is repeated until it succeeds: the cluster may not be that far yet."""
+        deadline = time.monotonic() + PATIENCE
+        while (done := self.run(command)).returncode != 0:
+            assert time.monotonic() < deadline, self._failure(command, done)
+            print(f"{self.name}: trying again after: {' '.join(done.stderr.split())[-200:]}")
+            time.sleep(3)
+        return done.stdout
+
+    def timed(self, command: str, timeout: float = PATIENCE) -> str:
+        """The output of a command that must succeed; prints how long it took."""
+        began = time.monotonic()
+        output = self(command, timeout)
+        print(f"{self.name}: {command.partition(' --')[0]}: {time.monotonic() - began:.1f} s")
+        return output
+
+    def outside(self, *command: str) -> list[str]:
+        """A command line that runs on a machine beside the hosts."""
+        return ["ip", "netns", "exec", f"{self.prefix}-br", *command]
+
+    def _failure(self, command: str, done: subprocess.CompletedProcess[str]) -> str:
+        log = self.run("journalctl --unit 'kybern-*' --lines 40").stdout
+        return f"{self.name}: {command}: {done.stdout[-2000:]} {done.stderr[-2000:]}\n{log}"
 
     def switch_on(self, *, new: bool = False) -> None:
         """Give it power; as another machine in its place when it is `new`. It boots meanwhile."""
@@ -101,8 +126,16 @@ class Host:
                 stderr=console,
                 env={**os.environ, **unified},
             )
-        pid = self.process.pid
-        wait_for(lambda: bool(Path(f"/proc/{pid}/task/{pid}/children").read_text()))
+        wait_for(self._has_systemd)
+
+    def _has_systemd(self) -> bool:
+        """Until then the child is a helper, and entering its namespaces would run commands on this machine."""
+        assert self.process is not None
+        assert self.process.poll() is None, (self.folder / "console").read_text()
+        try:
+            return Path(f"/proc/{self.leader}/comm").read_text() == "systemd\n"
+        except (OSError, IndexError):
+            return False
 
     def switch_off(self) -> None:
         """Take its power away, without a warning."""
@@ -132,11 +165,12 @@ class Host:
             echo {self.name} >{place}/up/etc/hostname
             printf '127.0.0.1 localhost\\n{self.address} {self.name}\\n' >{place}/up/etc/hosts
             : >{place}/up/etc/fstab; : >{place}/up/etc/machine-id
-            mount -t overlay overlay -o lowerdir=/,upperdir={place}/up,workdir={place}/work {place}/root"""
+            mkdir -p {place}/up/{CHECKOUT}; cp -a {self.source}/. {place}/up/{CHECKOUT}
+            mount -t overlay overlay -o lowerdir={self.system},upperdir={place}/up,workdir={place}/work {place}/root"""
         )
-        for unit in MASKED:
-            (self.root / "etc/systemd/system" / f"{unit}.service").unlink(missing_ok=True)
-            (self.root / "etc/systemd/system" / f"{unit}.service").symlink_to("/dev/null")
+        for link in self.root.glob("etc/systemd/system/*.wants/*"):
+            if link.stem not in ENABLED:
+                link.unlink()
 
     def _groups(self) -> list[Path]:
         roots = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines() if " cgroup2 " in line]
@@ -145,7 +179,7 @@ class Host:
 
 
 @contextlib.contextmanager
-def hosts(folder: Path, addresses: dict[str, str]) -> Iterator[dict[str, Host]]:
+def hosts(folder: Path, addresses: dict[str, str], source: Path, system: Path = Path("/")) -> Iterator[dict[str, Host]]:
     """Boot hosts, and take them away with all that was made for them."""
     prefix = f"kt{os.getpid()}"
     with contextlib.ExitStack() as stack:
@@ -155,7 +189,11 @@ def hosts(folder: Path, addresses: dict[str, str]) -> Iterator[dict[str, Host]]:
         _sh(f"ip netns add {bridge}; ip -n {bridge} link add br0 type bridge; ip -n {bridge} link set br0 up")
         stack.callback(_sh, f"ip netns del {bridge}")
         _sh(f"ip -n {bridge} addr add {addresses['outside']}/24 dev br0")
-        found = {n: Host(n, address, folder / n, prefix) for n, address in addresses.items() if n != "outside"}
+        found = {
+            n: Host(n, address, folder / n, prefix, source, system)
+            for n, address in addresses.items()
+            if n != "outside"
+        }
         for host in found.values():
             host.switch_on()
             stack.callback(host.remove)
@@ -169,7 +207,7 @@ def wait_for(condition: Callable[[], object], seconds: float = PATIENCE) -> None
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, "not in time"
-        time.sleep(0.2)
+        time.sleep(0.5)
 
 
 def _removed(group: Path) -> bool:

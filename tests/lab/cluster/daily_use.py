@@ -1,0 +1,92 @@
+"""The commands of the README and of the pages about daily use, typed on a lab. Run by hand:
+
+.venv/bin/pytest -s tests/lab/cluster/daily_use.py
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from tests.lab.cluster.clusters import Cluster
+from tests.manual import ROOT, session
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+
+WITH_A_CLAIM = """
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: web-1}
+spec:
+  nodeSelector: {kubernetes.io/hostname: n1}
+  tolerations: [{operator: Exists}]
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+  containers: [{name: web, image: "kybern/hello:1", volumeMounts: [{name: data, mountPath: /data}]}]
+"""
+
+
+def test_the_pages_about_daily_use(cluster: Cluster, tmp_path: Path) -> None:
+    # What the pages' examples refer to.
+    (tmp_path / "compose.yaml").write_text("name: manual\nservices: {web: {image: 'kybern/hello:1'}}\n")
+    (tmp_path / "scenario.yaml").write_text("nodes: [{count: 2}]\nworkloads: [{name: web, replicas: 2}]\n")
+    commands = [
+        "kubectl create namespace shop",
+        "kubectl label node n1 topology.kubernetes.io/zone=a",
+        *(f"kubectl -n {name} create deployment web --image=kybern/hello:1" for name in ("default", "shop")),
+        f"echo '{WITH_A_CLAIM}' | kubectl apply --filename -",
+        "kubectl create deployment new --image=kybern/hello:1 --dry-run=client --output yaml >new.yaml",
+        "kybern store snapshot save store.snapshot",
+        *session("docs/dashboard.md"),
+        *session("docs/simulate.md"),
+        *session("docs/troubleshooting.md", "Ask why"),
+        *session("docs/troubleshooting.md", "Ask where the time went"),
+        *session("docs/usage.md"),
+        *session("docs/compose.md"),
+        *session("docs/networking.md"),
+        *session("docs/storage.md"),
+    ]
+    try:
+        _type(cluster, commands, tmp_path)
+    finally:
+        cluster.kubectl("label", "node", "n1", "topology.kubernetes.io/zone-")
+        made = ("hpa/web", "deployment/web", "ingress/hello", "pod/web-1", "pvc/data", "namespace/shop")
+        cluster.kubectl("delete", *made, "--ignore-not-found")
+
+
+def test_what_the_readme_suggests(hello: Cluster) -> None:
+    try:
+        _type(hello, session("README.md", "What to try")[1:], ROOT)
+    finally:
+        hello.repair()
+        hello.kubectl("delete", "deployment,service", "web", "--ignore-not-found")
+
+
+def _type(cluster: Cluster, commands: Sequence[str], folder: Path) -> None:
+    """Run commands on the tests' lab instead of the user's, and without waiting for more of a log."""
+    name = f" --name {cluster.command.name}"
+    setup = session("README.md", "What to try")[0].replace(" env", f" env{name}")
+    exports = _bash(f"{setup}; export -p | grep -E ' (KUBE|KYBERN|ETCDCTL|PATH=)'", ROOT).stdout
+    assert str(cluster.lab.kubeconfig) in exports
+    for command in commands:
+        line = command.removeprefix("sudo ").replace(" --follow", "") + name * command.startswith("kybern-lab ")
+
+        def works(line: str = line) -> bool:
+            done = _bash(f"{exports}\n{line}", folder)
+            print(done.stderr, end="")
+            return done.returncode == 0
+
+        # People type more slowly: a pod or a leader may not be there yet.
+        cluster.until(works, command)
+
+
+def _bash(script: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    command = ["bash", "-c", script]
+    return subprocess.run(command, cwd=folder, input="exit\n", capture_output=True, text=True, check=False)

@@ -1,0 +1,52 @@
+"""What the tests want to know about a host."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+
+from tests.lab.machines.hosts import CHECKOUT, Host
+from tests.manual import typed
+
+# Written by the system, the engines (whose settings stay, as the manual says), kubectl, apt and the tests themselves.
+_OF_OTHERS = re.compile(
+    rf"{CHECKOUT}|etc/docker|var/lib/(docker|containerd|dpkg|apt)|var/(cache|backups|tmp)|root/\.kube|.*__pycache__"
+    r"|var/(log|lib/(systemd|logrotate))(?!.*(kybern|pods|containers))"
+)
+_LOOKS = """
+ip -brief link | cut -d' ' -f1 | cut -d@ -f1; ip route | grep -v docker0; ip rule; cut -d' ' -f2 /proc/mounts
+iptables-save | grep -v '^[#:]'; iptables-save | grep -o '^:KYB[^ ]*'; nft list tables; docker ps --all --quiet
+find /run -iname '*kyb*'; systemctl list-units --plain --no-legend 'kybern*'
+"""
+
+
+def answers(host: Host) -> bool:
+    """Whether the example answers at a node, to somebody outside of the cluster."""
+    ask = host.outside("curl", "--silent", "--noproxy", "*", "--max-time", "2", f"http://{host.address}:30080/")
+    return subprocess.run(ask, capture_output=True, text=True, check=False).stdout.startswith("hello 1 from")
+
+
+def until_serving(host: Host, daemons: int) -> None:
+    """Wait until the cluster has that many daemons, and all of them serve."""
+    host.insist(f'said=$({typed("sudo kybern status")}) && echo "$said" && [ $(grep -c Serving <<<$said) = {daemons} ]')
+
+
+def join_line(output: str, kind: str) -> str:
+    """The command for a new master or node in a master's output; it must begin as the manual says."""
+    begins = {
+        "master": typed("sudo kybern join master --master 192.168.1.11 --token ..."),
+        "node": typed("sudo kybern join node --master 192.168.1.11 --token ..."),
+    }
+    found = re.search(begins[kind].replace("192.168.1.11", "[0-9.]+") + ".*", output)
+    assert found is not None, output
+    return found[0]
+
+
+def listing(host: Host) -> list[str]:
+    """Everything that Kybern could leave behind: files, links, routes, mounts, rules, containers and units."""
+    # Only the host's own layer: the machine below it changes while other tests run.
+    layer = host.folder / "up"
+    # In an overlay, a character device marks what was removed.
+    found = [path.relative_to(layer) for path in layer.rglob("*") if not path.is_char_device()]
+    made = [str(path) for path in found if not ((layer / path).is_dir() and (host.system / path).is_dir())]
+    return [path for path in made if not _OF_OTHERS.match(path)] + host.run(_LOOKS).stdout.splitlines()

@@ -1,0 +1,56 @@
+"""Kybern's package for hosts without a package index: they borrow its dependencies from the tests' environment."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import sysconfig
+import zipfile
+from pathlib import Path
+
+from kybern.cli.machine import COMMANDS
+from tests.lab.machines.hosts import ROOT, Host
+
+LIBRARY = Path(sysconfig.get_path("purelib"))
+
+
+def prepare(host: Host) -> None:
+    """Give a host an environment with everything that Kybern needs to be built and to run, but not Kybern."""
+    host(f"""set -e
+        {sys.executable} -m venv --without-pip /opt/kybern
+        echo {LIBRARY} >$(echo /opt/kybern/lib/python3.*/site-packages)/tested.pth
+        ln -s {Path(sys.executable).parent}/protoc-gen-* /opt/kybern/bin/
+        # pip reads no-build-isolation inverted.
+        printf '[global]\\nno-index = yes\\nno-cache-dir = yes\\nno-build-isolation = no\\n' >/opt/kybern/pip.conf""")
+
+
+def checkout(folder: Path) -> Path:
+    """A copy of this checkout. A build regenerates kybern/pb, which other tests may be importing."""
+    left_out = [f"--exclude-from={ROOT}/.gitignore", "--exclude=/.git", "--exclude=/tests"]
+    subprocess.run(["rsync", "--archive", *left_out, f"{ROOT}/", folder], check=True)
+    return folder
+
+
+def build(source: Path) -> Path:
+    """The wheel of a checkout."""
+    wheel = [sys.executable, "-m", "pip", "--quiet", "wheel", "--no-deps", "--no-build-isolation"]
+    subprocess.run([*wheel, "--wheel-dir", source / "dist", source], check=True)
+    return next(source.glob("dist/kybern-*.whl"))
+
+
+def broken(wheel: Path, folder: Path) -> None:
+    """Write a version whose node agent does not start."""
+    with zipfile.ZipFile(wheel) as good, zipfile.ZipFile(folder / wheel.name, "w") as bad:
+        for name in good.namelist():
+            bad.writestr(name, "raise SystemExit(1)" if name == "node/main.py" else good.read(name))
+
+
+def copy_program(one: Host, other: Host) -> None:
+    """Give a host what another one has installed, which is quicker than installing it again."""
+    subprocess.run(["cp", "--archive", one.root / "opt/kybern", other.root / "opt"], check=True)
+    for unit in (one.root / "etc/systemd/system").glob("kybern-*"):
+        shutil.copy(unit, other.root / "etc/systemd/system")
+    for command in COMMANDS:
+        (other.root / "usr/local/bin" / command).symlink_to(f"/opt/kybern/bin/{command}")
+    other("systemctl daemon-reload")

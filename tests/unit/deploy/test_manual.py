@@ -1,0 +1,44 @@
+"""The manual's commands exist, and each one in a code block is run by a test."""
+
+from __future__ import annotations
+
+import ast
+import re
+from typing import Any
+
+import pytest
+import typer
+
+from kybern.cli.main import application
+from lab.main import app as lab
+from tests.manual import PAGES, ROOT, mentioned, session, typed
+
+# These run tests themselves, or are the steps of vagrant/emulate.sh.
+_RUNNERS = re.compile(r"make |sudo vagrant/emulate\.sh|sudo \.venv/bin/python -m tests\.")
+
+
+def test_every_command_in_a_code_block_is_run_by_a_test() -> None:
+    run = set(session("docs/vagrant.md", "Virtual machines with Vagrant"))
+    sources = (path.read_text() for path in (ROOT / "tests/lab").rglob("*.py"))
+    for source in (source for source in sources if "from tests.manual import" in source):
+        for call in ast.walk(ast.parse(source)):
+            if isinstance(call, ast.Call) and (name := ast.unparse(call.func)) in ("typed", "session"):
+                words = [ast.literal_eval(argument) for argument in call.args]
+                run |= {typed(*words)} if name == "typed" else set(session(*words))
+    left = [f"{page}: {c}" for page in PAGES for c in session(page) if c not in run and not _RUNNERS.match(c)]
+    assert left == []
+
+
+@pytest.mark.parametrize("program", ["kybern", "kybern-lab"])
+def test_every_command_and_option_that_is_mentioned_exists(program: str) -> None:
+    root = typer.main.get_command(application() if program == "kybern" else lab)
+    lines = {line.removeprefix("sudo ") for page in PAGES for line in (*session(page), *mentioned(page))}
+    for line in (line for line in lines if line.startswith(f"{program} ")):
+        command: Any = root
+        for word in line.partition(" -- ")[0].split()[1:]:
+            if word.startswith("-") and word not in ("-", "--help"):
+                options = [name for option in command.params for name in (*option.opts, *option.secondary_opts)]
+                assert word.partition("=")[0] in options, line
+            elif hasattr(command, "commands") and word != "--help":
+                assert word in command.commands, line
+                command = command.commands[word]

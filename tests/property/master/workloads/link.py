@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import json
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
@@ -21,6 +23,7 @@ class Link:
         self._handlers = handlers
         self._rng = rng
         self.registry = handlers.registry
+        self._turns = itertools.count(1)
         self.loss = 0.0
         # Every write that was attempted, including those that changed nothing.
         self.writes: list[str] = []
@@ -28,7 +31,9 @@ class Link:
     def __getattr__(self, verb: str) -> Callable[..., Awaitable[Any]]:
         async def call(user: User, target: Target, *arguments: Any, **options: Any) -> Any:
             if verb in _WRITES and target.resource != resources.LEASES:
-                self.writes.append(f"{verb} {target.resource.plural}/{target.name}")
+                event = verb == "create" and target.resource == resources.EVENTS
+                name = json.loads(arguments[0].data)["reason"] if event else target.name
+                self.writes.append(f"{verb} {target.resource.plural}/{name}")
             await self._travel(0.5)
             answer = await getattr(self._handlers, verb)(user, target, *arguments, **options)
             await self._travel(0.5)
@@ -37,8 +42,12 @@ class Link:
         return call
 
     async def watch(self, *arguments: Any) -> AsyncGenerator[Any, None]:
+        turn = next(self._turns)
         async with aclosing(self._handlers.watch(*arguments)) as batches:
             async for events in batches:
+                if self.loss or any(event.object for event in events):
+                    # The server wakes its watchers in no fixed order, and a seed should always play out the same.
+                    await asyncio.sleep(turn * 1e-6)
                 await self._travel(8.0)
                 if self.loss and self._rng.random() < self.loss / 4:
                     raise errors.expired("too old")

@@ -68,7 +68,9 @@ class Scenario:
                 await self._recover()
             await self.restart()
             await asyncio.sleep(QUIET)
-            assert not self.link.writes, f"a new leader writes: {self.link.writes}"
+            # Each leader reports once on a retained claim whose pod was scaled away before it had a node.
+            writes = [w for w in self.link.writes if w != "create events/WaitForFirstConsumer"]
+            assert not writes, f"a new leader writes: {writes}"
         finally:
             await self.crash()
 

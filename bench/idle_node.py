@@ -11,6 +11,7 @@ import argparse
 import asyncio
 import os
 import sys
+from pathlib import Path
 
 from bench.pods import NAME, client_of, cpu_seconds, pods_until, report
 from kybern.api import resources
@@ -29,7 +30,10 @@ async def measure(lab: Lab, pods: int, seconds: float) -> None:
     """Start the pods, and watch the node's daemons for a while."""
     labels = {"app": NAME}
     container = {"name": "main", "image": "kybern/hello:1", "readinessProbe": {"httpGet": {"port": 8080}}}
-    template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
+    template = {
+        "metadata": {"labels": labels},
+        "spec": {"containers": [container], "tolerations": [{"operator": "Exists"}]},
+    }
     specs = (
         (resources.SERVICES, {"selector": labels, "ports": [{"port": 8080}]}),
         (resources.DEPLOYMENTS, {"replicas": pods, "selector": {"matchLabels": labels}, "template": template}),
@@ -49,7 +53,10 @@ async def measure(lab: Lab, pods: int, seconds: float) -> None:
     for daemon, used in before.items():
         process = lab.process(NODE, daemon)
         report(f"idle_{daemon}_cpu", 100 * (cpu_seconds(lab, NODE, daemon) - used) / seconds, "% of a core")
-        report(f"idle_{daemon}_memory", process.memory / 1e6 if process else 0, "MB")
+        if process is not None:
+            peak = int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) * 1024
+            report(f"idle_{daemon}_memory", process.memory / 1e6, "MB")
+            report(f"idle_{daemon}_memory_peak", peak / 1e6, "MB")
 
 
 def main() -> None:

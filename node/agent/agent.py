@@ -126,7 +126,7 @@ class Agent:
             images=self._images,
             environment=Environment(sources, facts),
             services=informers.of(kinds.SERVICES),
-            statuses=StatusWriter(client),
+            statuses=StatusWriter(client, busy=starts.locked),
             events=EventRecorder(client, "kubelet", clock, host=config.name, busy=starts.locked),
             prober=edges.prober or self._hooks,
             hooks=self._hooks,

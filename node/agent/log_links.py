@@ -46,6 +46,9 @@ class LogLinks:
             try:
                 await self._blocking(lambda wanted=wanted: apply(wanted, self._directory))  # type: ignore[misc]
                 self._problem = ""
+            except FileNotFoundError:
+                # A pod's folder went during the pass.
+                self._changed.set()
             except OSError as error:
                 if str(error) != self._problem:
                     log.warning("links to containers' logs cannot be made: %s", error)

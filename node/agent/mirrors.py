@@ -64,7 +64,7 @@ class Mirrors(StatusWriter):
         self._changed = asyncio.Event()
         pods.on_change(lambda old, new: self._changed.set() if is_mirror(new or old) else None)
 
-    def set(self, pod: Pod, status: dict[str, Any]) -> None:
+    def set(self, pod: Pod, status: dict[str, Any], *, passing: bool = False) -> None:
         """As `StatusWriter.set`."""
         self._said[pod.uid] = status
         self._changed.set()

@@ -27,6 +27,8 @@ log = logging.getLogger(__name__)
 _WORKERS = 4
 # Seconds for which a status that the next step will replace is held back. Every write is work for all masters.
 _HELD = 1.0
+# The same while pods queue for their start, which those writes would slow down.
+_HELD_WHEN_BUSY = 10.0
 _OPTIONS = WriteOptions(field_manager="kybern-node")
 
 
@@ -47,21 +49,24 @@ class _Entry:
 class StatusWriter:
     """`set` and `finish` return at once; `run` sends."""
 
-    def __init__(self, client: Client, on_gone: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self, client: Client, on_gone: Callable[[str], None] | None = None, busy: Callable[[], bool] = lambda: False
+    ) -> None:
+        self._busy = busy
         self._client = client
         self._entries: dict[str, _Entry] = {}
         self._queue: WorkQueue[str] = WorkQueue(base=0.2, cap=10.0)
         self._on_gone = on_gone
 
-    def set(self, pod: Pod, status: dict[str, Any]) -> None:
-        """The pod's status is this now. `pod` is the object as the API has it."""
+    def set(self, pod: Pod, status: dict[str, Any], *, passing: bool = False) -> None:
+        """The pod's status is this now. `pod` is the object as the API has it; `passing`: another follows shortly."""
         entry = self._entries.setdefault(pod.uid, _Entry(pod, status))
         entry.know(pod)
         entry.status = status
         if not _must_write(entry):
             return
-        if _is_being_created(status):
-            self._queue.add_after(pod.uid, _HELD)
+        if passing or _is_being_created(status):
+            self._queue.add_after(pod.uid, _HELD_WHEN_BUSY if self._busy() else _HELD)
         else:
             self._queue.add(pod.uid)
 

@@ -35,6 +35,7 @@ from node.agent.model import (
     ResizeContainer,
     SetUpVolumes,
     StopContainer,
+    container_key,
     failure_key,
     spec_of,
 )
@@ -163,7 +164,9 @@ class PodWorker:
             for reason, text, warning in newly_resized(self._said or {}, decision.status):
                 self._operator.report(reason, text, warning=warning)
             self._said = decision.status
-            self._node.statuses.set(self._pod, decision.status)
+            # The runtime's event about a first start may come before its answer.
+            passing = any(c.attempt == 0 and container_key(c.name) in facts.busy for c in facts.containers)
+            self._node.statuses.set(self._pod, decision.status, passing=passing)
         if decision.ending:
             if self._ending is None or self._ending[1] != decision.grace_seconds:
                 self._ending = (facts.now, decision.grace_seconds)

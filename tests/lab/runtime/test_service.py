@@ -35,7 +35,7 @@ async def test_a_shell_with_a_terminal(agent: Agent, pods: Pods) -> None:
             if not typed and b"#" in shown:
                 # The prompt is there, so the terminal is.
                 await call.write(pb.ExecRequest(resize=resize))
-                await call.write(pb.ExecRequest(stdin=b"stty size; exit 5\n"))
+                await call.write(pb.ExecRequest(stdin=b"until stty size | grep 111; do sleep .1; done; exit 5\n"))
                 typed = True
             if response.HasField("exit"):
                 code = response.exit.code

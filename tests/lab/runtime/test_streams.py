@@ -123,7 +123,8 @@ async def test_a_shell_with_a_terminal(pods: Pods) -> None:
     container = await pods.start("sleep 1000")
     process = await pods.runtime.exec(container, ["sh"], tty=True, stdin=True)
     await process.resize(132, 43)
-    await process.write(b"echo size $(stty size); tty\n")
+    # The size and the input travel on separate streams.
+    await process.write(b"until stty size | grep -q 132; do sleep .1; done; echo size $(stty size); tty\n")
     shown = await read_until(process, b"/dev/pts/")
     assert b"size 43 132" in shown
     await process.write(b"exit 4\n")

@@ -11,6 +11,7 @@ import argparse
 import asyncio
 import os
 import sys
+import time
 from pathlib import Path
 
 from bench.pods import NAME, client_of, cpu_seconds, pods_until, report
@@ -26,8 +27,8 @@ NODE = "n1"
 SETTLE = 20.0
 
 
-async def measure(lab: Lab, pods: int, seconds: float) -> None:
-    """Start the pods, and watch the node's daemons for a while."""
+async def start(lab: Lab, pods: int) -> None:
+    """Start the pods and wait until they run."""
     labels = {"app": NAME}
     container = {"name": "main", "image": "kybern/hello:1", "readinessProbe": {"httpGet": {"port": 8080}}}
     template = {
@@ -47,9 +48,13 @@ async def measure(lab: Lab, pods: int, seconds: float) -> None:
             await pods_until(client, since, set(), lambda running, _: len(running) >= pods)
     finally:
         await client.close()
-    await asyncio.sleep(SETTLE)
+
+
+def measure(lab: Lab, seconds: float) -> None:
+    """Watch the node's daemons for a while."""
+    time.sleep(SETTLE)
     before = {daemon: cpu_seconds(lab, NODE, daemon) for daemon in daemons_of(lab, NODE)}
-    await asyncio.sleep(seconds)
+    time.sleep(seconds)
     for daemon, used in before.items():
         process = lab.process(NODE, daemon)
         report(f"idle_{daemon}_cpu", 100 * (cpu_seconds(lab, NODE, daemon) - used) / seconds, "% of a core")
@@ -72,7 +77,8 @@ def main() -> None:
     names, progress = Names("bench-idle"), Progress()
     try:
         lab = lifecycle.up(names, arguments.masters, 1, progress, runtime=arguments.runtime)
-        asyncio.run(measure(lab, arguments.pods, arguments.seconds))
+        asyncio.run(start(lab, arguments.pods))
+        measure(lab, arguments.seconds)
     finally:
         lifecycle.down(names, progress)
 

@@ -149,8 +149,8 @@ async def kybern_round(lab: Lab, client: Client, runtimes: list[Runtime], replic
     return {"running": up, "gone": gone, **cpu}
 
 
-async def runtime_alone(runtimes: list[Runtime], replicas: int) -> float:
-    """Seconds that the nodes' runtimes take for so many pods, four at a time each, as agents start them."""
+async def runtime_alone(runtimes: list[Runtime], replicas: int, at_once: int) -> float:
+    """Seconds that the nodes' runtimes take for so many pods, `at_once` at a time each, as agents start them."""
     config = ContainerConfig("main", IMAGE, command=tuple(COMMAND), security=Security(seccomp_unset=True))
     numbers = iter(range(replicas))
 
@@ -162,7 +162,7 @@ async def runtime_alone(runtimes: list[Runtime], replicas: int) -> float:
     for runtime in runtimes:
         await runtime.prepare()
     began = time.perf_counter()
-    await asyncio.gather(*(start(runtime) for runtime in runtimes * 4))
+    await asyncio.gather(*(start(runtime) for runtime in runtimes * at_once))
     return time.perf_counter() - began
 
 
@@ -281,7 +281,8 @@ def client_of(lab: Lab) -> GrpcClient:
 async def measure(lab: Lab, swarm: Swarm, sizes: list[int], rounds: int) -> None:
     """Interleaved rounds for each number of replicas, after a small one that warms both sides up."""
     client = client_of(lab)
-    runtimes = [runtime_of(load(lab.etc(node) / "node.yaml", NodeConfig), SystemClock()) for node in NODES]
+    configs = [load(lab.etc(node) / "node.yaml", NodeConfig) for node in NODES]
+    runtimes = [runtime_of(config, SystemClock()) for config in configs]
 
     async def both(replicas: int) -> dict[str, float]:
         return await kybern_round(lab, client, runtimes, replicas) | await asyncio.to_thread(swarm.round, replicas)
@@ -297,7 +298,7 @@ async def measure(lab: Lab, swarm: Swarm, sizes: list[int], rounds: int) -> None
         # Agents would remove what belongs to no pod.
         for node in NODES:
             faults.kill(lab, node, "node", signal.SIGKILL)
-        alone = await runtime_alone(runtimes, sizes[-1])
+        alone = await runtime_alone(runtimes, sizes[-1], configs[0].parallel_starts)
         report(f"pods_{sizes[-1]}_runtime_alone", alone, "s", medians["running_swarm"] / alone)
     finally:
         for runtime in runtimes:

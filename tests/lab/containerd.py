@@ -109,7 +109,9 @@ options = {{ Root = "{self.folder}/other" }}
         with contextlib.suppress(OSError, AssertionError, subprocess.TimeoutExpired):
             self.signal(signal.SIGCONT)
             for task in self.ctr("tasks", "ls", "-q").split():
-                self.ctr("tasks", "rm", "--force", task)
+                # The CRI plugin may delete a killed task first.
+                with contextlib.suppress(AssertionError):
+                    self.ctr("tasks", "rm", "--force", task)
             for container in self.ctr("containers", "ls", "-q").split():
                 self.ctr("containers", "rm", container)
         if self._process is not None and self._process.poll() is None:

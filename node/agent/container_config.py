@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,7 +16,7 @@ from node.agent.qos import pod_limits
 from node.agent.resizing import written
 from node.agent.restarts import spec_hash
 from node.runtime.interface import ContainerConfig, Device, Limits, Mount, PodIdentity, SandboxConfig, Security
-from node.volumes import sub_path
+from node.volumes import nested
 from node.volumes.interface import VolumeError
 from node.volumes.mounts import propagates
 from node.volumes.persistent import is_laid_out, is_read_only
@@ -127,7 +126,8 @@ def _mounts(pod: Pod, spec: ContainerSpec, variables: Mapping[str, str], made: P
         mounts.append(
             Mount(
                 path,
-                wanted.mount_path,
+                # Kubernetes takes a relative path as one below the root; Docker refuses it.
+                "/" + wanted.mount_path.lstrip("/"),
                 wanted.read_only or wanted.name in read_only,
                 _propagation(wanted, path),
                 recursive=_recursive(wanted, spec, made),
@@ -139,26 +139,12 @@ def _mounts(pod: Pod, spec: ContainerSpec, variables: Mapping[str, str], made: P
     if made.message_file is not None and spec.termination_message_path not in taken:
         mounts.append(Mount(made.message_file, spec.termination_message_path))
     ours = {made.volumes.get(volume.name) for volume in pod.spec.volumes if is_laid_out(volume)}
-    for outer in mounts:
-        if outer.host_path in ours:
-            _make_mount_points(outer, mounts)
+    try:
+        for outer in (mount for mount in mounts if mount.host_path in ours):
+            nested.make_mount_points(outer, mounts)
+    except VolumeError as error:
+        raise ActionError("CreateContainerConfigError", str(error)) from error
     return mounts
-
-
-def _make_mount_points(outer: Mount, mounts: Sequence[Mount]) -> None:
-    """The runtime cannot create the place for a mount inside a read-only one."""
-    for inner in mounts:
-        place = Path(inner.container_path)
-        if Path(outer.container_path) not in place.parents:
-            continue
-        part = place.relative_to(outer.container_path)
-        try:
-            with sub_path.opened(outer.host_path, str(part.parent)) as folder, suppress(FileExistsError):
-                (Path.mkdir if inner.host_path.is_dir() else Path.touch)(folder / part.name, exist_ok=False)
-        except (VolumeError, OSError) as error:
-            raise ActionError(
-                "CreateContainerConfigError", f"cannot create the mount point {place}: {error}"
-            ) from error
 
 
 def _propagation(wanted: VolumeMount, path: Path) -> str:

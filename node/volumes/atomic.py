@@ -99,7 +99,8 @@ def _link(root: Path, files: Mapping[str, FileEntry]) -> None:
     wanted = {PurePosixPath(name).parts[0] for name in files}
     for name in wanted:
         link = root / name
-        if not link.is_symlink():
+        # The name may be taken by the mount point of another volume, which hides the key anyway.
+        if not os.path.lexists(link):
             link.symlink_to(Path(DATA) / name)
     for path in root.iterdir():
         if path.is_symlink() and path.name not in wanted and not path.name.startswith(".."):

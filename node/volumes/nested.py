@@ -3,23 +3,31 @@
 from __future__ import annotations
 
 import posixpath
-from pathlib import Path, PurePosixPath
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 
-from kybern.api.types import Pod
+from node.runtime.interface import Mount
+from node.volumes import sub_path
+from node.volumes.interface import VolumeError
 
 
-def make_mount_points(pod: Pod, volume: str, root: Path) -> None:
-    """Create in `root` a directory for each mount that a container has below its mount of the volume.
+def make_mount_points(outer: Mount, mounts: Sequence[Mount]) -> None:
+    """Create a directory or file in the outer mount's volume for each of a container's mounts below it.
 
     Raises:
-        OSError: when one cannot be created.
+        VolumeError: when one cannot be created.
     """
-    for container in (*pod.spec.init_containers, *pod.spec.containers):
-        mounts = {PurePosixPath(posixpath.normpath("/" + m.mount_path.lstrip("/"))): m for m in container.volume_mounts}
-        for path in mounts:
-            outer = next((parent for parent in path.parents if parent in mounts), None)
-            if outer is None or mounts[outer].name != volume or mounts[outer].sub_path or mounts[outer].sub_path_expr:
-                continue
-            inside = root / path.relative_to(outer)
-            if not inside.exists():
-                inside.mkdir(parents=True)
+    for inner in mounts:
+        if _place(outer) not in _place(inner).parents:
+            continue
+        part = _place(inner).relative_to(_place(outer))
+        try:
+            with sub_path.opened(outer.host_path, str(part.parent)) as folder, suppress(FileExistsError):
+                (Path.mkdir if inner.host_path.is_dir() else Path.touch)(folder / part.name, exist_ok=False)
+        except (VolumeError, OSError) as error:
+            raise VolumeError(f"cannot create the mount point {inner.container_path}: {error}") from error
+
+
+def _place(mount: Mount) -> Path:
+    return Path(posixpath.normpath("/" + mount.container_path.lstrip("/")))

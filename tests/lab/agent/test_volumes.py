@@ -30,7 +30,7 @@ async def test_files_follow_their_config_map_and_a_sub_path_does_not(
     node.client.put(resources.CONFIG_MAPS, {"metadata": {"name": "c", "namespace": "default"}, "data": {"k": "old "}})
     name = {"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}
     sources = [{"configMap": {"name": "c"}}, {"downwardAPI": {"items": [name]}}]
-    mounts = [*DATA, {"name": "v", "mountPath": "/data/nested/one", "subPath": "k"}]
+    mounts = [*DATA, {"name": "v", "mountPath": "data/nested/one", "subPath": "k"}]
     node.pod("web", shell(WAIT, volumeMounts=mounts), volumes=[{"name": "v", "projected": {"sources": sources}}])
     await node.running("web")
     await node.client.patch(resources.CONFIG_MAPS, "c", {"data": {"k": "new "}}, "default")

@@ -2,7 +2,7 @@
 
 CI runs it with a few pods. In full, with 50 pods and ten rounds of 200:
 
-    KYBERN_TEST_FULL=1 .venv/bin/pytest -s tests/lab/node/test_endurance.py
+    KYBERN_TEST_SIZE=50,200,10 .venv/bin/pytest -s tests/lab/node/test_endurance.py
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import pytest
 
 from tests.lab.node.nodes import NODE, WAIT, Document, OneNode, claim_spec, document, pod_spec
 
-PODS, CHURNED, ROUNDS = (50, 200, 10) if os.environ.get("KYBERN_TEST_FULL") else (3, 6, 2)
+PODS, CHURNED, ROUNDS = map(int, os.environ.get("KYBERN_TEST_SIZE", "3,6,2").split(","))
 PATIENCE = 120 + 4 * CHURNED
 pytestmark = pytest.mark.timeout(PATIENCE * (4 + ROUNDS))
 

@@ -1,4 +1,4 @@
-"""Knows what runs: reads a pod again whenever something happened to it, and all pods every few seconds.
+"""Knows what runs: reads a pod again whenever something happened to it, and all pods twice a minute.
 
 One reading at a time serves all who wait. Workers are woken when what concerns their pod has changed.
 """
@@ -18,7 +18,7 @@ from node.runtime.interface import Container, Runtime, RuntimeFailure, Sandbox
 log = logging.getLogger(__name__)
 
 # Events can be lost; this is how long that stays unnoticed.
-RELIST_INTERVAL = 10.0
+RELIST_INTERVAL = 30.0
 # With more pods to read than this, one list of everything is cheaper.
 _FEW = 12
 _ALL = ""

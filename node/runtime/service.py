@@ -11,7 +11,7 @@ import contextlib
 import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, NoReturn, Protocol
 
 import grpc.aio
@@ -38,10 +38,12 @@ from node.runtime.interface import (
     Runtime,
     RuntimeFailure,
 )
-from node.runtime.kubelet_pages import Pages, traffic_of
+from node.runtime.kubelet_pages import Pages, Reading, traffic_of
 from node.runtime.listening import listening
 
 log = logging.getLogger(__name__)
+
+_SHARED_FOR = timedelta(seconds=5)
 
 SERVICE = "kybern.v1.NodeAgent"
 MASTERS = "kybern:masters"
@@ -69,7 +71,11 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         self, runtime: Runtime, *, clock: Clock | None = None, name: str = "", identify: Identify = peer_identity
     ) -> None:
         self._runtime = runtime
-        self.pages = Pages(runtime, clock or SystemClock(), name)
+        self._clock = clock or SystemClock()
+        self.pages = Pages(runtime, self._clock, name)
+        self._reading: Reading | None = None
+        self._readers: set[str] = set()
+        self._reads = asyncio.Lock()
         self._identify = identify
         # What the node knows of a Service's endpoints; nothing until somebody routes Services here.
         self.routes: Callable[[Key], Sequence[FollowedChange]] = lambda _: ()
@@ -149,7 +155,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         """As the contract says."""
         async with _failing(context):
             self._admit(context)
-            reading = await self.pages.read()
+            reading = await self._reading_for(self._identify(context).name)
             usage = pb.Usage(
                 cpu_nanoseconds=reading.node_cpu_nanoseconds, memory_working_set_bytes=reading.node_memory_bytes
             )
@@ -211,6 +217,16 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
             return pb.ListeningResponse(
                 listeners=[pb.Listener(port=p, reachable=outside) for p, outside in sorted(found.items())]
             )
+
+    async def _reading_for(self, master: str) -> Reading:
+        """Masters share a recent reading. None gets the same one twice, since it computes rates from two."""
+        async with self._reads:
+            last = self._reading
+            if last is None or master in self._readers or abs(self._clock.now() - last.at) > _SHARED_FOR:
+                last = self._reading = await self.pages.read()
+                self._readers.clear()
+            self._readers.add(master)
+            return last
 
     def _admit(self, context: Context) -> None:
         identity = self._identify(context)

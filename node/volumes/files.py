@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from kybern.api.types import Pod
+from kybern.api.types import ConfigMap, Pod
 from kybern.api.types.pods import CertificateProjection, DownwardFile, KeyToPath, Projection, TokenProjection, Volume
 from kybern.clock import Clock
 from node.volumes.atomic import FileEntry
@@ -17,6 +17,8 @@ from node.volumes.interface import HostFacts, Sources, Token, VolumeError
 
 # A token is replaced when this part of its life has passed.
 _REFRESH_AT = 0.8
+# Nearly every pod mounts this ConfigMap, so the pods of a namespace share a recent read of it.
+_AUTHORITY, _SHARED_SECONDS = "kube-root-ca.crt", 15.0
 _MAX_TOKEN_AGE = timedelta(hours=24)
 
 
@@ -55,6 +57,7 @@ class FileCollector:
         self._sources = sources
         self._host = host
         self._clock = clock
+        self._authorities: dict[str, tuple[float, ConfigMap]] = {}
         self._tokens: dict[str, dict[tuple[str, str], _Held]] = {}
         self._certificates: dict[str, dict[tuple[str, ...], PodCertificate]] = {}
 
@@ -114,13 +117,23 @@ class FileCollector:
         raise VolumeError(f'volume "{volume.name}" has a projection of a kind that this node does not know')
 
     async def _config_map(self, namespace: str, name: str, optional: bool) -> dict[str, bytes] | None:
-        found = await self._sources.config_map(namespace, name)
+        found = await (self._authority(namespace) if name == _AUTHORITY else self._sources.config_map(namespace, name))
         if found is None:
             if optional:
                 return None
             raise VolumeError(f'configmap "{name}" not found')
         binary = {key: base64.b64decode(value) for key, value in found.binary_data.items()}
         return {**{key: value.encode() for key, value in found.data.items()}, **binary}
+
+    async def _authority(self, namespace: str) -> ConfigMap | None:
+        now = self._clock.monotonic()
+        self._authorities = {key: held for key, held in self._authorities.items() if now - held[0] < _SHARED_SECONDS}
+        if namespace in self._authorities:
+            return self._authorities[namespace][1]
+        found = await self._sources.config_map(namespace, _AUTHORITY)
+        if found is not None:
+            self._authorities[namespace] = (now, found)
+        return found
 
     async def _secret(self, namespace: str, name: str, optional: bool) -> dict[str, bytes] | None:
         found = await self._sources.secret(namespace, name)

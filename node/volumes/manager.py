@@ -50,6 +50,8 @@ class VolumeManager:
         self._image = image
         self._persistent = PersistentVolumes(read, mounter, blocking, csi)
         self._mounter = mounter
+        # By pod and volume, a hash of the files as last written: most refreshes need not touch the disk.
+        self._written: dict[str, dict[str, int | None]] = {}
         self._blocking = blocking
 
     def pod_dir(self, uid: str) -> Path:
@@ -86,11 +88,9 @@ class VolumeManager:
     async def refresh(self, pod: Pod) -> None:
         """Bring the files of a pod's volumes up to date; what cannot be read stays as it was."""
         for volume in pod.spec.volumes:
-            if not _is_files(volume):
+            if volume.name not in self._written.get(pod.uid, ()):
                 continue
             path = self._volume_dir(pod.uid, volume.name)
-            if not await self._blocking(path.is_dir):
-                continue
             try:
                 await self._write(pod, volume, path)
             except (VolumeError, StatusError, OSError) as error:
@@ -114,6 +114,7 @@ class VolumeManager:
             VolumeError: when something cannot be unmounted or removed.
         """
         self._collector.forget(uid)
+        self._written.pop(uid, None)
         root = self.pod_dir(uid)
         if await self._blocking((root / "sub-paths").exists):
             # They would keep a driver's volume busy.
@@ -154,6 +155,7 @@ class VolumeManager:
         if not _is_files(volume):
             raise VolumeError("volumes of this kind are not supported on this node")
         await self._blocking(lambda: self._files_dir(path, in_memory=volume.config_map is None))
+        self._written.setdefault(pod.uid, {})[volume.name] = None
         try:
             await self._write(pod, volume, path)
         except StatusError as error:
@@ -165,7 +167,11 @@ class VolumeManager:
 
     async def _write(self, pod: Pod, volume: Volume, path: Path) -> None:
         files = await self._collector.collect(pod, volume, _owner(pod))
-        await self._blocking(lambda: atomic.write(path, files))
+        written, digest = self._written[pod.uid], hash(tuple(files.items()))
+        if written[volume.name] != digest:
+            written[volume.name] = None
+            await self._blocking(lambda: atomic.write(path, files))
+            written[volume.name] = digest
 
     def _files_dir(self, path: Path, *, in_memory: bool) -> None:
         path.mkdir(parents=True, exist_ok=True)

@@ -19,6 +19,8 @@ pytestmark = pytest.mark.lab
 @pytest.fixture
 async def agent(pods: Pods, tmp_path: Path) -> AsyncIterator[Agent]:
     async with serve(pods.runtime, tmp_path) as made:
+        # On a busy machine the first handshake may time out.
+        await made.master.Stats(pb.StatsRequest(), wait_for_ready=True)
         yield made
 
 

@@ -78,8 +78,9 @@ test-nodes: TESTS := tests/lab --ignore=tests/lab/machines --ignore=tests/lab/cl
 test-etcd: TESTS := tests/lab/cluster -k "example_runs or scaling or loss_of_a_leader"
 test-etcd: WITH := KYBERN_TEST_STORE=etcd
 test-ui: TESTS := tests/integration/ui
-# Chromium drops its connections whenever a lab adds a link to the machine, so it gets a network of its own.
-test-ui: WITH := unshare --net sh -c 'ip link set lo up && exec "$$@"' sh
+# These get a network with loopback only. Chromium drops its connections whenever a lab adds a link to the machine, and
+# the made-up addresses of unit tests may be somebody's real ones.
+test-ui test-unit: WITH := unshare --net sh -c 'ip link set lo up && exec "$$@"' sh
 
 $(PARTS): test-%: $(VENV)/.dev
 	@echo "== $@"; $(WITH) $(BIN)/pytest -q --junitxml=$(RESULTS)/$*.xml $(TESTS)

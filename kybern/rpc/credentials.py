@@ -28,7 +28,8 @@ KEEPALIVE_OPTIONS: list[tuple[str, int]] = [
 # A peer that comes back must be tried again soon; gRPC's own default waits up to two minutes.
 RECONNECT_OPTIONS: list[tuple[str, int]] = [
     ("grpc.initial_reconnect_backoff_ms", 200),
-    ("grpc.min_reconnect_backoff_ms", 200),
+    # Despite its name, this is how long one attempt may take, with the TLS handshake of a busy or distant peer.
+    ("grpc.min_reconnect_backoff_ms", 2_000),
     ("grpc.max_reconnect_backoff_ms", 2_000),
 ]
 

@@ -9,6 +9,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -20,6 +21,8 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 PATIENCE = 300.0
 # Where commands are typed, below a host's root.
 CHECKOUT = "usr/local/src/kybern"
+# Where hosts see the virtual environment of the tests: daemons cannot read its own path if that is in /home or /tmp.
+ENVIRONMENT = Path("/usr/local/lib/test-environment")
 # Of the units that are enabled on this machine, the hosts start only these.
 ENABLED = ("docker", "containerd")
 
@@ -116,7 +119,7 @@ class Host:
         options = f"-q --boot --register=no --keep-unit -M {self.name} -D {self.root} --resolv-conf=off --timezone=off"
         options += f" --network-namespace-path=/run/netns/{self.space} --link-journal=no --capability=all"
         options += " --console=pipe --system-call-filter='add_key keyctl bpf perf_event_open'"
-        options += f" --bind={self.folder}/docker:/var/lib/docker"
+        options += f" --bind={self.folder}/docker:/var/lib/docker --bind-ro={sys.prefix}:{ENVIRONMENT}"
         unified = {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1", "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"}
         with (self.folder / "console").open("ab") as console:
             self.process = subprocess.Popen(

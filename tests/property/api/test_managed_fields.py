@@ -22,6 +22,9 @@ KINDS = {r.kind: r for r in resources.BUILT_IN if not r.computed}
 
 Document = dict[str, Any]
 
+# Required fields that are filled in when they are absent.
+ALWAYS: dict[str, Document] = {"CSIDriver": {"spec": {}}, "CSINode": {"spec": {"drivers": []}}}
+
 
 @st.composite
 def of_one_kind(draw: st.DrawFn, count: int) -> tuple[str, list[Document]]:
@@ -136,7 +139,7 @@ def test_what_is_no_longer_applied_goes(drawn: tuple[str, list[Document]]) -> No
     created = put(kind, None, config)
     assert without_entries(created) == config
     left = put(kind, created, {"apiVersion": config["apiVersion"], "kind": name, "metadata": {"name": "x"}})
-    assert left == {"apiVersion": config["apiVersion"], "kind": name, "metadata": {"name": "x"}}
+    assert left == {"apiVersion": config["apiVersion"], "kind": name, "metadata": {"name": "x"}} | ALWAYS.get(name, {})
 
 
 @given(of_one_kind(2))

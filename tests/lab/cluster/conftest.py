@@ -44,3 +44,13 @@ def hello(cluster: Cluster) -> Iterator[Cluster]:
     yield cluster
     cluster.kubectl("delete", "-f", "examples/hello.yaml", "--ignore-not-found", "--wait=false")
     cluster.until(lambda: not cluster.pods("app=hello"), "hello's pods are gone")
+
+
+@pytest.fixture
+def never_evicted(hello: Cluster) -> None:
+    """For tests that kill an agent: on a busy machine it is away for longer than its node's grace period."""
+    patient = '{"spec": {"template": {"spec": {"tolerations": [{"operator": "Exists", "effect": "NoExecute"}]}}}}'
+    hello.kubectl("patch", "deployment/hello", "--patch", patient)
+    hello.kubectl("rollout", "status", "deployment/hello", "--timeout=120s")
+    hello.until(lambda: len(hello.pods("app=hello")) == 4, "the old pods are gone")
+    assert set(hello.placed("app=hello")) == {"n1", "n2"}

@@ -71,6 +71,7 @@ def test_a_node_that_is_cut_off_is_replaced_and_nothing_runs_twice(hello: Cluste
     assert hello.unanswered(20) == []
 
 
+@pytest.mark.usefixtures("never_evicted")
 def test_a_killed_agent_adopts_what_runs(hello: Cluster) -> None:
     before = sorted(hello.containers("kybern/hello:1"))
     hello.command("kill", "n1", "node")

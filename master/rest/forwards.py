@@ -19,6 +19,7 @@ from aiohttp import web
 
 from kybern.api.errors import StatusError, bad_request
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.rpc.metadata import CONNECTED
 from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream, Transport
 from master.interface import Handlers, PodLocation, Target
@@ -38,6 +39,8 @@ _PAIR_SECONDS = 30.0
 _MOST_PORTS = 16
 # A client may send something and leave: for so long the pod may go on to read it.
 _LINGER_SECONDS = 30.0
+# Agents of earlier versions never say that the pod has accepted a connection.
+_ACCEPT_SECONDS = 1.0
 
 
 class Pipe(Protocol):
@@ -135,7 +138,16 @@ class Relay:
                 call.cancel()
 
 
+async def _accepted(call: Any) -> None:
+    """Wait until the pod has accepted: a write that crosses the agent's refusal turns it into "internal error"."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_ACCEPT_SECONDS):
+            if CONNECTED not in dict(tuple(await call.initial_metadata())):
+                await asyncio.sleep(_ACCEPT_SECONDS)
+
+
 async def _upwards(call: Any, pipe: Pipe) -> None:
+    await _accepted(call)
     try:
         while (data := await pipe.read()) is not None:
             await call.write(pb.PortForwardRequest(data=data))

@@ -52,7 +52,7 @@ class Counter:
         return iter(())
 
     def load(self) -> Counter:
-        """As `dump`."""
+        """Start loading a snapshot; the counter is its own loader."""
         return self
 
     def feed(self, part: bytes) -> None:

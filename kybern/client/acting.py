@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from dataclasses import replace
 from typing import Any
 
+from typing_extensions import override
+
 from kybern.api.errors import Reason, StatusError
 from kybern.api.resources import Resource
 from kybern.client.interface import (
@@ -28,7 +30,7 @@ class LeadershipLost(StatusError):  # noqa: N818 - a StatusError like any other 
         super().__init__(409, Reason.CONFLICT, "this process no longer leads")
 
 
-class ActingClient:
+class ActingClient(Client):
     """Wraps a client; `fence` is asked before every write and raises `LeadershipLost` when there is none to give.
 
     `written` maps a resource to the revision of the last write to it, so that a controller can wait until its caches
@@ -57,20 +59,21 @@ class ActingClient:
                 if self._in_doubt.get((kind, namespace)) is error:
                     del self._in_doubt[kind, namespace]
 
+    @override
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:
-        """As `Client.get`."""
         return await self._client.get(resource, name, namespace, subresource=subresource)
 
+    @override
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
-        """As `Client.list`."""
         return await self._client.list(resource, namespace, labels=labels, fields=fields)
 
+    @override
     def watch(
         self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "", since: int
     ) -> AsyncIterator[Sequence[WatchEvent]]:
-        """As `Client.watch`."""
         return self._client.watch(resource, namespace, labels=labels, fields=fields, since=since)
 
+    @override
     async def create(
         self,
         resource: Resource,
@@ -90,6 +93,7 @@ class ActingClient:
             ),
         )
 
+    @override
     async def update(
         self,
         resource: Resource,
@@ -109,6 +113,7 @@ class ActingClient:
             ),
         )
 
+    @override
     async def patch(
         self,
         resource: Resource,
@@ -116,7 +121,7 @@ class ActingClient:
         patch: Mapping[str, Any] | Sequence[Any],
         namespace: str = "",
         *,
-        type: PatchType = PatchType.MERGE,  # noqa: A002 - the API's word
+        type: PatchType = PatchType.MERGE,
         subresource: str = "",
         force: bool = False,
         options: WriteOptions = DEFAULT_OPTIONS,
@@ -137,6 +142,7 @@ class ActingClient:
             ),
         )
 
+    @override
     async def delete(
         self,
         resource: Resource,

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives import hashes, hmac, padding
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from typing_extensions import override
 
 from kybern.api.resources import built_in
 from kybern.client.store import (
@@ -148,7 +149,7 @@ class Keyring:
         return sealed_with(value) != (IDENTITY if key is None else f"{key.algorithm}/{key.name}")
 
 
-class EncryptedStore:
+class EncryptedStore(StoreClient):
     """Implements `StoreClient` over another one."""
 
     def __init__(self, store: StoreClient, keyring: Keyring) -> None:
@@ -164,15 +165,16 @@ class EncryptedStore:
             Put(o.key, self._keyring.seal(o.key, o.value), o.lease) if isinstance(o, Put) else o for o in operations
         ]
 
+    @override
     async def revision(self) -> int:
-        """As `StoreClient.revision`."""
         return await self._store.revision()
 
+    @override
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
-        """As `StoreClient.range`."""
         found = await self._store.range(start, end, limit=limit, revision=revision)
         return replace(found, items=[self._plain(pair) for pair in found.items])
 
+    @override
     async def txn(
         self, compares: Sequence[Compare], then: Sequence[Operation], otherwise: Sequence[Operation] = ()
     ) -> TxnResult:
@@ -180,8 +182,8 @@ class EncryptedStore:
         done = await self._store.txn(compares, self._sealed(then), self._sealed(otherwise))
         return replace(done, reads=[pair and self._plain(pair) for pair in done.reads])
 
+    @override
     async def watch(self, start: bytes, end: bytes, *, since: int) -> AsyncGenerator[WatchBatch, None]:
-        """As `StoreClient.watch`."""
         batches = self._store.watch(start, end, since=since)
         async with aclosing(batches):  # type: ignore[type-var] # both stores' are generators
             async for batch in batches:
@@ -191,22 +193,22 @@ class EncryptedStore:
         value = change.value if change.deleted else self._plain(change.value)
         return Change(value, change.previous and self._plain(change.previous))
 
+    @override
     async def request_progress(self) -> None:
-        """As `StoreClient.request_progress`."""
         await self._store.request_progress()
 
+    @override
     async def lease_grant(self, ttl: int) -> int:
-        """As `StoreClient.lease_grant`."""
         return await self._store.lease_grant(ttl)
 
+    @override
     async def lease_keep_alive(self, lease: int) -> bool:
-        """As `StoreClient.lease_keep_alive`."""
         return await self._store.lease_keep_alive(lease)
 
+    @override
     async def lease_revoke(self, lease: int) -> None:
-        """As `StoreClient.lease_revoke`."""
         await self._store.lease_revoke(lease)
 
+    @override
     async def close(self) -> None:
-        """As `StoreClient.close`."""
         await self._store.close()

@@ -13,12 +13,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
+from typing_extensions import override
 
 from kybern.api import errors, selectors
 from kybern.api.errors import Cause
 from kybern.api.resources import NAMESPACES, Resource
 from kybern.client.interface import (
     DEFAULT_OPTIONS,
+    Client,
     EventType,
     ListResult,
     PatchType,
@@ -58,7 +60,7 @@ class _Watcher:
     queue: asyncio.Queue[_Change | errors.StatusError] = field(default_factory=asyncio.Queue)
 
 
-class FakeClient:
+class FakeClient(Client):
     """Implements `Client`. Deterministic: uids and generated names are counted."""
 
     def __init__(self, clock: Clock | None = None) -> None:
@@ -109,23 +111,23 @@ class FakeClient:
 
     # --- Client
 
+    @override
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:
-        """As `Client.get`."""
         await self._enter("get")
         found = self._find(resource, Key(namespace, name))
         return _encode(_scale(found) if subresource == "scale" else found)
 
+    @override
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
-        """As `Client.list`."""
         await self._enter("list")
         chosen = _Selection(resource, namespace, labels, fields)
         items = [_encode(d) for (r, _), d in self._objects.items() if r == resource and chosen.matches(d)]
         return ListResult(items, self.revision)
 
+    @override
     async def watch(
         self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "", since: int
     ) -> AsyncIterator[Sequence[WatchEvent]]:
-        """As `Client.watch`."""
         await self._enter("watch")
         if since < self._compacted:
             raise errors.expired(f"too old resource version: {since} ({self._compacted})")
@@ -155,6 +157,7 @@ class FakeClient:
             error.causes = (Cause("metadata.namespace", text, "NamespaceTerminating"),)
             raise error
 
+    @override
     async def create(
         self,
         resource: Resource,
@@ -190,6 +193,7 @@ class FakeClient:
         self._fill(new, None)
         return _encode(self._store(resource, key, new, None))
 
+    @override
     async def update(
         self,
         resource: Resource,
@@ -200,12 +204,12 @@ class FakeClient:
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.update`."""
         await self._enter("update")
         key = Key(namespace, name)
         self.calls.append(Call("update", resource, key, subresource, _copy(document), options))
         return self._change(resource, key, _copy(document), subresource)
 
+    @override
     async def patch(
         self,
         resource: Resource,
@@ -213,7 +217,7 @@ class FakeClient:
         patch: Mapping[str, Any] | Sequence[Any],
         namespace: str = "",
         *,
-        type: PatchType = PatchType.MERGE,  # noqa: A002 - the API's word
+        type: PatchType = PatchType.MERGE,
         subresource: str = "",
         force: bool = False,
         options: WriteOptions = DEFAULT_OPTIONS,
@@ -233,6 +237,7 @@ class FakeClient:
             new["metadata"].pop("resourceVersion", None)
         return self._change(resource, key, new, subresource)
 
+    @override
     async def delete(
         self,
         resource: Resource,

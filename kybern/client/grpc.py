@@ -18,12 +18,14 @@ from typing import Any, TypeVar
 import grpc
 import grpc.aio
 import msgspec
+from typing_extensions import override
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.resources import Resource
 from kybern.client.interface import (
     DEFAULT_OPTIONS,
+    Client,
     EventType,
     ListResult,
     PatchType,
@@ -202,7 +204,7 @@ async def _any_change(states: _States) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class GrpcClient:
+class GrpcClient(Client):
     """Implements `kybern.client.interface.Client` over kybern.v1.Objects."""
 
     def __init__(self, addresses: Sequence[str], tls: Tls) -> None:
@@ -216,8 +218,8 @@ class GrpcClient:
         """Close the connections."""
         await self._masters.close()
 
+    @override
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:
-        """As `Client.get`."""
         request = pb.GetRequest(
             resource=resource_message(resource),
             namespace=namespace,
@@ -228,8 +230,8 @@ class GrpcClient:
         answer: pb.Object = await self._call(lambda m: m.stub.Get(request, timeout=_CALL_TIMEOUT), again=True)
         return answer.json
 
+    @override
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
-        """As `Client.list`."""
         request = pb.ListRequest(
             resource=resource_message(resource),
             namespace=namespace,
@@ -248,10 +250,10 @@ class GrpcClient:
 
         return await self._call(read, again=True)
 
+    @override
     async def watch(
         self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "", since: int
     ) -> AsyncIterator[Sequence[WatchEvent]]:
-        """As `Client.watch`."""
         request = pb.WatchRequest(
             resource=resource_message(resource),
             namespace=namespace,
@@ -279,6 +281,7 @@ class GrpcClient:
         finally:
             call.cancel()
 
+    @override
     async def create(
         self,
         resource: Resource,
@@ -289,7 +292,6 @@ class GrpcClient:
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.create`."""
         request = pb.CreateRequest(
             resource=resource_message(resource),
             namespace=namespace,
@@ -302,6 +304,7 @@ class GrpcClient:
         answer: pb.Object = await self._call(lambda m: m.stub.Create(request, timeout=_CALL_TIMEOUT))
         return answer.json
 
+    @override
     async def update(
         self,
         resource: Resource,
@@ -312,7 +315,6 @@ class GrpcClient:
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.update`."""
         request = pb.UpdateRequest(
             resource=resource_message(resource),
             namespace=namespace,
@@ -325,6 +327,7 @@ class GrpcClient:
         answer: pb.Object = await self._call(lambda m: m.stub.Update(request, timeout=_CALL_TIMEOUT))
         return answer.json
 
+    @override
     async def patch(
         self,
         resource: Resource,
@@ -332,12 +335,11 @@ class GrpcClient:
         patch: Mapping[str, Any] | Sequence[Any],
         namespace: str = "",
         *,
-        type: PatchType = PatchType.MERGE,  # noqa: A002 - the API's word
+        type: PatchType = PatchType.MERGE,
         subresource: str = "",
         force: bool = False,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.patch`."""
         request = pb.PatchRequest(
             resource=resource_message(resource),
             namespace=namespace,
@@ -352,6 +354,7 @@ class GrpcClient:
         answer: pb.Object = await self._call(lambda m: m.stub.Patch(request, timeout=_CALL_TIMEOUT))
         return answer.json
 
+    @override
     async def delete(
         self,
         resource: Resource,
@@ -364,7 +367,6 @@ class GrpcClient:
         propagation: Propagation | None = None,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.delete`."""
         request = pb.DeleteRequest(
             resource=resource_message(resource),
             namespace=namespace,

@@ -8,6 +8,7 @@ from bisect import bisect_right
 from collections.abc import AsyncIterator, Sequence
 
 from sortedcontainers import SortedDict
+from typing_extensions import override
 
 from kybern.client.store import (
     Change,
@@ -19,6 +20,7 @@ from kybern.client.store import (
     Operation,
     Put,
     RangeResult,
+    StoreClient,
     StoreRefused,
     StoreUnavailable,
     Target,
@@ -31,7 +33,7 @@ def _revision_of(change: Change) -> int:
     return change.value.mod_revision
 
 
-class MemoryStore:
+class MemoryStore(StoreClient):
     """Implements `StoreClient`. Several clients may share one object, like masters share a store."""
 
     def __init__(self) -> None:
@@ -58,13 +60,13 @@ class MemoryStore:
 
     # --- StoreClient
 
+    @override
     async def revision(self) -> int:
-        """As `StoreClient.revision`."""
         await self._enter()
         return self._revision
 
+    @override
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
-        """As `StoreClient.range`."""
         await self._enter()
         if revision and revision <= self._compacted - 1:
             raise Compacted(self._compacted)
@@ -74,10 +76,10 @@ class MemoryStore:
         cut = items[:limit] if limit else items
         return RangeResult(cut, self._revision, more=len(cut) < len(items), count=len(items))
 
+    @override
     async def txn(
         self, compares: Sequence[Compare], then: Sequence[Operation], otherwise: Sequence[Operation] = ()
     ) -> TxnResult:
-        """As `StoreClient.txn`."""
         await self._enter()
         succeeded = all(self._holds(c) for c in compares)
         for operation in then if succeeded else otherwise:
@@ -97,8 +99,8 @@ class MemoryStore:
         self._commit(changes, revision)
         return TxnResult(succeeded, self._revision, reads)
 
+    @override
     async def watch(self, start: bytes, end: bytes, *, since: int) -> AsyncIterator[WatchBatch]:
-        """As `StoreClient.watch`."""
         await self._enter()
         if since < self._compacted - 1:
             raise Compacted(self._compacted)
@@ -120,20 +122,20 @@ class MemoryStore:
         finally:
             self._wakers.discard(waker)
 
+    @override
     async def request_progress(self) -> None:
-        """As `StoreClient.request_progress`."""
         await self._enter()
         self._wake()
 
+    @override
     async def lease_grant(self, ttl: int) -> int:
-        """As `StoreClient.lease_grant`."""
         await self._enter()
         lease = next(self._lease_ids)
         self._leases[lease] = (ttl, self._timer(lease, ttl), set())
         return lease
 
+    @override
     async def lease_keep_alive(self, lease: int) -> bool:
-        """As `StoreClient.lease_keep_alive`."""
         await self._enter()
         if lease not in self._leases:
             return False
@@ -142,11 +144,12 @@ class MemoryStore:
         self._leases[lease] = (ttl, self._timer(lease, ttl), keys)
         return True
 
+    @override
     async def lease_revoke(self, lease: int) -> None:
-        """As `StoreClient.lease_revoke`."""
         await self._enter()
         self._expire(lease)
 
+    @override
     async def close(self) -> None:
         """Cancel the leases' timers."""
         for _, timer, _ in self._leases.values():

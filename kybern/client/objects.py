@@ -21,11 +21,11 @@ class ObjectsClient(Api):
     """The calls of `kybern.client.interface.Client` that commands need."""
 
     async def read(self, resource: Resource, name: str, namespace: str = "") -> bytes:
-        """As `Client.get`."""
+        """Get one object as JSON."""
         return await self.ask("GET", path(resource, namespace, name), {})
 
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "") -> ListResult:
-        """As `Client.list`."""
+        """List the objects that match `labels`, page by page; in all namespaces if none is given."""
         items: list[bytes] = []
         query = {"limit": str(_PAGE), **({"labelSelector": labels} if labels else {})}
         while True:
@@ -46,7 +46,7 @@ class ObjectsClient(Api):
         manager: str = "kybern",
         force: bool = False,
     ) -> bytes:
-        """As `Client.patch`."""
+        """Patch an object as the field manager `manager`; returns the result."""
         query = {"fieldManager": manager, **({"force": "true"} if force else {})}
         where = path(resource, namespace, name)
         return await self.ask("PATCH", where, query, msgspec.json.encode(patch), type.value)
@@ -59,7 +59,7 @@ class ObjectsClient(Api):
         *,
         propagation: Propagation = Propagation.BACKGROUND,
     ) -> bytes:
-        """As `Client.delete`."""
+        """Start deleting an object; returns the server's response."""
         return await self.ask("DELETE", path(resource, namespace, name), {"propagationPolicy": propagation.value})
 
 

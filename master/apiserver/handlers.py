@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 import msgspec
+from typing_extensions import override
 
 from kybern.api import errors
 from kybern.api.kinds.core import BINDINGS, COMPONENT_STATUSES, PODS
@@ -40,6 +41,7 @@ from master.interface import (
     Body,
     Deleted,
     DeleteOptions,
+    Handlers,
     Listed,
     ListOptions,
     PodLocation,
@@ -53,7 +55,7 @@ from master.interface import (
 from master.storage.cache.selection import Selection, select
 
 
-class ApiHandlers:
+class ApiHandlers(Handlers):
     """The handlers of one API server."""
 
     def __init__(self, machinery: Machinery) -> None:
@@ -76,14 +78,15 @@ class ApiHandlers:
         }
 
     @property
+    @override
     def registry(self) -> Registry:
         """What is served now."""
         return self._machinery.registry
 
     # --- reading
 
+    @override
     async def get(self, user: User, target: Target, *, resource_version: str = "") -> bytes:
-        """As `Handlers.get`."""
         await self._machinery.authorize(user, "get", target)
         if target.resource is COMPONENT_STATUSES:
             for entry in await components.statuses(self._machinery):
@@ -95,8 +98,8 @@ class ApiHandlers:
         found = await self._reader.get(versions.stored(target), resource_version)
         return found if target.subresource == "scale" else await versions.shown_one(target.resource, found)
 
+    @override
     async def list(self, user: User, target: Target, options: ListOptions) -> Listed:
-        """As `Handlers.list`."""
         selection = _select(target, options.labels, options.fields)
         await self._machinery.authorize(user, "list", target, selection)
         if target.resource is COMPONENT_STATUSES:
@@ -109,6 +112,7 @@ class ApiHandlers:
             return listed
         return replace(listed, items=await versions.shown(target.resource, listed.items))
 
+    @override
     async def watch(
         self, user: User, target: Target, options: WatchOptions
     ) -> AsyncGenerator[Sequence[WatchEvent], None]:
@@ -124,18 +128,18 @@ class ApiHandlers:
         """A resource as it is defined now: a custom kind may get another storage version while it is watched."""
         return self.registry.find(resource.group, resource.version, resource.plural) or resource
 
+    @override
     async def locate(
         self, user: User, target: Target, container: str, *, verb: str, asked: Mapping[str, Any] | None = None
     ) -> PodLocation:
-        """As `Handlers.locate`."""
         await self._machinery.authorize(user, verb, target)
         location = await self._locator.locate(target, container)
         if asked is not None:
             await self._connect(user, target, asked)
         return location
 
+    @override
     async def reach(self, user: User, target: Target, *, verb: str) -> Backend:
-        """As `Handlers.reach`."""
         await self._machinery.authorize(user, verb, target)
         # What the API server does for itself, as calling webhooks, is no connection of a client.
         if user is not APISERVER:
@@ -149,31 +153,31 @@ class ApiHandlers:
         )
         await self._machinery.admission.consult(request)
 
+    @override
     async def permit(self, user: User, verb: str, target: Target) -> None:
-        """As `Handlers.permit`."""
         access = Access(user, verb, target.resource, target.namespace, target.name, target.subresource)
         await self._machinery.authorizer.check(access)
 
+    @override
     async def usage(self, user: User, question: UsageQuestion) -> bytes:
-        """As `Handlers.usage`."""
         await self._machinery.authorize(user, "list", metering.about(question))
         return self._metering.usage(question)
 
+    @override
     async def history(self, user: User, target: Target, labels: str = "") -> Sequence[Past]:
-        """As `Handlers.history`."""
         selection = _select(target, labels, "")
         await self._machinery.authorize(user, "watch", target, selection)
         await self._machinery.cacher.fresh()
         return self._arrivals.told(self._machinery.cacher.of(selection.resource).history(selection))
 
+    @override
     async def visit(self, user: User, verb: str, path: str) -> None:
-        """As `Handlers.visit`."""
         await self._machinery.authorizer.check(Access(user, verb, path=path))
 
     # --- writing
 
+    @override
     async def create(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
-        """As `Handlers.create`."""
         asked = self._arrivals.now()
         await self._machinery.authorize(user, "create", target)
         bodies.check_options(options)
@@ -221,8 +225,8 @@ class ApiHandlers:
         await self._machinery.admission.consult(request)
         return Body(msgspec.json.encode(document)) if request.changed else body
 
+    @override
     async def update(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
-        """As `Handlers.update`."""
         asked = self._arrivals.now()
         await self._machinery.authorize(user, "update", target)
         bodies.check_options(options)
@@ -234,10 +238,10 @@ class ApiHandlers:
         self._arrivals.note(target, written.document, asked)
         return await self._shown(target, written)
 
+    @override
     async def patch(
         self, user: User, target: Target, kind: PatchType, patch: bytes, options: WriteOptions, *, force: bool = False
     ) -> Written:
-        """As `Handlers.patch`."""
         asked = self._arrivals.now()
         await self._machinery.authorize(user, "patch", target)
         bodies.check_options(options)
@@ -249,17 +253,17 @@ class ApiHandlers:
         self._arrivals.note(target, written.document, asked)
         return await self._shown(target, written)
 
+    @override
     async def delete(self, user: User, target: Target, options: DeleteOptions) -> Deleted:
-        """As `Handlers.delete`."""
         await self._machinery.authorize(user, "delete", target)
         bodies.check_options(options.write)
         deleted = await self._deleter.delete(user, versions.stored(target), options)
         return replace(deleted, document=await versions.shown_one(target.resource, deleted.document))
 
+    @override
     async def delete_collection(
         self, user: User, target: Target, selection: ListOptions, options: DeleteOptions
     ) -> Sequence[Deleted]:
-        """As `Handlers.delete_collection`."""
         chosen = _select(target, selection.labels, selection.fields)
         await self._machinery.authorize(user, "deletecollection", target, chosen)
         bodies.check_options(options.write)

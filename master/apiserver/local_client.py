@@ -7,11 +7,13 @@ from contextlib import aclosing
 from typing import Any
 
 import msgspec
+from typing_extensions import override
 
 from kybern.api import errors
 from kybern.api.resources import Resource
 from kybern.client.interface import (
     DEFAULT_OPTIONS,
+    Client,
     ListResult,
     PatchType,
     Propagation,
@@ -24,7 +26,7 @@ from master.interface import Body, DeleteOptions, Handlers, ListOptions, Target,
 _encode = msgspec.json.encode
 
 
-class LocalClient:
+class LocalClient(Client):
     """Implements `kybern.client.interface.Client` for one user."""
 
     def __init__(self, handlers: Handlers, user: User) -> None:
@@ -38,26 +40,27 @@ class LocalClient:
             raise errors.no_such_path()
         return Target(served, namespace, name, subresource)
 
+    @override
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:
-        """As `Client.get`."""
         return await self._handlers.get(self._user, self._target(resource, namespace, name, subresource))
 
+    @override
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
-        """As `Client.list`."""
         options = ListOptions(labels=labels, fields=fields)
         listed = await self._handlers.list(self._user, self._target(resource, namespace), options)
         return ListResult(listed.items, listed.revision)
 
+    @override
     async def watch(
         self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "", since: int
     ) -> AsyncGenerator[Sequence[WatchEvent], None]:
-        """As `Client.watch`."""
         options = WatchOptions(labels=labels, fields=fields, resource_version=str(since), bookmarks=True)
         # Closed here, not whenever the garbage collector comes by: an abandoned watch would be filled until then.
         async with aclosing(self._handlers.watch(self._user, self._target(resource, namespace), options)) as batches:
             async for events in batches:
                 yield events
 
+    @override
     async def create(
         self,
         resource: Resource,
@@ -68,11 +71,11 @@ class LocalClient:
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.create`."""
         target = self._target(resource, namespace, name, subresource)
         written = await self._handlers.create(self._user, target, Body(_encode(document)), _options(options))
         return written.document
 
+    @override
     async def update(
         self,
         resource: Resource,
@@ -83,11 +86,11 @@ class LocalClient:
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.update`."""
         target = self._target(resource, namespace, name, subresource)
         written = await self._handlers.update(self._user, target, Body(_encode(document)), _options(options))
         return written.document
 
+    @override
     async def patch(
         self,
         resource: Resource,
@@ -95,16 +98,16 @@ class LocalClient:
         patch: Mapping[str, Any] | Sequence[Any],
         namespace: str = "",
         *,
-        type: PatchType = PatchType.MERGE,  # noqa: A002 - the API's word
+        type: PatchType = PatchType.MERGE,
         subresource: str = "",
         force: bool = False,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.patch`."""
         target = self._target(resource, namespace, name, subresource)
         written = await self._handlers.patch(self._user, target, type, _encode(patch), _options(options), force=force)
         return written.document
 
+    @override
     async def delete(
         self,
         resource: Resource,
@@ -117,7 +120,6 @@ class LocalClient:
         propagation: Propagation | None = None,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.delete`."""
         asked = DeleteOptions(grace_seconds, propagation or "", uid, resource_version, _options(options))
         deleted = await self._handlers.delete(self._user, self._target(resource, namespace, name), asked)
         return deleted.document

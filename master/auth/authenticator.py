@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 
 import msgspec
+from typing_extensions import override
 
 from kybern.api import errors, resources
 from kybern.clock import Clock
@@ -17,7 +18,7 @@ from master.auth.authorizer import Authorizer
 from master.auth.impersonation import impersonated
 from master.auth.oidc import Issuers, RefusedError
 from master.auth.tokens import ALGORITHM, Bound, InvalidTokenError, Subject, TokenSigner
-from master.interface import ANONYMOUS, User
+from master.interface import ANONYMOUS, Authenticator, User
 from master.storage.entry import Document
 from master.storage.lookup import Lookup
 
@@ -28,7 +29,7 @@ _REMEMBERED = 4096
 KEYS_PATH = "/openid/v1/jwks"
 
 
-class TokenAuthenticator:
+class TokenAuthenticator(Authenticator):
     """Implements `Authenticator` of the interface."""
 
     def __init__(
@@ -47,6 +48,7 @@ class TokenAuthenticator:
         # Failures raise and are therefore not kept.
         self._read = lru_cache(maxsize=_REMEMBERED)(signer.read)
 
+    @override
     def certificate(self, der: bytes) -> User:
         """The user of a client certificate that TLS has verified already."""
         try:
@@ -54,6 +56,7 @@ class TokenAuthenticator:
         except ValueError:
             return ANONYMOUS
 
+    @override
     async def token(self, token: str) -> User:
         """The user of a bearer token.
 
@@ -103,10 +106,11 @@ class TokenAuthenticator:
             raise errors.unauthorized()
         return user
 
+    @override
     async def impersonated(self, user: User, headers: Iterable[tuple[str, str]]) -> User:
-        """As `Authenticator.impersonated`."""
         return await impersonated(self._authorizer, user, headers)
 
+    @override
     def published(self, path: str) -> bytes | None:
         """As `Authenticator.published`: OpenID Connect's discovery document, and the keys that it points to."""
         if path == KEYS_PATH:

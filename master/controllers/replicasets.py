@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, ClassVar
 
+from typing_extensions import override
+
 from kybern.api import selectors
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.core_workloads import REPLICATION_CONTROLLERS
@@ -180,6 +182,6 @@ class ReplicationControllerController(ReplicaSetController):
     name = "replication-controller"
     kind = Kind(REPLICATION_CONTROLLERS, ReplicaSet)
 
+    @override
     def selector(self, owner: ReplicaSet) -> Selector | None:
-        """As `ReplicaSetController.selector`."""
         return selectors.from_mapping(owner.spec.selector)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 import msgspec
+from typing_extensions import override
 
 from kybern.api.errors import StatusError
 from kybern.spdy.session import Session, Stream
@@ -68,26 +69,26 @@ class Channels(Protocol):
         ...
 
 
-class WebSocketChannels:
+class WebSocketChannels(Channels):
     """Channels on a WebSocket."""
 
     def __init__(self, socket: ChannelSocket) -> None:
         self._socket = socket
 
+    @override
     async def receive(self) -> Message | None:
-        """As `Channels.receive`."""
         while (data := await self._socket.receive()) is not None:
             parsed = parse(data)
             if parsed is not None:
                 return parsed
         return None
 
+    @override
     async def send(self, channel: int, data: bytes) -> None:
-        """As `Channels.send`."""
         await self._socket.send(channel, data)
 
+    @override
     async def finish(self, status: bytes) -> None:
-        """As `Channels.finish`."""
         text = status if self._socket.says_status else problem_of(status)
         if text:
             await self._socket.send(ERROR, text)
@@ -118,7 +119,7 @@ def parse_size(data: bytes) -> Resize | None:
     return Resize(min(max(width, 0), _MOST_SIZE), min(max(height, 0), _MOST_SIZE))
 
 
-class SpdyChannels:
+class SpdyChannels(Channels):
     """Channels on SPDY: each a stream, named by its header `streamtype`."""
 
     def __init__(self, streams: Mapping[str, Stream], session: Session) -> None:
@@ -131,18 +132,18 @@ class SpdyChannels:
             self._readers.append(asyncio.create_task(self._sizes(streams["resize"])))
         self._tasks = [*self._readers, asyncio.create_task(self._watch(session))]
 
+    @override
     async def receive(self) -> Message | None:
-        """As `Channels.receive`."""
         return await self._messages.get()
 
+    @override
     async def send(self, channel: int, data: bytes) -> None:
-        """As `Channels.send`."""
         stream = self._streams.get("stderr" if channel == STDERR else "stdout")
         if stream is not None:
             await stream.write(data)
 
+    @override
     async def finish(self, status: bytes) -> None:
-        """As `Channels.finish`."""
         for task in self._tasks:
             task.cancel()
         await self._streams["error"].write(status)

@@ -31,7 +31,7 @@ class Identifier:
         return await self._authenticator.impersonated(user, request.headers.items())
 
     def published(self, path: str) -> bytes | None:
-        """As `Authenticator.published`."""
+        """The token issuer's discovery document or key set at `path`; None for any other path."""
         return self._authenticator.published(path)
 
     async def _shown(self, request: web.BaseRequest) -> User:

@@ -35,7 +35,7 @@ class WebhookCaller:
         self._proxies = proxies
 
     async def post(self, config: Mapping[str, Any], body: Document, seconds: float) -> Document:
-        """As `master.webhooks.Post`."""
+        """POST `body` to the webhook that `config` describes and return its response within `seconds`."""
         context = _context(str(config.get("caBundle") or ""))
         try:
             async with asyncio.timeout(seconds):

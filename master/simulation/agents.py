@@ -12,6 +12,8 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import Any
 
+from typing_extensions import override
+
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Pod
@@ -53,22 +55,22 @@ class Pulse(Vitals):
         self._seen[node] = now
         return False
 
+    @override
     def silence(self, node: str, now: float) -> float:
-        """As `Vitals.silence`."""
         return now - self._silent.get(node, now)
 
     def left(self, node: str, now: float) -> float | None:
         """As `Vitals.left`: there is no end to wait for while it lives."""
         return super().left(node, now) if node in self._silent else None
 
+    @override
     def all_silent(self, now: float) -> bool:
-        """As `Vitals.all_silent`."""
         silent = [self._silent[n] for n in self._seen if n in self._silent]
         patience = min(2 * self.interval, self.grace)
         return bool(silent) and len(silent) == len(self._seen) and now - max(silent) >= patience
 
+    @override
     def restart(self, now: float) -> None:
-        """As `Vitals.restart`."""
         self._silent = dict.fromkeys(self._silent, now)
 
 

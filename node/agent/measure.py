@@ -8,10 +8,12 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from typing_extensions import override
+
 from kybern.api.types import Pod
 from kybern.config.thresholds import IMAGE_DISK, MEMORY, NODE_DISK
 from node.agent import host
-from node.agent.eviction import Available, Use
+from node.agent.eviction import Available, Measure, Use
 from node.agent.observer import Observer
 from node.runtime.interface import Runtime
 from node.runtime.log_files import parts
@@ -19,7 +21,7 @@ from node.volumes.interface import Blocking
 from node.volumes.manager import VolumeManager
 
 
-class NodeMeasure:
+class NodeMeasure(Measure):
     """Implements `node.agent.eviction.Measure`."""
 
     def __init__(
@@ -43,6 +45,7 @@ class NodeMeasure:
         found = _disk(await self.images())
         return found.total - found.free, found.total
 
+    @override
     async def available(self) -> Mapping[str, Available]:
         """As `Measure.available`; images that lie on the node's own disk have no threshold of their own."""
         memory = host.meminfo()
@@ -55,15 +58,15 @@ class NodeMeasure:
             found[IMAGE_DISK] = _disk(images)
         return found
 
+    @override
     async def memory(self, pods: Sequence[Pod]) -> Sequence[Use]:
-        """As `Measure.memory`."""
         used: defaultdict[str, dict[str, int]] = defaultdict(dict)
         for each in await self._runtime.usage():
             used[each.pod.uid][each.name] = each.memory_working_set_bytes
         return [Use(pod, used[pod.uid], {}) for pod in pods]
 
+    @override
     async def disk(self, pods: Sequence[Pod]) -> Sequence[Use]:
-        """As `Measure.disk`."""
         if not pods:
             return []
         layers = await self._runtime.layer_bytes()

@@ -10,6 +10,8 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from typing_extensions import override
+
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Pod
@@ -64,13 +66,13 @@ class Mirrors(StatusWriter):
         self._changed = asyncio.Event()
         pods.on_change(lambda old, new: self._changed.set() if is_mirror(new or old) else None)
 
+    @override
     def set(self, pod: Pod, status: dict[str, Any], *, passing: bool = False) -> None:
-        """As `StatusWriter.set`."""
         self._said[pod.uid] = status
         self._changed.set()
 
+    @override
     def finish(self, pod: Pod) -> None:
-        """As `StatusWriter.finish`."""
         self._said.pop(pod.uid, None)
         self._changed.set()
 

@@ -11,13 +11,14 @@ import contextlib
 import grpc
 import grpc.aio
 from grpc_health.v1 import health_pb2
+from typing_extensions import override
 
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import GrpcAction, HttpGetAction, LifecycleHandler, Probe, TcpSocketAction
 from node.agent.environment import expand
 from node.agent.http_probe import HttpProblem, fetch
-from node.agent.probes import Answer
+from node.agent.probes import Answer, Prober
 from node.runtime.interface import Runtime, RuntimeFailure
 
 # How much of an answer is shown.
@@ -26,14 +27,14 @@ _SHOWN = 1024
 _LONGEST_HOOK = 3600.0
 
 
-class NetworkProber:
+class NetworkProber(Prober):
     """Implements `Prober`."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
 
+    @override
     async def probe(self, probe: Probe, pod: Pod, spec: ContainerSpec, container_id: str, address: str) -> Answer:
-        """As `Prober.probe`."""
         timeout = float(max(1, probe.timeout_seconds))
         try:
             async with asyncio.timeout(timeout + 1.0):

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Any
 
 import msgspec
+from typing_extensions import override
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
@@ -16,7 +17,7 @@ from kybern.api.kinds import core_volumes, scheduling, storage
 from kybern.api.types import ConfigMap, Pod, Secret
 from kybern.api.types.base import View, decode
 from kybern.client.interface import Client
-from node.volumes.interface import Token
+from node.volumes.interface import Sources, Token
 
 # What is read as a plain document, by its plural.
 _READ = {each.plural: each for each in (*core_volumes.SERVED, *scheduling.SERVED, *storage.SERVED)}
@@ -33,7 +34,7 @@ class _TokenRequest(View):
     status: _TokenStatus
 
 
-class ApiSources:
+class ApiSources(Sources):
     """Implements `node.volumes.interface.Sources` with single reads, as of now.
 
     A node may read single objects that its pods refer to, and nothing more: so nothing is listed or watched here.
@@ -43,12 +44,12 @@ class ApiSources:
         self._client = client
 
     @property
+    @override
     def client(self) -> Client:
-        """As `Sources.client`."""
         return self._client
 
+    @override
     async def config_map(self, namespace: str, name: str) -> ConfigMap | None:
-        """As `Sources.config_map`."""
         try:
             return decode(await self._client.get(resources.CONFIG_MAPS, name, namespace), ConfigMap)
         except StatusError as error:
@@ -56,8 +57,8 @@ class ApiSources:
                 return None
             raise
 
+    @override
     async def secret(self, namespace: str, name: str) -> Secret | None:
-        """As `Sources.secret`."""
         try:
             return decode(await self._client.get(resources.SECRETS, name, namespace), Secret)
         except StatusError as error:
@@ -66,7 +67,7 @@ class ApiSources:
             raise
 
     async def document(self, plural: str, name: str, namespace: str) -> Mapping[str, Any] | None:
-        """As `node.volumes.persistent.Read`."""
+        """Get an object that a volume needs; None if it does not exist."""
         try:
             found: Mapping[str, Any] = msgspec.json.decode(await self._client.get(_READ[plural], name, namespace))
         except StatusError as error:
@@ -75,8 +76,8 @@ class ApiSources:
             raise
         return found
 
+    @override
     async def token(self, pod: Pod, audience: str, seconds: int) -> Token:
-        """As `Sources.token`."""
         bound = {"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid}
         request = {
             "apiVersion": "authentication.k8s.io/v1",

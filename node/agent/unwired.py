@@ -7,14 +7,16 @@ import ipaddress
 from collections.abc import Mapping
 from pathlib import Path
 
+from typing_extensions import override
+
 from kybern.api.types import Node, Pod
 from kybern.client.informer import Informer
 from kybern.key import Key
 from node.network.addresses import next_free
-from node.network.interface import NetworkError
+from node.network.interface import NetworkError, PodNetwork
 
 
-class UnwiredPodNetwork:
+class UnwiredPodNetwork(PodNetwork):
     """Implements `PodNetwork`; addresses come from the node's range, once its object has one."""
 
     def __init__(self, node: str, nodes: Informer[Node]) -> None:
@@ -29,8 +31,8 @@ class UnwiredPodNetwork:
         """Wait until the node has its range."""
         await self._ready.wait()
 
+    @override
     async def attach(self, sandbox: str, namespace: Path) -> str:
-        """As `PodNetwork.attach`."""
         known = self._addresses.get(sandbox)
         if known is not None:
             return str(known)
@@ -43,15 +45,16 @@ class UnwiredPodNetwork:
         self._addresses[sandbox] = self._last = address
         return str(address)
 
+    @override
     async def admit(self, pod: Pod, address: str) -> None:
         """As `PodNetwork.admit`: there is nothing to wait for."""
 
+    @override
     async def detach(self, sandbox: str) -> None:
-        """As `PodNetwork.detach`."""
         self._addresses.pop(sandbox, None)
 
+    @override
     async def addresses(self) -> Mapping[str, str]:
-        """As `PodNetwork.addresses`."""
         return {sandbox: str(address) for sandbox, address in self._addresses.items()}
 
     def _node_changed(self, _: Node | None, new: Node | None) -> None:

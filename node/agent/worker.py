@@ -96,7 +96,7 @@ class PodWorker:
 
     @property
     def probe_results(self) -> Mapping[tuple[str, str, str], int]:
-        """As `PodProbes.results`."""
+        """Counts of this pod's probe results (see `PodProbes.results`)."""
         return self._probes.results
 
     def update(self, pod: Pod) -> None:

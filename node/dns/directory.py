@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
+from typing_extensions import override
+
 from kybern.api.types import Endpoint, EndpointSlice, Node, Service
 from kybern.key import Key
 from node.network.addresses import Address
@@ -41,7 +43,7 @@ class Directory(Protocol):
         ...
 
 
-class InformerDirectory:
+class InformerDirectory(Directory):
     """Implements `Directory` over the shared informers."""
 
     def __init__(self, informers: NetworkInformers) -> None:
@@ -56,32 +58,33 @@ class InformerDirectory:
         """Whether all that exists is known; until then a missing name means nothing."""
         return self._informers.has_synced
 
+    @override
     def service(self, key: Key) -> Service | None:
-        """As `Directory.service`."""
         return self._informers.services.get(key)
 
+    @override
     def slices(self, service: Key) -> Iterable[EndpointSlice]:
-        """As `Directory.slices`."""
         return self._informers.slices_of(service)
 
+    @override
     def has_namespace(self, name: str) -> bool:
-        """As `Directory.has_namespace`."""
         return bool(self._informers.services.indexed(_NAMESPACE, name))
 
+    @override
     def service_at(self, address: Address) -> Service | None:
         """As `Directory.service_at`; of several the first by name (the API gives an address to one)."""
         found = self._informers.services.indexed(_ADDRESS, str(address))
         return min(found, key=lambda s: s.key, default=None)
 
+    @override
     def endpoints_at(self, address: Address) -> Iterable[tuple[Key, Endpoint]]:
-        """As `Directory.endpoints_at`."""
         for endpoints in self._informers.slices.indexed(_ADDRESS, str(address)):
             for endpoint in endpoints.endpoints:
                 if str(address) in endpoint.addresses:
                     yield service_of(endpoints), endpoint
 
+    @override
     def is_node(self, address: Address) -> bool:
-        """As `Directory.is_node`."""
         return bool(self._informers.nodes.indexed(_ADDRESS, str(address)))
 
     def on_change(self, handler: Callable[[Sequence[str]], None]) -> None:

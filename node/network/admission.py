@@ -8,10 +8,12 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Protocol
 
+from typing_extensions import override
+
 from kybern.api.types import Pod
 from kybern.key import Key
 from node.network import bandwidth
-from node.network.interface import NetworkError, Wiring
+from node.network.interface import NetworkError, PodNetwork, Wiring
 from node.network.local_pods import LocalPods
 
 # A packet filter that takes no rules for so long keeps the pod from starting; the agent tries again.
@@ -26,7 +28,7 @@ class Enforcer(Protocol):
         ...
 
 
-class GuardedPodNetwork:
+class GuardedPodNetwork(PodNetwork):
     """Implements `PodNetwork` with another one that wires, and the parts that write rules."""
 
     def __init__(self, wiring: Wiring, pods: LocalPods, enforcers: Sequence[Enforcer]) -> None:
@@ -36,14 +38,14 @@ class GuardedPodNetwork:
         # Sandboxes between `attach` and `admit`, by address.
         self._attached: dict[str, tuple[str, Path]] = {}
 
+    @override
     async def attach(self, sandbox: str, namespace: Path) -> str:
-        """As `PodNetwork.attach`."""
         address = await self._wiring.attach(sandbox, namespace)
         self._attached[address] = (sandbox, namespace)
         return address
 
+    @override
     async def admit(self, pod: Pod, address: str) -> None:
-        """As `PodNetwork.admit`."""
         # A pod that a CNI plugin has wired is that plugin's to limit.
         if address in self._attached:
             sandbox, namespace = self._attached.pop(address)
@@ -62,10 +64,10 @@ class GuardedPodNetwork:
             message = f"host ports and network policies of {pod.key} are not in force after {_LIMIT:.0f} s"
             raise NetworkError(message) from error
 
+    @override
     async def detach(self, sandbox: str) -> None:
-        """As `PodNetwork.detach`."""
         await self._wiring.detach(sandbox)
 
+    @override
     async def addresses(self) -> Mapping[str, str]:
-        """As `PodNetwork.addresses`."""
         return await self._wiring.addresses()

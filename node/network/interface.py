@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Protocol
 
+from typing_extensions import override
+
 from kybern.api.types import Pod
 
 
@@ -52,7 +54,7 @@ class PodNetwork(Wiring, Protocol):
         ...
 
 
-class FakePodNetwork:
+class FakePodNetwork(PodNetwork):
     """Counts up addresses; wires nothing."""
 
     def __init__(self, cidr: str = "10.244.0.0/24") -> None:
@@ -60,19 +62,20 @@ class FakePodNetwork:
         next(self._free)
         self._addresses: dict[str, str] = {}
 
+    @override
     async def attach(self, sandbox: str, namespace: Path) -> str:
-        """As `PodNetwork.attach`."""
         if sandbox not in self._addresses:
             self._addresses[sandbox] = str(next(self._free))
         return self._addresses[sandbox]
 
+    @override
     async def admit(self, pod: Pod, address: str) -> None:
-        """As `PodNetwork.admit`."""
+        pass
 
+    @override
     async def detach(self, sandbox: str) -> None:
-        """As `PodNetwork.detach`."""
         self._addresses.pop(sandbox, None)
 
+    @override
     async def addresses(self) -> Mapping[str, str]:
-        """As `PodNetwork.addresses`."""
         return dict(self._addresses)

@@ -14,6 +14,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
+from typing_extensions import override
+
 from node.network.tools import RoutingError, run_tool
 
 Rules = tuple[str, ...]
@@ -68,19 +70,19 @@ class Nft(Protocol):
         ...
 
 
-class NftCommand:
+class NftCommand(Nft):
     """Runs `nft` of this host."""
 
+    @override
     def installed(self) -> bool:
-        """As `Nft.installed`."""
         return shutil.which("nft") is not None
 
+    @override
     async def write(self, text: str) -> None:
-        """As `Nft.write`."""
         await run_tool(text, "nft", "-f", "-", package="nftables")
 
+    @override
     async def read(self, family: str, table: str) -> list[Any]:
-        """As `Nft.read`."""
         try:
             text = await run_tool(
                 "", "nft", "--json", "--stateless", "list", "table", family, table, package="nftables"

@@ -16,9 +16,11 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
 from typing import TypeVar
 
+from typing_extensions import override
+
 from node.network import arp, resizing, sysctl
 from node.network.addresses import gateway_of, next_free
-from node.network.interface import NetworkError
+from node.network.interface import NetworkError, Wiring
 from node.network.links import BRIDGE, Links
 from node.network.peers import Peer
 from node.network.routes import Route
@@ -42,7 +44,7 @@ class _Kernel:
 _DEFAULT_MTU = 1500
 
 
-class LinuxPodNetwork:
+class LinuxPodNetwork(Wiring):
     """Implements `PodNetwork`. `configure` gives it the node's range; until then `attach` refuses."""
 
     def __init__(self, settings: NetworkSettings) -> None:
@@ -59,16 +61,16 @@ class LinuxPodNetwork:
 
     # --- PodNetwork
 
+    @override
     async def attach(self, sandbox: str, namespace: Path) -> str:
-        """As `PodNetwork.attach`."""
         return await self._run(lambda: self._attach(sandbox, namespace))
 
+    @override
     async def detach(self, sandbox: str) -> None:
-        """As `PodNetwork.detach`."""
         await self._run(lambda: self._detach(sandbox))
 
+    @override
     async def addresses(self) -> Mapping[str, str]:
-        """As `PodNetwork.addresses`."""
         return await self._run(self._addresses)
 
     # --- for whoever runs it

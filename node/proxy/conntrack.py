@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from typing import NamedTuple, Protocol
 
+from typing_extensions import override
+
 from node.network.addresses import Address
 from node.network.links import Links
 from node.network.netlink import Netlink, NetlinkError
@@ -92,19 +94,19 @@ class Flows(Protocol):
         ...
 
 
-class NoFlows:
+class NoFlows(Flows):
     """Implements `Flows` for addresses whose flows are left to end by themselves."""
 
+    @override
     async def clear_stale(self, _: Expected) -> int:
-        """As `Flows.clear_stale`."""
         return 0
 
 
-class KernelFlows:
+class KernelFlows(Flows):
     """Implements `Flows` over netlink, without a process per flow."""
 
+    @override
     async def clear_stale(self, expected: Expected) -> int:
-        """As `Flows.clear_stale`."""
         if not expected:
             return 0
         return await asyncio.to_thread(_clear_stale, expected)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Protocol
 
+from typing_extensions import override
+
 from kybern.key import Key
 from node.network.addresses import Address
 from node.network.tools import RoutingError
@@ -44,7 +46,7 @@ class RoutingBackend(Protocol):
         ...
 
 
-class FakeRouting:
+class FakeRouting(RoutingBackend):
     """Remembers what it was told; `fail` makes the next calls of `sync` and `resync` fail."""
 
     def __init__(self) -> None:
@@ -56,24 +58,24 @@ class FakeRouting:
         self.resyncs = 0
         self.fail = 0
 
+    @override
     def set_nodes(self, addresses: Collection[Address]) -> None:
-        """As `RoutingBackend.set_nodes`."""
         self.nodes = frozenset(addresses)
 
+    @override
     def set_service(self, service: Key, routes: Sequence[PortRoute]) -> None:
-        """As `RoutingBackend.set_service`."""
         if routes:
             self.services[service] = tuple(routes)
         else:
             self.services.pop(service, None)
 
+    @override
     async def sync(self) -> int:
-        """As `RoutingBackend.sync`."""
         self.syncs += 1
         return self._write()
 
+    @override
     async def resync(self) -> int:
-        """As `RoutingBackend.resync`."""
         self.resyncs += 1
         return self._write()
 

@@ -12,13 +12,15 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from typing_extensions import override
+
 from kybern.key import Key
 from node.network.addresses import Address
 from node.network.settings import NetworkSettings
 from node.network.tools import run_tool
 from node.proxy.base import HOOKS, compile_base
 from node.proxy.compiler import compile_service
-from node.proxy.interface import RoutingError
+from node.proxy.interface import RoutingBackend, RoutingError
 from node.proxy.model import PortRoute
 from node.proxy.rules import PREFIX, Chain, Compiled, Hook, RuleBook
 
@@ -50,18 +52,18 @@ class Iptables(Protocol):
         ...
 
 
-class IptablesCommands:
+class IptablesCommands(Iptables):
     """Runs the commands of this host, in this process's network namespace: those of `iptables` or `ip6tables`."""
 
     def __init__(self, program: str = "iptables") -> None:
         self._program = program
 
+    @override
     async def save(self) -> str:
-        """As `Iptables.save`."""
         return await run_tool("", f"{self._program}-save", package="iptables")
 
+    @override
     async def restore(self, text: str) -> None:
-        """As `Iptables.restore`."""
         await run_tool(text, f"{self._program}-restore", "--noflush", "--wait", _LOCK_WAIT, package="iptables")
 
 
@@ -139,7 +141,7 @@ def restore_text(changes: Changes) -> str:
     return "\n".join(lines) + "\n" if lines else ""
 
 
-class IptablesRouting:
+class IptablesRouting(RoutingBackend):
     """Implements `RoutingBackend`. `base` are the rules that hold without any Service, `hooks` lead into them."""
 
     def __init__(
@@ -164,12 +166,12 @@ class IptablesRouting:
         self._sctp_services: dict[Key, Sequence[PortRoute]] = {}
         self.set_nodes(())
 
+    @override
     def set_nodes(self, addresses: Collection[Address]) -> None:
-        """As `RoutingBackend.set_nodes`."""
         self._book.put("base", self._base(self._settings, addresses))
 
+    @override
     def set_service(self, service: Key, routes: Sequence[PortRoute]) -> None:
-        """As `RoutingBackend.set_service`."""
         self._sctp_services.pop(service, None)
         if any(route.protocol == "sctp" for route in routes):
             self._sctp_services[service] = routes
@@ -178,8 +180,8 @@ class IptablesRouting:
         compiled = compile_service(routes, self._settings.pods, self._settings.services)
         self._book.put(f"service {service}", compiled)
 
+    @override
     async def sync(self) -> int:
-        """As `RoutingBackend.sync`."""
         if not self._known:
             return await self.resync()
         await self._check_sctp()
@@ -195,8 +197,8 @@ class IptablesRouting:
         await self._write(changes)
         return len(changes)
 
+    @override
     async def resync(self) -> int:
-        """As `RoutingBackend.resync`."""
         first = not self._known
         self._known = False
         await self._check_sctp()

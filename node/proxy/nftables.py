@@ -16,6 +16,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from typing_extensions import override
+
 from kybern.key import Key
 from node.network.addresses import Address
 from node.network.links import BRIDGE
@@ -210,7 +212,7 @@ def _name(kind: str, *identity: object) -> str:
     return f"{kind}-{hashlib.sha256(repr(identity).encode()).hexdigest()[:16]}"
 
 
-class NftablesRouting:
+class NftablesRouting(RoutingBackend):
     """Implements `RoutingBackend`."""
 
     def __init__(
@@ -229,26 +231,26 @@ class NftablesRouting:
         self._admission = admission
         self.set_nodes(())
 
+    @override
     def set_nodes(self, addresses: Collection[Address]) -> None:
-        """As `RoutingBackend.set_nodes`."""
         known = [address for address in addresses if address.version == self._settings.dns.version]
         self._table.put("frame", self._words(frame(self._settings, known)))
 
+    @override
     def set_service(self, service: Key, routes: Sequence[PortRoute]) -> None:
-        """As `RoutingBackend.set_service`."""
         share = compile_routes(routes, self._settings)
         self._table.put(f"service {service}", share if share is NOTHING else self._words(share))
 
+    @override
     async def sync(self) -> int:
-        """As `RoutingBackend.sync`."""
         try:
             return await self._table.sync()
         except RoutingError:
             # Some versions of nft take rules for IPv6 only together with the sets that they look into.
             return await self._table.resync()
 
+    @override
     async def resync(self) -> int:
-        """As `RoutingBackend.resync`."""
         admitted = 0 if self._admission is None else await self._admission.resync()
         return admitted + await self._table.resync()
 

@@ -14,6 +14,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
 
+from typing_extensions import override
+
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
@@ -29,10 +31,12 @@ from node.runtime.interface import (
     ContainerUsage,
     ExecResult,
     Image,
+    ImageFiles,
     Limits,
     LogOptions,
     PodIdentity,
     ProcessStream,
+    Runtime,
     RuntimeEvent,
     RuntimeFailure,
     RuntimeVersion,
@@ -63,7 +67,7 @@ _CANNOT_RUN, _NOT_FOUND = 126, 127
 _ENDS = SubscribeRequest(filters=['namespace==k8s.io,topic=="/tasks/delete"'])
 
 
-class CriRuntime:
+class CriRuntime(Runtime, ImageFiles):
     """`node.runtime.interface.Runtime` on a CRI socket."""
 
     def __init__(self, config: CriConfig, *, clock: Clock | None = None) -> None:
@@ -85,8 +89,8 @@ class CriRuntime:
         self._hears = False
         self._rotating: asyncio.Task[None] | None = None
 
+    @override
     async def version(self) -> RuntimeVersion:
-        """As `Runtime.version`."""
         answer = await self._client.call(self._client.runtime.Version, pb.VersionRequest(version="v1"), seconds=_HEALTH)
         self._name = answer.runtime_name
         # Learned by `prepare`, which follows the first answer.
@@ -94,6 +98,7 @@ class CriRuntime:
         name, version = answer.runtime_name, answer.runtime_version
         return RuntimeVersion(name, version, cri_setup.cgroup_version(), recursive_read_only=recursive)
 
+    @override
     async def prepare(self) -> None:
         """As `Runtime.prepare`; writes a CNI configuration where the host has none."""
         async with self._preparing:
@@ -106,8 +111,8 @@ class CriRuntime:
             if self._rotating is None:
                 self._rotating = asyncio.create_task(self._rotate(), name="log-rotation")
 
+    @override
     async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
-        """As `Runtime.sandboxes`."""
         listed = await self._list_sandboxes(uid)
         if not uid:
             for gone in (self._networks.keys() | self._shares.keys()) - {each.id for each in listed}:
@@ -115,14 +120,15 @@ class CriRuntime:
                 self._shares.pop(gone, None)
         return [sandbox for each in listed if (sandbox := await self._sandbox(each))]
 
+    @override
     async def containers(self, uid: str = "") -> Sequence[Container]:
-        """As `Runtime.containers`."""
         listed = await self._list_containers(uid)
         if not uid:
             for gone in self._seen.keys() - {each.id for each in listed}:
                 del self._seen[gone]
         return [container for each in listed if (container := await self._container(each))]
 
+    @override
     async def events(self) -> AsyncIterator[RuntimeEvent]:
         """As `Runtime.events`: differences between lists, which are made when the runtime reports anything."""
         woken = asyncio.Event()
@@ -148,8 +154,8 @@ class CriRuntime:
             following.cancel()
             await asyncio.wait({following})
 
+    @override
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
-        """As `Runtime.run_sandbox`."""
         with _refused("CreatePodSandboxError"):
             # An older runtime would ignore the field and run the pod as the host's users.
             if config.first_host_id and config.runtime_handler not in (await self._known_settings()).user_namespaces:
@@ -174,14 +180,14 @@ class CriRuntime:
         )
         return cri_view.sandbox(listed, network)
 
+    @override
     async def stop_sandbox(self, sandbox_id: str) -> None:
-        """As `Runtime.stop_sandbox`."""
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
         with _gone_is_fine():
             await self._client.call(self._client.runtime.StopPodSandbox, request, seconds=_START)
 
+    @override
     async def remove_sandbox(self, sandbox_id: str) -> None:
-        """As `Runtime.remove_sandbox`."""
         with _gone_is_fine():
             asked = pb.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id)
             shown = (await self._client.call(self._client.runtime.PodSandboxStatus, asked, seconds=QUICK)).status
@@ -197,8 +203,8 @@ class CriRuntime:
             if POD_CGROUP in shared:
                 await asyncio.to_thread(pod_cgroups.remove, await self._cgroup_of(pod, shared))
 
+    @override
     async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
-        """As `Runtime.create_container`."""
         with _refused("CreateContainerError"):
             shared = await self._shared(sandbox.id)
             group = await self._cgroup_of(sandbox.pod, shared)
@@ -216,8 +222,8 @@ class CriRuntime:
             answer = await self._client.call(self._client.runtime.CreateContainer, request, seconds=_START)
         return answer.container_id
 
+    @override
     async def start_container(self, container_id: str) -> None:
-        """As `Runtime.start_container`."""
         with _refused("RunContainerError"):
             request = pb.StartContainerRequest(container_id=container_id)
             try:
@@ -225,8 +231,8 @@ class CriRuntime:
             except RuntimeFailure as failure:
                 raise _explained(failure) from failure
 
+    @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
-        """As `Runtime.stop_container`."""
         with _gone_is_fine():
             if grace_seconds > 0 and await self._ended_by_its_signal(container_id, grace_seconds):
                 grace_seconds = 0
@@ -247,8 +253,8 @@ class CriRuntime:
                 await self._exit_code(container_id)
         return True
 
+    @override
     async def remove_container(self, container_id: str) -> None:
-        """As `Runtime.remove_container`."""
         with _gone_is_fine():
             path = Path((await self._status(container_id)).log_path)
             request = pb.RemoveContainerRequest(container_id=container_id)
@@ -258,28 +264,30 @@ class CriRuntime:
                 await asyncio.to_thread(cri_logs.remove, path)
         self._seen.pop(container_id, None)
 
+    @override
     async def update_container(self, container_id: str, limits: Limits) -> None:
-        """As `Runtime.update_container`."""
         request = pb.UpdateContainerResourcesRequest(container_id=container_id, linux=words.changed_resources(limits))
         with _refused("ResizeContainerError"):
             await self._client.call(self._client.runtime.UpdateContainerResources, request, seconds=QUICK)
 
+    @override
     async def image(self, reference: str) -> Image | None:
-        """As `Runtime.image`."""
         shown = await self._image(normalise(reference))
         return cri_view.image(shown) if shown is not None else None
 
+    @override
     async def image_directory(self) -> Path:
-        """As `Runtime.image_directory`."""
         answer = await self._client.call(self._client.images.ImageFsInfo, pb.ImageFsInfoRequest(), seconds=QUICK)
         if not answer.image_filesystems:
             raise RuntimeFailure("the runtime does not tell where it keeps images")
         return Path(answer.image_filesystems[0].fs_id.mountpoint)
 
+    @override
     async def layer_bytes(self) -> Mapping[str, int]:
         """As `Runtime.layer_bytes`; the runtime counts every few seconds."""
         return {each.attributes.id: each.writable_layer.used_bytes.value for each in await self._stats()}
 
+    @override
     async def images(self) -> Sequence[Image]:
         """As `Runtime.images`; the sandboxes' own is left out, so that nobody tidies it away."""
         answer = await self._client.call(self._client.images.ListImages, pb.ListImagesRequest(), seconds=QUICK)
@@ -287,6 +295,7 @@ class CriRuntime:
         own = normalise(settings.sandbox_image) if settings.sandbox_image else ""
         return [cri_view.image(each) for each in answer.images if not each.pinned and own not in each.repo_tags]
 
+    @override
     async def pull_image(self, reference: str, auth: Mapping[str, str] | None = None) -> Image:
         """As `Runtime.pull_image`; the runtime itself gives up on a pull that makes no progress."""
         name = normalise(reference)
@@ -301,8 +310,8 @@ class CriRuntime:
             raise RuntimeFailure(f"{reference} was pulled, but is not there", reason="ErrImagePull")
         return image
 
+    @override
     async def remove_image(self, image_id: str) -> None:
-        """As `Runtime.remove_image`."""
         # The runtime would remove it under a container that runs.
         user = next((c for c in await self.containers() if c.image_id == image_id), None)
         if user is not None:
@@ -312,8 +321,8 @@ class CriRuntime:
         with _gone_is_fine():
             await self._client.call(self._client.images.RemoveImage, request, seconds=_START)
 
+    @override
     async def export_image(self, reference: str, directory: Path) -> None:
-        """As `ImageFiles.export_image`."""
         if self._name != "containerd":
             raise RuntimeFailure(f"image volumes need Docker or containerd; this node runs {self._name}")
         image = await self.image(reference)
@@ -321,6 +330,7 @@ class CriRuntime:
             raise RuntimeFailure(f"the image {reference} is not on this node", reason="ErrImagePull")
         await ctr.export_image(self._socket, image.id, directory)
 
+    @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
         """As `Runtime.exec_sync`; the runtime kills a command that takes too long."""
         seconds = max(1, words.whole_seconds(timeout))
@@ -340,8 +350,8 @@ class CriRuntime:
             raise
         return ExecResult(answer.exit_code, (answer.stdout + answer.stderr)[:_EXEC_OUTPUT_BYTES])
 
+    @override
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
-        """As `Runtime.exec`."""
         await self._running(container_id)
         request = pb.ExecRequest(
             container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty
@@ -349,8 +359,8 @@ class CriRuntime:
         answer = await self._client.call(self._client.runtime.Exec, request, seconds=QUICK)
         return await cri_streams.connect(answer.url, tty=tty, stdin=stdin)
 
+    @override
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
-        """As `Runtime.attach`."""
         shown = await self._running(container_id)
         request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
         answer = await self._client.call(self._client.runtime.Attach, request, seconds=QUICK)
@@ -362,8 +372,8 @@ class CriRuntime:
             half_closes=words.STDIN_ONCE in shown.labels and not tty,
         )
 
+    @override
     async def logs(self, container_id: str, options: LogOptions) -> AsyncIterator[bytes]:
-        """As `Runtime.logs`."""
         path = Path((await self._status(container_id)).log_path)
 
         async def ended() -> None:
@@ -373,8 +383,8 @@ class CriRuntime:
         async for data in log_files.read(path, log_files.cri, options, ended):
             yield data
 
+    @override
     async def usage(self) -> Sequence[ContainerUsage]:
-        """As `Runtime.usage`."""
         running = [(c, await self._pid(c.id)) for c in await self.containers() if c.state is ContainerState.RUNNING]
         self._pids = {container.id: pid for container, pid in running}
         found = await asyncio.to_thread(usage.from_kernel, running)
@@ -398,8 +408,8 @@ class CriRuntime:
             shown = await self._client.call(self._client.runtime.ContainerStatus, request, seconds=QUICK)
         return int(cri_view.document(shown.info, "info").get("pid") or 0)
 
+    @override
     async def close(self) -> None:
-        """As `Runtime.close`."""
         if self._rotating is not None:
             self._rotating.cancel()
             await asyncio.wait({self._rotating})

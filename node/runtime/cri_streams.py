@@ -12,11 +12,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 from urllib.parse import urlsplit
 
+from typing_extensions import override
+
 from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream
 from node.runtime.cri_client import lost
 from node.runtime.engine_http import Answer, EngineHttp
-from node.runtime.interface import Output, RuntimeFailure
+from node.runtime.interface import Output, ProcessStream, RuntimeFailure
 
 # The fourth version tells exit codes; all runtimes that speak version 1 of the CRI have it.
 _PROTOCOL = "v4.channel.k8s.io"
@@ -78,7 +80,7 @@ async def connect(
     return process
 
 
-class CriProcess:
+class CriProcess(ProcessStream):
     """`ProcessStream` over SPDY."""
 
     def __init__(
@@ -106,8 +108,8 @@ class CriProcess:
         with contextlib.suppress(SpdyError, ConnectionError):
             await self._session.run()
 
+    @override
     async def output(self) -> AsyncIterator[Output]:
-        """As `ProcessStream.output`."""
         written: asyncio.Queue[Output | None] = asyncio.Queue(_MOST_WAITING)
 
         async def copy(stream: Stream, stderr: bool) -> None:
@@ -130,27 +132,28 @@ class CriProcess:
                 task.cancel()
             await asyncio.wait(copying)
 
+    @override
     async def write(self, data: bytes) -> None:
         """As `ProcessStream.write`; what comes after the process's end is dropped."""
         if stream := self._streams.get("stdin"):
             with contextlib.suppress(ConnectionError):
                 await stream.write(data)
 
+    @override
     async def close_stdin(self) -> None:
-        """As `ProcessStream.close_stdin`."""
         stream = self._streams.get("stdin")
         if stream is not None and self._half_closes:
             with contextlib.suppress(ConnectionError):
                 await stream.close()
 
+    @override
     async def resize(self, width: int, height: int) -> None:
-        """As `ProcessStream.resize`."""
         if stream := self._streams.get("resize"):
             with contextlib.suppress(ConnectionError):
                 await stream.write(json.dumps({"Width": width, "Height": height}).encode())
 
+    @override
     async def exit_code(self) -> int:
-        """As `ProcessStream.exit_code`."""
         if self._main_process is not None:
             return await self._main_process()
         if self._outcome is None:
@@ -160,8 +163,8 @@ class CriProcess:
             raise lost("closed the connection before the command had ended")
         return exit_code(told)
 
+    @override
     async def close(self) -> None:
-        """As `ProcessStream.close`."""
         self._answer.close()
         tasks = [task for task in (self._running, self._outcome) if task is not None]
         for task in tasks:

@@ -24,6 +24,7 @@ from typing import Any, TypeVar
 
 from docker import APIClient
 from docker.errors import APIError, DockerException
+from typing_extensions import override
 
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import DockerRuntime as DockerConfig
@@ -41,6 +42,7 @@ from node.runtime.interface import (
     LogOptions,
     PodIdentity,
     ProcessStream,
+    Runtime,
     RuntimeEvent,
     RuntimeFailure,
     RuntimeVersion,
@@ -76,7 +78,7 @@ _RECURSIVE_API, _RECURSIVE_KERNEL = (1, 44), (5, 12)
 _EXEC_OUTPUT_BYTES = 1024 * 1024
 
 
-class DockerRuntime:
+class DockerRuntime(Runtime):
     """`node.runtime.interface.Runtime` on a Docker engine."""
 
     def __init__(self, config: DockerConfig, *, clock: Clock | None = None, threads: int = 8) -> None:
@@ -96,8 +98,8 @@ class DockerRuntime:
         self._seen: dict[str, dict[str, dict[str, Any]]] = {words.KIND_SANDBOX: {}, words.KIND_CONTAINER: {}}
         self._users: dict[str, str] = {}
 
+    @override
     async def version(self) -> RuntimeVersion:
-        """As `Runtime.version`."""
         try:
             answer = await self._http.call("GET", "/version", seconds=_HEALTH)
         except RuntimeFailure:
@@ -117,6 +119,7 @@ class DockerRuntime:
         """Since Engine 25, with a kernel that has mount_setattr(2)."""
         return _number(self._api) >= _RECURSIVE_API and _number(platform.release()) >= _RECURSIVE_KERNEL
 
+    @override
     async def prepare(self) -> None:
         """As `Runtime.prepare`; also starts one sandbox for trial, to learn whether scores below zero are allowed."""
         async with self._preparing:
@@ -127,22 +130,23 @@ class DockerRuntime:
                 await self._try()
                 self._tried = True
 
+    @override
     async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
-        """As `Runtime.sandboxes`."""
         found = (docker_view.sandbox(each) for each in await self._inspect_all(words.KIND_SANDBOX, uid))
         return [sandbox for sandbox in found if sandbox is not None]
 
+    @override
     async def containers(self, uid: str = "") -> Sequence[Container]:
-        """As `Runtime.containers`."""
         found = (docker_view.container(each) for each in await self._inspect_all(words.KIND_CONTAINER, uid))
         return [container for container in found if container is not None]
 
+    @override
     def events(self) -> AsyncIterator[RuntimeEvent]:
         """As `Runtime.events`; nothing is missed that happened since this call, however late the first one is read."""
         return self._events(f"{self._clock.now().timestamp():.9f}")
 
+    @override
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
-        """As `Runtime.run_sandbox`."""
         if (handler := config.runtime_handler) not in ("", "docker"):
             known = (await self._get("/info")).get("Runtimes") or {}
             if handler not in known:
@@ -169,12 +173,12 @@ class DockerRuntime:
         self._remember(words.KIND_SANDBOX, inspected)
         return sandbox
 
+    @override
     async def stop_sandbox(self, sandbox_id: str) -> None:
-        """As `Runtime.stop_sandbox`."""
         await self._stop(sandbox_id, _SANDBOX_GRACE)
 
+    @override
     async def remove_sandbox(self, sandbox_id: str) -> None:
-        """As `Runtime.remove_sandbox`."""
         filters = words.label_filter(words.KIND_CONTAINER, sandbox=sandbox_id)
         inside = await self._list(filters)
         await asyncio.gather(*(self._remove(each["Id"]) for each in inside))
@@ -186,8 +190,8 @@ class DockerRuntime:
         if pod is not None and words.POD_CGROUP in shared and not await self.sandboxes(pod.uid):
             await asyncio.to_thread(pod_cgroups.remove, self._cgroup_of(pod, shared))
 
+    @override
     async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
-        """As `Runtime.create_container`."""
         with _refused("CreateContainerError"):
             shared = docker_view.shares_of(docker_view.labels_of(await self._sandbox(sandbox.id)))
             if config.limits.oom_score_adj < 0 and not self._tried:
@@ -200,32 +204,33 @@ class DockerRuntime:
             body = words.container_body(sandbox, shared, config, engine, seccomp)
             return await self._call(_create, body, words.container_name(sandbox, config), seconds=_START)
 
+    @override
     async def start_container(self, container_id: str) -> None:
-        """As `Runtime.start_container`."""
         with _refused("RunContainerError"):
             await self._call(_start, container_id, seconds=_START)
 
+    @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
-        """As `Runtime.stop_container`."""
         await self._stop(container_id, grace_seconds)
 
+    @override
     async def remove_container(self, container_id: str) -> None:
-        """As `Runtime.remove_container`."""
         await self._remove(container_id)
 
+    @override
     async def update_container(self, container_id: str, limits: Limits) -> None:
-        """As `Runtime.update_container`."""
         path = await self._versioned(f"/containers/{container_id}/update")
         with _refused("ResizeContainerError"):
             await self._http.call("POST", path, body=words.update_body(limits), seconds=_QUICK)
 
+    @override
     async def image(self, reference: str) -> Image | None:
-        """As `Runtime.image`."""
         # The engine answers nonsense with nonsense.
         normalise(reference)
         shown = await self._call(_inspect_image, reference)
         return docker_view.image(shown) if shown is not None else None
 
+    @override
     async def images(self) -> Sequence[Image]:
         """As `Runtime.images`; the sandboxes' own is left out, so that nobody tidies it away."""
         listed = await self._call(_list_images)
@@ -233,21 +238,22 @@ class DockerRuntime:
         own = str(parse(pause.PAUSE_IMAGE))
         return [image for image in shown if own not in image.tags]
 
+    @override
     async def image_directory(self) -> Path:
-        """As `Runtime.image_directory`."""
         info = await self._http.call("GET", await self._versioned("/info"), seconds=_QUICK)
         if _IN_CONTAINERD in (info.get("DriverStatus") or ()) and await asyncio.to_thread(_CONTAINERD_ROOT.is_dir):
             return _CONTAINERD_ROOT
         return Path(info["DockerRootDir"])
 
+    @override
     async def layer_bytes(self) -> Mapping[str, int]:
         """As `Runtime.layer_bytes`; the engine walks through the files."""
         query = {"all": 1, "size": 1, "filters": json.dumps(dict(words.label_filter(words.KIND_CONTAINER)))}
         listed = await self._http.call("GET", await self._versioned("/containers/json"), query, seconds=_START)
         return {each["Id"]: int(each.get("SizeRw") or 0) for each in listed}
 
+    @override
     async def pull_image(self, reference: str, auth: Mapping[str, str] | None = None) -> Image:
-        """As `Runtime.pull_image`."""
         parsed = parse(reference)
         query = {"fromImage": parsed.repository, "tag": parsed.digest or parsed.tag}
         headers = {}
@@ -266,8 +272,8 @@ class DockerRuntime:
             raise RuntimeFailure(f"{reference} was pulled, but is not there", reason="ErrImagePull")
         return image
 
+    @override
     async def remove_image(self, image_id: str) -> None:
-        """As `Runtime.remove_image`."""
         with _refused("ImageInUse"):
             await self._call(_remove_image, image_id, seconds=_START)
         self._users.pop(image_id, None)
@@ -286,6 +292,7 @@ class DockerRuntime:
         finally:
             await self._remove(made)
 
+    @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
         """As `Runtime.exec_sync`; a command that takes too long is killed."""
         exec_id, answer = await self._start_exec(container_id, command, tty=False, stdin=False)
@@ -303,13 +310,13 @@ class DockerRuntime:
         finally:
             await process.close()
 
+    @override
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
-        """As `Runtime.exec`."""
         exec_id, answer = await self._start_exec(container_id, command, tty=tty, stdin=stdin)
         return self._exec_process(exec_id, answer, tty=tty)
 
+    @override
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
-        """As `Runtime.attach`."""
         config = await self._running(container_id)
         half_closes = bool(config.get("StdinOnce")) and not config.get("Tty")
         query = {"stream": 1, "stdin": int(stdin), "stdout": 1, "stderr": 1}
@@ -325,8 +332,8 @@ class DockerRuntime:
 
         return EngineProcess(answer, tty=tty, result=result, resize=resize, half_closes=half_closes)
 
+    @override
     async def logs(self, container_id: str, options: LogOptions) -> AsyncIterator[bytes]:
-        """As `Runtime.logs`."""
         inspected = await self._inspect(container_id)
         path = docker_view.log_of(inspected)
         if path is None:
@@ -334,8 +341,8 @@ class DockerRuntime:
         async for piece in log_files.read(path, log_files.json_file, options, lambda: self._ended(container_id)):
             yield piece
 
+    @override
     async def usage(self) -> Sequence[ContainerUsage]:
-        """As `Runtime.usage`."""
         running = []
         for inspected in await self._inspect_all(words.KIND_CONTAINER):
             container = docker_view.container(inspected)
@@ -347,8 +354,8 @@ class DockerRuntime:
                 found[container.id] = usage.usage_of(container, pid, *figures)
         return list(found.values())
 
+    @override
     async def close(self) -> None:
-        """As `Runtime.close`."""
         self._pool.shutdown(wait=False, cancel_futures=True)
         for client in self._clients:
             client.close()

@@ -7,8 +7,10 @@ import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
+from typing_extensions import override
+
 from node.runtime.engine_http import Answer, lost
-from node.runtime.interface import Output, RuntimeFailure
+from node.runtime.interface import Output, ProcessStream, RuntimeFailure
 
 # Before each frame: 1 is standard output, 2 standard error; three zero bytes; the frame's length.
 _FRAME_HEADER = 8
@@ -73,7 +75,7 @@ async def json_lines(answer: Answer) -> AsyncIterator[Any]:
         yield json.loads(buffer)
 
 
-class EngineProcess:
+class EngineProcess(ProcessStream):
     """`ProcessStream` over an upgraded connection. `result` is the exit code, or None while the process runs.
 
     `half_closes`: whether the engine goes on with the output when our direction ends. It does not for a main process
@@ -97,14 +99,15 @@ class EngineProcess:
         self._ended = asyncio.Event()
         self._stdin_open = True
 
+    @override
     async def output(self) -> AsyncIterator[Output]:
-        """As `ProcessStream.output`."""
         try:
             async for output in outputs(self._answer, tty=self._tty):
                 yield output
         finally:
             self._ended.set()
 
+    @override
     async def write(self, data: bytes) -> None:
         """As `ProcessStream.write`; what comes after the process's end is dropped."""
         if not self._stdin_open:
@@ -117,19 +120,19 @@ class EngineProcess:
             if not self._ended.is_set() and await self._result() is None:
                 raise lost("closed the connection", error) from error
 
+    @override
     async def close_stdin(self) -> None:
-        """As `ProcessStream.close_stdin`."""
         if self._stdin_open:
             self._stdin_open = False
             if self._half_closes and self._answer.writer.can_write_eof() and not self._answer.writer.is_closing():
                 self._answer.writer.write_eof()
 
+    @override
     async def resize(self, width: int, height: int) -> None:
-        """As `ProcessStream.resize`."""
         await self._resize(width, height)
 
+    @override
     async def exit_code(self) -> int:
-        """As `ProcessStream.exit_code`."""
         pause = _FIRST_PAUSE
         while (code := await self._result()) is None:
             if self._ended.is_set():
@@ -146,8 +149,8 @@ class EngineProcess:
             pause = min(2 * pause, _LONGEST_PAUSE)
         return code
 
+    @override
     async def close(self) -> None:
-        """As `ProcessStream.close`."""
         self._stdin_open = False
         self._ended.set()
         self._answer.close()

@@ -16,6 +16,8 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
 
+from typing_extensions import override
+
 from kybern.clock import Clock
 from node.runtime.changes import Changes
 from node.runtime.fake_program import Program, program
@@ -30,6 +32,7 @@ from node.runtime.interface import (
     LogOptions,
     Output,
     ProcessStream,
+    Runtime,
     RuntimeEvent,
     RuntimeFailure,
     RuntimeVersion,
@@ -64,7 +67,7 @@ class _Running:
         self.changed = asyncio.Event()
 
 
-class FakeRuntime:
+class FakeRuntime(Runtime):
     """`node.runtime.interface.Runtime` in memory.
 
     `start_seconds` is how long a container takes to start, `pull_seconds` an image to arrive. Every image can be
@@ -162,34 +165,34 @@ class FakeRuntime:
 
     # node.runtime.interface.Runtime
 
+    @override
     async def version(self) -> RuntimeVersion:
-        """As `Runtime.version`."""
         self._enter("version")
         return RuntimeVersion(self._name, "1.0", 2)
 
+    @override
     async def prepare(self) -> None:
-        """As `Runtime.prepare`."""
         self._enter("prepare")
 
+    @override
     async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
-        """As `Runtime.sandboxes`."""
         self._enter("sandboxes")
         return [sandbox for sandbox in self._sandboxes.values() if uid in ("", sandbox.pod.uid)]
 
+    @override
     async def containers(self, uid: str = "") -> Sequence[Container]:
-        """As `Runtime.containers`."""
         self._enter("containers")
         return [running.seen for running in self._containers.values() if uid in ("", running.seen.pod.uid)]
 
+    @override
     def events(self) -> AsyncIterator[RuntimeEvent]:
-        """As `Runtime.events`."""
         changes = self._changes.subscribe()
         if self._lost is not None:
             self._changes.end(self._lost)
         return changes
 
+    @override
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
-        """As `Runtime.run_sandbox`."""
         self._enter("run_sandbox", config.pod.name)
         for other in self._sandboxes.values():
             if (other.pod, other.attempt) == (config.pod, config.attempt):
@@ -201,13 +204,13 @@ class FakeRuntime:
         self._changes.publish(config.pod)
         return sandbox
 
+    @override
     async def stop_sandbox(self, sandbox_id: str) -> None:
-        """As `Runtime.stop_sandbox`."""
         self._enter("stop_sandbox", sandbox_id)
         self._sandbox_down(sandbox_id)
 
+    @override
     async def remove_sandbox(self, sandbox_id: str) -> None:
-        """As `Runtime.remove_sandbox`."""
         self._enter("remove_sandbox", sandbox_id)
         for running in [r for r in self._containers.values() if r.seen.sandbox_id == sandbox_id]:
             self._remove(running)
@@ -215,8 +218,8 @@ class FakeRuntime:
         if sandbox is not None:
             self._changes.publish(sandbox.pod)
 
+    @override
     async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
-        """As `Runtime.create_container`."""
         self._enter("create_container", config.name)
         if not (found := self._sandboxes.get(sandbox.id)) or not found.ready:
             raise RuntimeFailure("the sandbox is not running", reason="CreateContainerError", gone=found is None)
@@ -238,8 +241,8 @@ class FakeRuntime:
         self._containers[made] = _Running(seen, config, program((*config.command, *config.args)))
         return made
 
+    @override
     async def start_container(self, container_id: str) -> None:
-        """As `Runtime.start_container`."""
         self._enter("start_container", container_id)
         running = self._get(container_id)
         if running.seen.state is ContainerState.RUNNING:
@@ -258,8 +261,8 @@ class FakeRuntime:
             code = running.program.exit_code
             running.timer = loop.call_later(running.program.seconds, self._end, running, code)
 
+    @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
-        """As `Runtime.stop_container`."""
         self._enter("stop_container", container_id)
         running = self._containers.get(container_id)
         if running is None or running.seen.state is not ContainerState.RUNNING:
@@ -270,48 +273,49 @@ class FakeRuntime:
         await asyncio.sleep(grace_seconds)
         self._end(running, KILLED)
 
+    @override
     async def remove_container(self, container_id: str) -> None:
-        """As `Runtime.remove_container`."""
         self._enter("remove_container", container_id)
         if container_id in self._containers:
             self._remove(self._containers[container_id])
 
+    @override
     async def update_container(self, container_id: str, limits: Limits) -> None:
-        """As `Runtime.update_container`."""
         self._enter("update_container", container_id)
         running = self._get(container_id, running=True)
         running.config = replace(running.config, limits=limits)
 
+    @override
     async def image(self, reference: str) -> Image | None:
-        """As `Runtime.image`."""
         self._enter("image", reference)
         return self._find(reference)
 
+    @override
     async def images(self) -> Sequence[Image]:
-        """As `Runtime.images`."""
         self._enter("images")
         return list(self._images.values())
 
+    @override
     async def image_directory(self) -> Path:
-        """As `Runtime.image_directory`."""
         self._enter("image_directory")
         return Path("/")
 
+    @override
     async def layer_bytes(self) -> Mapping[str, int]:
         """As `Runtime.layer_bytes`; `set_layer` says how much."""
         self._enter("layer_bytes")
         return {running.seen.id: running.layer_bytes for running in self._containers.values()}
 
+    @override
     async def pull_image(self, reference: str, auth: Mapping[str, str] | None = None) -> Image:
-        """As `Runtime.pull_image`."""
         self._enter("pull_image", reference)
         await asyncio.sleep(self._pull_seconds)
         if (failure := self._pull_failures.get(reference)) is not None:
             raise failure
         return self._find(reference) or self.add_image(reference)
 
+    @override
     async def remove_image(self, image_id: str) -> None:
-        """As `Runtime.remove_image`."""
         self._enter("remove_image", image_id)
         if any(running.seen.image_id == image_id for running in self._containers.values()):
             raise RuntimeFailure(f"image {image_id} is in use")
@@ -322,8 +326,8 @@ class FakeRuntime:
         self._enter("export_image", reference)
         (directory / "reference").write_text(reference)
 
+    @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        """As `Runtime.exec_sync`."""
         self._enter("exec_sync", container_id)
         running = self._get(container_id, running=True)
         if self.on_exec is not None and (answer := self.on_exec(running.seen, command)) is not None:
@@ -334,8 +338,8 @@ class FakeRuntime:
             raise RuntimeFailure(f"the command has not ended after {timeout:g} s", reason="Timeout")
         return ExecResult(process.exit_code, _text(process))
 
+    @override
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
-        """As `Runtime.exec`."""
         self._enter("exec", container_id)
         running = self._get(container_id, running=True)
         process = program(command)
@@ -343,14 +347,14 @@ class FakeRuntime:
             process = Program(0, answer.exit_code, tuple(answer.output.decode().splitlines()))
         return FakeProcess(process, stdin=stdin)
 
+    @override
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
-        """As `Runtime.attach`."""
         self._enter("attach", container_id)
         running = self._get(container_id, running=True)
         return FakeProcess(running.program, stdin=stdin)
 
+    @override
     async def logs(self, container_id: str, options: LogOptions) -> AsyncIterator[bytes]:
-        """As `Runtime.logs`."""
         self._enter("logs", container_id)
         running = self._get(container_id)
         left = options.limit_bytes
@@ -370,8 +374,8 @@ class FakeRuntime:
                 await running.changed.wait()
             chunk, given = running.log[given:], len(running.log)
 
+    @override
     async def usage(self) -> Sequence[ContainerUsage]:
-        """As `Runtime.usage`."""
         self._enter("usage")
         return [
             ContainerUsage(r.seen.id, r.seen.pod, r.seen.name, *r.usage, r.seen.started_at, r.seen.image)
@@ -379,8 +383,8 @@ class FakeRuntime:
             if r.seen.state is ContainerState.RUNNING
         ]
 
+    @override
     async def close(self) -> None:
-        """As `Runtime.close`."""
         self._changes.end(RuntimeFailure("the runtime was closed", unavailable=True))
 
     # Inside.
@@ -458,7 +462,7 @@ def _text(process: Program) -> bytes:
     return "".join(line + "\n" for line in process.output).encode()
 
 
-class FakeProcess:
+class FakeProcess(ProcessStream):
     """A process whose streams are connected: writes its lines, gives back its input if it is a `cat`."""
 
     def __init__(self, process: Program, *, stdin: bool) -> None:
@@ -469,8 +473,8 @@ class FakeProcess:
         if not stdin:
             self._input.put_nowait(None)
 
+    @override
     async def output(self) -> AsyncIterator[Output]:
-        """As `ProcessStream.output`."""
         if text := _text(self._program):
             yield Output(text)
         if self._program.echoes:
@@ -482,24 +486,24 @@ class FakeProcess:
             await self._ended.wait()
         self._ended.set()
 
+    @override
     async def write(self, data: bytes) -> None:
-        """As `ProcessStream.write`."""
         self._input.put_nowait(data)
 
+    @override
     async def close_stdin(self) -> None:
-        """As `ProcessStream.close_stdin`."""
         self._input.put_nowait(None)
 
+    @override
     async def resize(self, width: int, height: int) -> None:
-        """As `ProcessStream.resize`."""
         self.sizes.append((width, height))
 
+    @override
     async def exit_code(self) -> int:
-        """As `ProcessStream.exit_code`."""
         await self._ended.wait()
         return self._program.exit_code
 
+    @override
     async def close(self) -> None:
-        """As `ProcessStream.close`."""
         self._input.put_nowait(None)
         self._ended.set()

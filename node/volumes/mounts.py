@@ -8,7 +8,9 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from node.volumes.interface import VolumeError
+from typing_extensions import override
+
+from node.volumes.interface import Mounter, VolumeError
 
 _MS_NOSUID = 2
 _MS_NODEV = 4
@@ -18,14 +20,14 @@ _UMOUNT_NOFOLLOW = 8
 _MOUNT_SECONDS = 120.0
 
 
-class LinuxMounter:
+class LinuxMounter(Mounter):
     """Implements `Mounter` on the mount namespace of this process."""
 
     def __init__(self) -> None:
         self._libc = ctypes.CDLL(None, use_errno=True)
 
+    @override
     def mount_tmpfs(self, path: Path, size_bytes: int | None, mode: int) -> None:
-        """As `Mounter.mount_tmpfs`."""
         if path.is_mount():
             return
         options = f"mode={mode:o}" + (f",size={size_bytes}" if size_bytes is not None else "")
@@ -33,6 +35,7 @@ class LinuxMounter:
         if self._libc.mount(*arguments) != 0:
             raise VolumeError(f"cannot mount a memory file system on {path}: {os.strerror(ctypes.get_errno())}")
 
+    @override
     def mount(self, source: str, path: Path, kind: str, options: Sequence[str]) -> None:
         """As `Mounter.mount`; the programs for network file systems are the host's (Debian: nfs-common)."""
         if _is_mounted(path):
@@ -45,11 +48,12 @@ class LinuxMounter:
         if done.returncode != 0:
             raise VolumeError(f"mount failed: exit status {done.returncode}: {' '.join(done.stderr.split())}")
 
+    @override
     def bind(self, source: Path, path: Path) -> None:
-        """As `Mounter.bind`."""
         if self._libc.mount(os.fsencode(source), os.fsencode(path), None, _MS_BIND, None) != 0:
             raise VolumeError(f"cannot mount on {path}: {os.strerror(ctypes.get_errno())}")
 
+    @override
     def unmount_below(self, root: Path) -> None:
         """As `Mounter.unmount_below`; the deepest first."""
         # The kernel lists real paths. Missing a mount here would let the caller delete what is in it.

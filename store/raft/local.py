@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
+from typing_extensions import override
+
 from kybern.clock import Clock, SystemClock
 from store.raft.interface import (
     Applied,
@@ -13,13 +15,14 @@ from store.raft.interface import (
     MembershipError,
     MembershipReason,
     NoLeader,
+    Raft,
     RaftStatus,
     RaftUnavailable,
     StateMachine,
 )
 
 
-class LocalRaft:
+class LocalRaft(Raft):
     """Leads from the start and commits at once. `set_leader(False)` makes it a group without a quorum.
 
     Members that are added are listed and never run, so none of them is promoted.
@@ -38,11 +41,13 @@ class LocalRaft:
         self._reads = 0
         self._members = {member.id: member}
 
+    @override
     async def start(self, machine: StateMachine) -> None:
         """As `Raft.start`; there is no log to replay."""
         self._machine = machine
         self.set_leader(True)
 
+    @override
     async def stop(self) -> None:
         """As `Raft.stop`; proposals that wait fail."""
         self.set_leader(False)
@@ -60,8 +65,8 @@ class LocalRaft:
         for handler in self._handlers:
             handler(leading)
 
+    @override
     async def propose(self, command: bytes) -> object:
-        """As `Raft.propose`."""
         if not self._leading:
             raise NoLeader("there is no leader")
         loop = asyncio.get_running_loop()
@@ -71,30 +76,30 @@ class LocalRaft:
         self._queue.append((command, future))
         return await future
 
+    @override
     async def read_barrier(self) -> None:
-        """As `Raft.read_barrier`."""
         self._reads += 1
         await asyncio.sleep(0)
         if not self._leading:
             raise NoLeader("there is no leader")
 
     @property
+    @override
     def is_leader(self) -> bool:
-        """As `Raft.is_leader`."""
         return self._leading
 
     @property
+    @override
     def member_id(self) -> int:
-        """As `Raft.member_id`."""
         return self._member.id
 
     @property
+    @override
     def term(self) -> int:
-        """As `Raft.term`."""
         return self._term
 
+    @override
     def status(self) -> RaftStatus:
-        """As `Raft.status`."""
         return RaftStatus(
             member=self._member,
             leader=self._member if self._leading else None,
@@ -105,6 +110,7 @@ class LocalRaft:
             members=tuple(self._members.values()),
         )
 
+    @override
     async def add_member(self, name: str, peer_address: str, client_address: str, *, learner: bool) -> Member:
         """As `Raft.add_member`; the member stays a learner."""
         await self.read_barrier()
@@ -115,20 +121,21 @@ class LocalRaft:
         self._members[added.id] = added
         return added
 
+    @override
     async def promote_member(self, member_id: int) -> Member:
         """As `Raft.promote_member`, for learners that never catch up."""
         member = await self._known(member_id)
         raise MembershipError(MembershipReason.LEARNER_NOT_READY if member.learner else MembershipReason.NOT_LEARNER)
 
+    @override
     async def remove_member(self, member_id: int) -> None:
-        """As `Raft.remove_member`."""
         member = await self._known(member_id)
         if member is self._member:
             raise MembershipError(MembershipReason.NOT_ENOUGH_STARTED)
         del self._members[member_id]
 
+    @override
     async def update_member(self, member_id: int, peer_address: str) -> Member:
-        """As `Raft.update_member`."""
         member = await self._known(member_id)
         if member.peer_address != peer_address:
             self._check_address(peer_address)
@@ -137,6 +144,7 @@ class LocalRaft:
             self._member = self._members[member_id]
         return self._members[member_id]
 
+    @override
     async def transfer_leadership(self, member_id: int) -> None:
         """As `Raft.transfer_leadership`: there is only this member to lead."""
         if not self._leading:
@@ -144,12 +152,12 @@ class LocalRaft:
         if member_id != self._member.id:
             raise MembershipError(MembershipReason.BAD_TRANSFEREE)
 
+    @override
     def on_leadership(self, handler: Callable[[bool], None]) -> None:
-        """As `Raft.on_leadership`."""
         self._handlers.append(handler)
 
+    @override
     def metrics(self) -> Mapping[str, float]:
-        """As `Raft.metrics`."""
         return {"proposals": float(self._index), "reads": float(self._reads)}
 
     async def _known(self, member_id: int) -> Member:

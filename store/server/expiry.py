@@ -10,8 +10,11 @@ import asyncio
 import contextlib
 import logging
 
+from typing_extensions import override
+
 from kybern.clock import Clock
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand, StoreLeaseRevoke
+from store.mvcc.machine import LeaseObserver
 from store.mvcc.outcomes import LeaseOutcome
 from store.raft.interface import RaftUnavailable
 from store.server.core import Core, Refused
@@ -24,7 +27,7 @@ _INTERVAL = 0.5
 _AT_ONCE = 500
 
 
-class LeaseClock:
+class LeaseClock(LeaseObserver):
     """Implements `LeaseObserver`; `run` ends leases while this member leads."""
 
     def __init__(self, core: Core, clock: Clock) -> None:
@@ -36,12 +39,12 @@ class LeaseClock:
         self._leads = False
         core.raft.on_leadership(self._leadership)
 
+    @override
     def lease_renewed(self, lease: int, ttl: int) -> None:
-        """As `LeaseObserver.lease_renewed`."""
         self._deadlines[lease] = self._clock.monotonic() + ttl
 
+    @override
     def lease_ended(self, lease: int) -> None:
-        """As `LeaseObserver.lease_ended`."""
         self._deadlines.pop(lease, None)
 
     def remaining(self, lease: int) -> int:

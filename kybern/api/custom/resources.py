@@ -169,11 +169,11 @@ class _Conversion:
         self._convert = partial(converter, how) if how.get("strategy") == "Webhook" else _relabel
 
     async def to_stored(self, documents: list[Document]) -> list[Document]:
-        """As `Conversion.to_stored`."""
+        """Convert documents from the served version to the stored one."""
         return await self._into(self._storage, documents)
 
     async def from_stored(self, documents: list[Document]) -> list[Document]:
-        """As `Conversion.from_stored`."""
+        """Convert documents from the stored version to the served one."""
         return await self._into(self._version, documents)
 
     async def _into(self, version: _Version, documents: list[Document]) -> list[Document]:

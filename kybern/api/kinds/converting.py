@@ -20,11 +20,11 @@ class Renaming:
     outward: Convert
 
     async def to_stored(self, documents: list[Document]) -> list[Document]:
-        """As `Conversion.to_stored`."""
+        """Convert documents from the served version to the stored one."""
         return [self._typed(self.inward(d), self.stored.api_version, self.stored.kind) for d in documents]
 
     async def from_stored(self, documents: list[Document]) -> list[Document]:
-        """As `Conversion.from_stored`."""
+        """Convert documents from the stored version to the served one."""
         return [self._typed(self.outward(d), *self.shown) for d in documents]
 
     def _typed(self, document: Document, api_version: str, kind: str) -> Document:

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import grpc
 import grpc.aio
 from google.protobuf.message import Message
+from typing_extensions import override
 
 from kybern.backoff import Backoff
 from kybern.client.etcd.endpoints import Endpoint, EndpointFailed, Endpoints
@@ -35,6 +36,7 @@ from kybern.client.store import (
     Compare,
     Operation,
     RangeResult,
+    StoreClient,
     StoreRefused,
     StoreUnavailable,
     TxnResult,
@@ -49,7 +51,7 @@ R = TypeVar("R", bound=Message)
 _REVISION = kv_pb2.RangeRequest(key=b"\0", count_only=True)
 
 
-class EtcdClient:
+class EtcdClient(StoreClient):
     """Implements `StoreClient` on the members at `endpoints` (`host:port`).
 
     `timeout` is how many seconds a call may look for a member that answers; it should outlast a change of leader.
@@ -72,8 +74,8 @@ class EtcdClient:
 
     # --- keys
 
+    @override
     async def revision(self) -> int:
-        """As `StoreClient.revision`."""
         # A question that is already on its way may have been answered before this call: only the next one will do.
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(self._ask_revision())
@@ -84,8 +86,8 @@ class EtcdClient:
             self._next_asking.add_done_callback(_retrieve)
         return await asyncio.shield(self._next_asking)
 
+    @override
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
-        """As `StoreClient.range`."""
         request = kv_pb2.RangeRequest(key=start, range_end=end or b"", limit=limit, revision=revision)
         try:
             # Long answers would hold up the pipe's others.
@@ -97,10 +99,10 @@ class EtcdClient:
             raise
         return range_result(response)
 
+    @override
     async def txn(
         self, compares: Sequence[Compare], then: Sequence[Operation], otherwise: Sequence[Operation] = ()
     ) -> TxnResult:
-        """As `StoreClient.txn`."""
         swap = swap_of(compares, then, otherwise)
         try:
             if swap is not None:
@@ -113,6 +115,7 @@ class EtcdClient:
 
     # --- watches
 
+    @override
     async def watch(self, start: bytes, end: bytes, *, since: int) -> AsyncGenerator[WatchBatch, None]:
         """As `StoreClient.watch`; goes on with another member when one fails."""
         loop = asyncio.get_running_loop()
@@ -125,15 +128,15 @@ class EtcdClient:
         finally:
             self._watches.discard(watching)
 
+    @override
     async def request_progress(self) -> None:
-        """As `StoreClient.request_progress`."""
         for watching in self._watches:
             watching.request_progress()
 
     # --- leases
 
+    @override
     async def lease_grant(self, ttl: int) -> int:
-        """As `StoreClient.lease_grant`."""
         # A number of our own, so that a second attempt finds the first one's lease.
         request = lease_pb2.LeaseGrantRequest(TTL=ttl, ID=secrets.randbits(62) | 1)
         try:
@@ -143,8 +146,8 @@ class EtcdClient:
                 raise
         return request.ID
 
+    @override
     async def lease_keep_alive(self, lease: int) -> bool:
-        """As `StoreClient.lease_keep_alive`."""
 
         async def renew(endpoint: Endpoint) -> bool:
             call = endpoint.channel.stream_stream(
@@ -165,8 +168,8 @@ class EtcdClient:
 
         return await self._attempts(renew, repeatable=True)
 
+    @override
     async def lease_revoke(self, lease: int) -> None:
-        """As `StoreClient.lease_revoke`."""
         request = lease_pb2.LeaseRevokeRequest(ID=lease)
         try:
             await self._unary("/etcdserverpb.Lease/LeaseRevoke", request, lease_pb2.LeaseRevokeResponse)
@@ -190,6 +193,7 @@ class EtcdClient:
         self._endpoints.learn([url.removeprefix("https://") for url in urls])
         return {m.name: m.clientURLs[0].removeprefix("https://") for m in answer.members if m.name and m.clientURLs}
 
+    @override
     async def close(self) -> None:
         """Close the connections; open watches fail."""
         for task in (self._asking, self._next_asking):

@@ -11,6 +11,8 @@ from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
+from typing_extensions import override
+
 from kybern.api.quantity import canonical, milli, of
 from kybern.api.types import Pod
 
@@ -68,15 +70,15 @@ class Goal(Protocol):
         ...
 
 
-class Utilization:
+class Utilization(Goal):
     """A percentage of what pods request."""
 
     def __init__(self, percent: int, requests: Mapping[str, int]) -> None:
         self._percent = percent
         self._requests = requests
 
+    @override
     def compare(self, used: Mapping[str, int]) -> tuple[float, Document]:
-        """As `Goal.compare`."""
         requested = sum(self._requests[pod] for pod in used)
         if not requested:
             raise UnmeasuredError("no metrics returned matched known pods")
@@ -84,24 +86,25 @@ class Utilization:
         mean = sum(used.values()) // len(used)
         return percent / self._percent, {"averageUtilization": percent, "averageValue": text(mean)}
 
+    @override
     def full(self, pod: str) -> int:
         """As `Goal.full`: all that it requests, or more when that is the target."""
         return self._requests[pod] * max(100, self._percent) // 100
 
 
-class Average:
+class Average(Goal):
     """A value per pod."""
 
     def __init__(self, target: int) -> None:
         self._target = target
 
+    @override
     def compare(self, used: Mapping[str, int]) -> tuple[float, Document]:
-        """As `Goal.compare`."""
         mean = sum(used.values()) // len(used)
         return mean / self._target, {"averageValue": text(mean)}
 
+    @override
     def full(self, _: str) -> int:
-        """As `Goal.full`."""
         return self._target
 
 

@@ -21,7 +21,7 @@ def own(registry: Registry, extensions: Iterable[Extension]) -> Registry:
 
 
 def group_list(registry: Registry, extensions: Sequence[Extension]) -> Document:
-    """As `discovery.group_list`."""
+    """The APIGroupList, including the groups of extension servers."""
     document = discovery.group_list(own(registry, extensions))
     groups = {g["name"]: g for g in document["groups"]}
     for extension in extensions:
@@ -37,7 +37,7 @@ def group_list(registry: Registry, extensions: Sequence[Extension]) -> Document:
 
 
 def group(registry: Registry, extensions: Sequence[Extension], name: str) -> Document | None:
-    """As `discovery.group`."""
+    """One APIGroup, built in or from an extension server; None if it is not served."""
     found = next((g for g in group_list(registry, extensions)["groups"] if g["name"] == name), None)
     return {"kind": "APIGroup", "apiVersion": "v1", **found} if found is not None else None
 
@@ -84,7 +84,7 @@ def aggregated_resources(group_name: str, version: str, listed: Iterable[Mapping
 
 
 def openapi_index(registry: Registry, extensions: Sequence[Extension]) -> bytes:
-    """As `openapi.index`."""
+    """The OpenAPI v3 index, including the documents of extension servers."""
     index = openapi.index(own(registry, extensions))
     described = {_path(e): e.openapi[0] for e in extensions if e.openapi is not None}
     if not described:
@@ -97,7 +97,7 @@ def openapi_index(registry: Registry, extensions: Sequence[Extension]) -> bytes:
 
 
 def openapi_document(registry: Registry, extensions: Iterable[Extension], path: str) -> bytes | None:
-    """As `openapi.document`."""
+    """The OpenAPI document at `path`, built in or from an extension server; None if there is none."""
     for extension in extensions:
         if path in (_path(extension), _path(extension).removeprefix("apis/")):
             return extension.openapi[1] if extension.openapi is not None else None

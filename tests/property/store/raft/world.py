@@ -307,7 +307,7 @@ class SimulatedMember:
         self.send(source, messages.SnapshotReply(part.term, 1, part.index, installed=True))
 
     def _reconcile(self, kept: Kept) -> None:
-        """As `Snapshots._reconcile`."""
+        """Bring the journal in line with the snapshot, like `Snapshots._reconcile`."""
         assert kept.index >= self.journal.base_index
         if not (kept.index <= self.journal.last_index and self.journal.term_at(kept.index) == kept.term):
             assert kept.installed

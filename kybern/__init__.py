@@ -1,3 +1,3 @@
-"""What every part of Kybern speaks: the API's kinds, the wire contract, clients and small shared modules."""
+"""Code shared by all of Kybern: API kinds, the wire contract, clients and small utilities."""
 
 __version__ = "0.1.0"

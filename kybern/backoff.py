@@ -10,7 +10,7 @@ from dataclasses import dataclass
 class Backoff:
     """Exponential back-off with jitter: `base`, then `factor` times as much each time, at most `cap` seconds.
 
-    Jitter takes away up to `jitter` of a wait (0.2: a fifth), so that clients that failed together do not come back
+    Jitter subtracts up to `jitter` of a wait (0.2: a fifth), so that clients that failed together do not retry
     together. `rng` is passed in to make tests and simulations repeatable.
     """
 
@@ -30,5 +30,5 @@ class Backoff:
         return wait * (1.0 - self.jitter * rng.random())
 
     def reset(self) -> None:
-        """Forget the failures: it worked."""
+        """Reset the failure count after a success."""
         self.failures = 0

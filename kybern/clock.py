@@ -1,4 +1,4 @@
-"""Time is passed in, so that tests and simulations can run it.
+"""Injectable clocks, so that tests and simulations can control time.
 
 Production code takes a `Clock` and never calls `time` or `datetime.now` itself. Sleeping and time-outs go through
 asyncio as usual: a test that wants virtual time runs the whole loop on it with `run_virtual`.
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Clock(Protocol):
-    """What the time is. `monotonic` is for intervals, `now` for what people and other hosts read."""
+    """A source of time. `monotonic` is for intervals, `now` for what people and other hosts read."""
 
     def now(self) -> datetime:
         """The wall clock, in UTC."""
@@ -36,7 +36,7 @@ class SystemClock:
         return datetime.now(UTC)
 
     def monotonic(self) -> float:
-        """CLOCK_BOOTTIME: unlike CLOCK_MONOTONIC it goes on while the host is suspended, and leases must see that."""
+        """CLOCK_BOOTTIME: unlike CLOCK_MONOTONIC it advances while the host is suspended, and leases must see that."""
         return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -56,7 +56,7 @@ class LoopClock:
 
 
 class _JumpingSelector(selectors.SelectSelector):
-    """Instead of waiting for a time-out, moves the clock there at once."""
+    """Advances the clock instead of waiting for a timeout."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -67,7 +67,7 @@ class _JumpingSelector(selectors.SelectSelector):
         if ready or timeout == 0:
             return ready
         if timeout is None:
-            # Nothing will ever happen by itself: only another thread could wake the loop, so wait for that.
+            # No timers are pending, so only another thread can wake the loop.
             return super().select(None)
         self.now += max(timeout, 0.0)
         return ready
@@ -90,7 +90,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
 
 def run_virtual(main: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine to its end on a `VirtualTimeLoop`; an hour of sleeping takes no time."""
+    """Run a coroutine to completion on a `VirtualTimeLoop`; an hour of sleeping takes no time."""
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         return runner.run(main)
 

@@ -1,4 +1,4 @@
-"""Images of one layer as archives, in the form that `docker save` writes and every runtime's tools read."""
+"""Builds single-layer image archives in `docker save` format, which every runtime can import."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import platform
 import tarfile
 from collections.abc import Iterable, Mapping, Sequence
 
-# What images call the machines that `uname -m` names otherwise.
+# Maps `uname -m` names to image architectures.
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
@@ -39,10 +39,10 @@ def image_archive(references: Sequence[str], layer: bytes, config: Mapping[str, 
 
 
 def config_of(instructions: Iterable[str]) -> dict[str, object]:
-    """What containers start with, out of instructions such as `CMD ["/bin/true"]`, as Dockerfiles have them.
+    """Build an image config from Dockerfile instructions such as `CMD ["/bin/true"]`.
 
     Raises:
-        ValueError: for an instruction that is none of CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER.
+        ValueError: for an instruction other than CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER.
     """
     config: dict[str, object] = {}
     env: list[str] = []

@@ -28,7 +28,7 @@ class TextFormatter(logging.Formatter):
         self._journal = journal
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line, but for a traceback that follows it."""
+        """Format a record as one line, followed by any traceback."""
         at = time.strftime("%H:%M:%S", time.localtime(record.created)) + f".{int(record.msecs):03d}"
         facts = "".join(f" {k}={v}" for k, v in _data(record).items())
         line = f"{at} {record.levelname:<7} {record.name}: {record.getMessage()}{facts}"
@@ -41,7 +41,7 @@ class TextFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line."""
+    """One JSON object per line."""
 
     def format(self, record: logging.LogRecord) -> str:
         """The record with its data flattened into the object."""
@@ -58,19 +58,18 @@ class JsonFormatter(logging.Formatter):
 
 
 class Seldom:
-    """How loudly to say what may happen again and again, as when somebody is refused and comes back every second.
+    """Rate-limits a recurring warning, such as for a rejected client that retries every second.
 
-    A warning at first and once every `seconds`, and in between a message for those who debug. `now` is a clock in
-    seconds.
+    The level is WARNING at most once every `seconds`, and DEBUG in between. `now` is a clock in seconds.
     """
 
-    # What is remembered at most: whoever makes up new names does not fill the memory.
+    # Bounds memory if a peer keeps inventing names.
     _MOST = 256
 
     def __init__(self, now: Callable[[], float], seconds: float = 60.0) -> None:
         self._now = now
         self._seconds = seconds
-        # In the order in which it was said.
+        # In the order logged.
         self._said: dict[str, float] = {}
 
     def level(self, what: str) -> int:
@@ -92,7 +91,7 @@ def setup(level: str = "info", fmt: LogFormat = "text", *, journal: bool = False
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())
-    # These say on INFO what we log better ourselves.
+    # Their INFO messages duplicate ours.
     for chatty in ("aiohttp.access", "urllib3", "docker", "asyncio", "pyroute2"):
         logging.getLogger(chatty).setLevel(max(logging.WARNING, root.level))
 

@@ -1,7 +1,8 @@
-"""Certificates: authorities, what they issue, and who a certificate says its bearer is.
+"""Certificate authorities, issuing, and certificate identities.
 
 Two authorities per cluster: `ca` for the API (masters, nodes, people) and `store-ca` for the store's members and its
-clients (the masters), so that nothing that a node holds opens the store. Keys are EC P-256: small and quick to check.
+clients (the masters), so that a node's credentials give no access to the store. Keys are EC P-256: small and quick to
+check.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class KeyPair:
         return private_key_pem(self.key)
 
     def write(self, cert: Path, key: Path) -> None:
-        """Write both files; the key is readable by its owner alone."""
+        """Write both files; the key is readable only by its owner."""
         write_private(key, self.key_pem)
         cert.parent.mkdir(parents=True, exist_ok=True)
         cert.write_bytes(self.cert_pem)
@@ -57,14 +58,14 @@ class KeyPair:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who a certificate says its bearer is: CN= is the user, O= are the groups (Kubernetes' convention)."""
+    """A certificate's identity: CN= is the user, O= are the groups (Kubernetes' convention)."""
 
     name: str
     groups: tuple[str, ...] = ()
 
 
 def new_authority(name: str, now: datetime, *, years: int = 10) -> KeyPair:
-    """A self-signed certificate authority that can sign leaves alone."""
+    """Create a self-signed CA that can only sign leaf certificates."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
@@ -88,7 +89,7 @@ def issue(
     client: bool = True,
     lifetime: timedelta = timedelta(days=365),
 ) -> KeyPair:
-    """A certificate for `identity`, valid for the names and addresses in `hosts` when it serves."""
+    """Issue a certificate for `identity`; as a server certificate it is valid for `hosts`."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name(
         [
@@ -114,7 +115,7 @@ def issue(
 def sign(
     authority: KeyPair, request: x509.CertificateSigningRequest, now: datetime, *, lifetime: timedelta, server: bool
 ) -> bytes:
-    """The certificate that a request asks for, in PEM: for its subject and key, and its names when it is a server's."""
+    """Sign a request's subject and key, and for a server its names. Returns PEM."""
     usage = ExtendedKeyUsageOID.SERVER_AUTH if server else ExtendedKeyUsageOID.CLIENT_AUTH
     builder = (
         _builder(request.subject, authority.cert.subject, request.public_key(), now, lifetime)
@@ -133,7 +134,7 @@ def load_pair(cert: Path, key: Path) -> KeyPair:
     """Read an authority or a certificate with its key.
 
     Raises:
-        StartupError: when a file cannot be read, is not PEM, or the two do not belong together.
+        StartupError: when a file cannot be read, is not PEM, or the two do not match.
     """
     try:
         private = serialization.load_pem_private_key(key.read_bytes(), password=None)
@@ -164,13 +165,13 @@ def load_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def check_files(cert: Path, key: Path, ca: Path, now: datetime) -> Identity:
-    """Check a daemon's own certificate before it serves: readable, in time, signed by its authority.
+    """Check a daemon's own certificate before it serves: readable, currently valid, signed by its authority.
 
     Raises:
         StartupError: naming the file and what is wrong with it.
     """
     pair = load_pair(cert, key)
-    # Two, while one authority takes the place of another.
+    # There are two during a CA rotation.
     authorities = load_certificates(ca)
     by = [one for one in authorities if _issued(one, pair.cert)]
     if not by:
@@ -221,8 +222,8 @@ def new_private_key_pem() -> bytes:
 def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     """A private key in PEM, not encrypted.
 
-    In the form of RFC 5915 (`BEGIN EC PRIVATE KEY`), as Kubernetes' own tools write it: some client libraries take what
-    begins with `BEGIN PRIVATE KEY` for an RSA key.
+    In the form of RFC 5915 (`BEGIN EC PRIVATE KEY`), as Kubernetes' own tools write it: some client libraries mistake
+    anything that begins with `BEGIN PRIVATE KEY` for an RSA key.
     """
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
@@ -230,7 +231,7 @@ def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Write a file that its owner alone can read, from its first byte on."""
+    """Write a file that only its owner can read, from the moment it is created."""
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_name(path.name + ".new")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -261,7 +262,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(public_key)
         .serial_number(x509.random_serial_number())
-        # Hosts' clocks differ a little; a certificate must be good on all of them at once.
+        # Backdate to allow for clock skew.
         .not_valid_before(now - _SKEW)
         .not_valid_after(now + lifetime)
     )

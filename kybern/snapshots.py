@@ -1,9 +1,8 @@
-"""Files that hold a copy of the store's state: their form, and whether one is whole.
+"""The format of store snapshot files, and their verification.
 
-A file is the state as `Maintenance.Snapshot` streams it, filled up with zeros to blocks of 512 bytes, and the SHA-256
-of all that; etcd's tools take a file of that shape for a whole one. The state begins with a frame: four bytes of
-length, and a MessagePack map that describes the rest. `kybern store snapshot save`, `etcdctl snapshot save` and the
-members' own schedule write such files.
+A file is the `Maintenance.Snapshot` stream, zero-padded to a multiple of 512 bytes, followed by its SHA-256; etcd's
+tools accept that shape as complete. The stream starts with a header: a four-byte length and a MessagePack map. `kybern
+store snapshot save`, `etcdctl snapshot save` and scheduled backups all write this format.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ BLOCK = 512
 DIGEST = 32
 
 _PORTION = 1 << 20
-# A head is some dozens of bytes; more is none.
+# A valid header is a few dozen bytes.
 _MOST_HEAD = 4096
 _TIME = "%Y%m%dT%H%M%SZ"
 _NAME = re.compile(r"^store-(?P<member>.+)-(?P<time>\d{8}T\d{6}Z)-(?P<revision>\d+)\.snapshot$")
 
 
 class BadSnapshot(Exception):  # noqa: N818 - said of the file
-    """A file cannot be used as a snapshot. `hint` says what to do, when there is something to say."""
+    """A file is not a usable snapshot. `hint` may suggest a fix."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -36,9 +35,9 @@ class BadSnapshot(Exception):  # noqa: N818 - said of the file
 
 
 class Head(msgspec.Struct, frozen=True):
-    """What the state says of itself. `keys`: how many exist; `compacted`: the oldest revision that can be read.
+    """A snapshot's header. `keys` is the key count, `compacted` the oldest readable revision.
 
-    `level`: of the group that it was made of; versions that can apply it restore it.
+    `level` is the source group's level; any version that supports it can restore the file.
     """
 
     format: int
@@ -49,26 +48,26 @@ class Head(msgspec.Struct, frozen=True):
 
 
 class Seal:
-    """Adds up what is written to a file, and makes its end."""
+    """Checksums a file as it is written, and produces its trailer."""
 
     def __init__(self) -> None:
         self._digest = hashlib.sha256()
         self._size = 0
 
     def add(self, portion: bytes) -> None:
-        """Take the next bytes of the state into account."""
+        """Add the next bytes to the checksum."""
         self._digest.update(portion)
         self._size += len(portion)
 
     def end(self) -> bytes:
-        """What is written after the state: zeros, and the checksum."""
+        """The trailer: padding and checksum."""
         fill = bytes(-self._size % BLOCK)
         self._digest.update(fill)
         return fill + self._digest.digest()
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """A file of a member's schedule. `time`: when it was begun (UTC); `size` in bytes."""
+    """A scheduled backup. `time` is when it started (UTC); `size` is in bytes."""
 
     file: str
     member: str
@@ -78,10 +77,10 @@ class Backup(msgspec.Struct, frozen=True):
 
 
 def verify(path: Path) -> str:
-    """Check a file's length and checksum; the checksum, in hexadecimal.
+    """Verify a file's length and checksum; returns the checksum in hex.
 
     Raises:
-        BadSnapshot: when it cannot be read, is cut, or was changed.
+        BadSnapshot: when it cannot be read, is truncated, or was changed.
     """
     digest = hashlib.sha256()
     try:
@@ -113,7 +112,7 @@ def verify(path: Path) -> str:
 
 
 def portions(path: Path) -> Iterator[bytes]:
-    """The bytes of a file in portions, fill and checksum included.
+    """Read a file in chunks, including padding and checksum.
 
     Raises:
         BadSnapshot: when it cannot be read.
@@ -127,10 +126,10 @@ def portions(path: Path) -> Iterator[bytes]:
 
 
 def read_head(path: Path) -> Head:
-    """What a file says that it holds; its checksum is not looked at.
+    """Read a file's header without verifying the checksum.
 
     Raises:
-        BadSnapshot: when it cannot be read, or is not of this store.
+        BadSnapshot: when it cannot be read, or is not a Kybern snapshot.
     """
     try:
         with path.open("rb") as file:
@@ -145,12 +144,12 @@ def read_head(path: Path) -> Head:
 
 
 def backup_name(member: str, time: datetime, revision: int) -> str:
-    """The name of a file of a member's schedule; names sort by time."""
+    """The file name for a scheduled backup; names sort by time."""
     return f"store-{member}-{time.astimezone(UTC).strftime(_TIME)}-{revision}.snapshot"
 
 
 def backups(folder: Path, member: str = "") -> list[Backup]:
-    """The files of schedules in a folder (of one member, when named), the oldest first.
+    """The scheduled backups in a folder, oldest first, optionally for one member.
 
     Raises:
         OSError: when the folder cannot be read.
@@ -167,16 +166,16 @@ def _named(paths: Iterable[Path], member: str) -> Iterator[Backup]:
             time = datetime.strptime(match["time"], _TIME).replace(tzinfo=UTC)
             size = path.stat().st_size
         except (ValueError, FileNotFoundError):
-            # No time that there is, or removed since the folder was read: none of the schedule's any more.
+            # Invalid timestamp, or deleted since the listing.
             continue
         yield Backup(str(path), match["member"], time, int(match["revision"]), size)
 
 
 def sync_folder(path: Path) -> None:
-    """Make the names in a folder durable.
+    """Fsync a folder.
 
     Raises:
-        OSError: when the disk does not take that.
+        OSError: when that fails.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -1,8 +1,7 @@
-"""TLS of servers and clients out of a daemon's certificate files, which are read again when they were exchanged.
+"""TLS contexts that reload a daemon's certificate files when they change.
 
-Certificates end after a year and are renewed before. A daemon that had to be restarted for that would be forgotten
-once, and its cluster would end with the certificate. So whatever is made of the files is made anew for the next
-connection once they have changed; connections that are there go on with what they began with, as TLS has it.
+Certificates expire after a year. If renewal needed a restart, one forgotten restart could take the cluster down. New
+connections therefore use the current files; existing ones are unaffected.
 """
 
 from __future__ import annotations
@@ -25,30 +24,29 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-# How long before its end a certificate is complained of, and how often.
+# How long before expiry to warn, and how often.
 _NEAR = timedelta(days=30)
 _AGAIN = timedelta(days=1)
 
-# Of each file: what an exchange of it changes. None for one that is not there.
+# A change marker per file; None for a missing file.
 Stamp = tuple[tuple[int, int, int] | None, ...]
 
 
 def stamp(tls: Tls) -> Stamp:
-    """What changes when one of the files is exchanged; cheap enough to ask for with each connection."""
+    """A value that changes when any of the files is replaced; cheap enough for every connection."""
     return tuple(_file_stamp(path) for path in (tls.cert, tls.key, tls.ca))
 
 
 class Renewed(Generic[T]):
-    """What `make` makes of certificate files, from files that can be used: the newest ones, or those before them.
+    """Caches what `make` builds from the most recent valid certificate files. Thread-safe.
 
-    A certificate and its key are two files, so there is a moment in which they do not belong together; and an operator
-    may put the wrong ones there. Neither ends a daemon that runs: it goes on with what it has, and says so. Another
-    identity than before is not taken either, since to others that would be another daemon: that takes a restart.
-    May be used by several threads.
+    The certificate and key are separate files, so they briefly mismatch during rotation, and an operator may install
+    the wrong ones. Either way the daemon logs it and keeps the previous value. A change of identity is ignored too,
+    since peers would see a different daemon; that requires a restart.
     """
 
     def __init__(self, tls: Tls, make: Callable[[], T], clock: Clock | None = None) -> None:
-        """Make it for the first time.
+        """Build the initial value.
 
         Raises:
             StartupError: when a file cannot be read, or is not what it should be.
@@ -56,7 +54,7 @@ class Renewed(Generic[T]):
         self._tls = tls
         self._make = make
         self._clock = clock or SystemClock()
-        # Before the files are read: a change in between is then seen the next time.
+        # Stamp before reading, so that a concurrent change is seen next time.
         self._made_of = self._complained_of = stamp(tls)
         self._value = make()
         certificate = load_certificates(tls.cert)[0]
@@ -64,7 +62,7 @@ class Renewed(Generic[T]):
         self._until, self._near = _end(certificate)
 
     def get(self) -> T:
-        """The newest that can be made now."""
+        """The value for the most recent valid files."""
         now = stamp(self._tls)
         if now != self._made_of:
             try:
@@ -113,7 +111,7 @@ def server_context(
     protocols: Sequence[str] = (),
     clock: Clock | None = None,
 ) -> ssl.SSLContext:
-    """A server's context, good for as long as the server runs: each handshake has the newest certificate and authority.
+    """A long-lived server context that uses the latest certificate and CA for each handshake.
 
     Raises:
         StartupError: when a file cannot be read, or is not what it should be.
@@ -132,24 +130,24 @@ def server_context(
     first = renewed.get()
 
     def choose(connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
-        # OpenSSL asks in every handshake, also of a client that names no server.
+        # OpenSSL calls this in every handshake, even without SNI.
         if (newest := renewed.get()) is not first:
             connection.context = newest
 
-    # Of the one that the server was given; the others are never asked.
+    # Only the initial context's callback is ever called.
     first.sni_callback = choose
     return first
 
 
 def client_context(tls: Tls) -> ssl.SSLContext:
-    """The context of a client of another daemon, for one connection: TLS 1.3, and no look at the server's name.
+    """A client context for one connection to another daemon: TLS 1.3, without a hostname check.
 
     Raises:
         StartupError: when a file cannot be read or used.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # The name in the certificate is that of a daemon, not of its host: the caller compares it.
+    # The certificate names a daemon, not a host; the caller checks it.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     _load(context, tls)
@@ -157,14 +155,14 @@ def client_context(tls: Tls) -> ssl.SSLContext:
 
 
 def trusting(authorities: str, *, blind: bool = False) -> ssl.SSLContext:
-    """A client's context that trusts these authorities (PEM), or those of this host when there are none.
+    """A client context that trusts the given CAs, or the host's if none are given.
 
-    What Go's clients take is taken: authorities without a root above them, and those that lack what RFC 5280 wants in
-    them, as certificates that charts and scripts make for themselves often do.
+    Like Go clients, it accepts intermediates without their root, and CAs that lack fields required by RFC 5280, as
+    those generated by charts and scripts often do.
 
     Args:
         authorities: Certificates in PEM.
-        blind: Do not look at the server's certificate at all.
+        blind: Do not verify the server's certificate at all.
 
     Raises:
         ssl.SSLError: when the authorities cannot be read.
@@ -194,7 +192,7 @@ def _load(context: ssl.SSLContext, tls: Tls) -> None:
 
 
 def _end(certificate: x509.Certificate) -> tuple[datetime, datetime]:
-    """When a certificate ends, and from when on that is near: for one that lives for days only, not from its first."""
+    """A certificate's expiry and when to start warning; a short-lived one must not warn from the start."""
     until = certificate.not_valid_after_utc
     return until, until - min(_NEAR, (until - certificate.not_valid_before_utc) / 3)
 

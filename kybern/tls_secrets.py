@@ -27,7 +27,7 @@ def pair_of(secret: Secret) -> str:
         raise ValueError(f"Secret {secret.key} needs a PEM certificate in tls.crt and its key in tls.key") from error
     if private.public_key() != keys[0]:
         raise ValueError(f"the key in Secret {secret.key} belongs to another certificate")
-    # OpenSSL refuses these, and HAProxy would then refuse everybody's routes.
+    # OpenSSL refuses these, and HAProxy would then reject all routes.
     if any(isinstance(key, RSAPublicKey) and key.key_size < 2048 for key in keys):
         raise ValueError(f"Secret {secret.key} has an RSA key of less than 2048 bits")
     parts = [certificate.public_bytes(Encoding.PEM) for certificate in chain]

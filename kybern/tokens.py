@@ -1,7 +1,7 @@
-"""Bootstrap tokens: what a host shows to join a cluster. Pure.
+"""Bootstrap tokens: the credentials a host uses to join a cluster. Pure.
 
 They are Secrets of the type `bootstrap.kubernetes.io/token` in kube-system, with Kubernetes' names and fields, so that
-`kubectl` lists, makes and deletes them too.
+`kubectl` lists, creates and deletes them too.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kybern.clock import rfc3339
 NAMESPACE = "kube-system"
 SECRET_TYPE = "bootstrap.kubernetes.io/token"  # noqa: S105 - the name of a type
 PREFIX = "bootstrap-token-"
-# Who may join as a master besides as a node. Kubernetes wants groups of tokens to begin so.
+# Allows joining as a master as well as a node. Kubernetes requires this prefix.
 GROUP_MASTERS = "system:bootstrappers:kybern:masters"
 GROUP_NODES = "system:bootstrappers:kybern:nodes"
 
@@ -32,27 +32,27 @@ _USAGE = "usage-bootstrap-authentication"
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A token, and what it is good for. `expires` is None for one that stays until it is deleted."""
+    """A token and its permissions. `expires` is None if it never expires."""
 
     id: str
     secret: str
     expires: datetime | None = None
     masters: bool = False
-    # Groups that whoever shows it belongs to, besides all who bootstrap.
+    # The bearer's groups, in addition to the default bootstrap group.
     groups: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def text(self) -> str:
-        """What is typed."""
+        """The token as the user types it."""
         return f"{self.id}.{self.secret}"
 
     def expired(self, now: datetime) -> bool:
-        """Whether its time is over."""
+        """Whether the token has expired."""
         return self.expires is not None and self.expires <= now
 
 
 def new(expires: datetime | None, *, masters: bool = False) -> Token:
-    """A token that nobody can guess."""
+    """Generate a random token."""
     identifier, secret = ("".join(secrets.choice(_ALPHABET) for _ in range(length)) for length in (6, 16))
     return Token(identifier, secret, expires, masters)
 
@@ -98,7 +98,7 @@ def from_secret(document: Mapping[str, Any]) -> Token | None:
         data = {k: base64.b64decode(v, validate=True).decode() for k, v in (document.get("data") or {}).items()}
         identifier, secret = split(f"{data['token-id']}.{data['token-secret']}")
         expires = datetime.fromisoformat(data["expiration"]) if data.get("expiration") else None
-    # The first holds the errors of base64 and UTF-8 too.
+    # ValueError also covers base64 and UTF-8 errors.
     except (ValueError, KeyError, binascii.Error):
         return None
     if document["metadata"]["name"] != PREFIX + identifier or data.get(_USAGE) != "true":

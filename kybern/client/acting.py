@@ -1,4 +1,4 @@
-"""A client that acts for one component: names the field manager, carries the fence, remembers its last writes."""
+"""A client wrapper for one component: sets the field manager and fence, and tracks its last writes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class LeadershipLost(StatusError):  # noqa: N818 - a StatusError like any other 
 
 
 class ActingClient(Client):
-    """Wraps a client; `fence` is asked before every write and raises `LeadershipLost` when there is none to give.
+    """Wraps a client; `fence` is called before every write and raises `LeadershipLost` once leadership is gone.
 
     `written` maps a resource to the revision of the last write to it, so that a controller can wait until its caches
     have seen its own writes.
@@ -46,10 +46,10 @@ class ActingClient(Client):
         self._in_doubt: dict[tuple[Resource, str], StatusError] = {}
 
     async def resolve(self, resource: Resource) -> None:
-        """Make `written` cover writes whose answers were lost, so that a pod is not created twice.
+        """Make `written` cover writes whose responses were lost, so that a pod is not created twice.
 
         Raises:
-            StatusError: the API cannot be asked.
+            StatusError: the API is unavailable.
         """
         for (kind, namespace), error in tuple(self._in_doubt.items()):
             if kind == resource:
@@ -84,7 +84,7 @@ class ActingClient(Client):
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.create`, fenced."""
+        """Create an object as a fenced write."""
         return await self._write(
             resource,
             namespace,
@@ -104,7 +104,7 @@ class ActingClient(Client):
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.update`, fenced."""
+        """Replace an object as a fenced write."""
         return await self._write(
             resource,
             namespace,
@@ -126,7 +126,7 @@ class ActingClient(Client):
         force: bool = False,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.patch`, fenced."""
+        """Patch an object as a fenced write."""
         return await self._write(
             resource,
             namespace,
@@ -155,7 +155,7 @@ class ActingClient(Client):
         propagation: Propagation | None = None,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.delete`, fenced."""
+        """Delete an object as a fenced write."""
         return await self._write(
             resource,
             namespace,

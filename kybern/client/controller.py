@@ -1,8 +1,7 @@
-"""What every controller is made of: informers, a queue, workers and back-off.
+"""The controller runtime: informers, a work queue, workers and backoff.
 
-A controller says what it watches and which keys a change concerns, and reconciles one key at a time. The runtime keeps
-one key with one worker, waits until the caches have seen the controller's own last writes, and tries again after
-errors.
+A controller declares what it watches, maps changes to keys, and reconciles one key at a time. The runtime gives each
+key to only one worker, waits until the caches have seen the controller's own writes, and retries on errors.
 """
 
 from __future__ import annotations
@@ -31,16 +30,16 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T", bound=Object)
 
-# Longest wait for a cache to see the controller's own writes; after that the cache is believed to be as good as it gets
-# (an object that was written may lie outside of what the informer watches).
+# Maximum wait for a cache to see the controller's own writes. It may never do so: the written object can be outside
+# what the informer watches.
 CACHE_WAIT = 5.0
-# Shortest wait that `reconcile` may ask for: a rest that only rounding leaves would be asked for again and again.
+# Minimum requeue delay; a rounding remainder would otherwise cause a busy loop.
 SHORTEST = 0.01
 
 
 @dataclass
 class ControllerContext:
-    """What the controllers of one process share during one reign."""
+    """State shared by a process's controllers during one leadership term."""
 
     client: Client
     informers: Informers
@@ -50,7 +49,7 @@ class ControllerContext:
     fence: Callable[[], Fence] | None = None
 
     def acting(self, name: str) -> ActingClient:
-        """A client whose writes carry the component's name and the reign's fence."""
+        """A client whose writes carry the component's name and the leader's fence."""
         return ActingClient(self.client, name, self.fence)
 
 
@@ -78,10 +77,10 @@ class Controller(ABC):
         facts: Callable[[T], object] | None = None,
         delay: float = 0.0,
     ) -> Informer[T]:
-        """Read a kind, and reconcile the keys that `keys` gives for an object whenever it changes.
+        """Watch a kind, and reconcile the keys that `keys` returns for each changed object.
 
-        Without `keys` the object's own key is reconciled. Both the state before and after a change are asked for keys.
-        With `facts` a change that leaves them as they were is none. `delay` is how many seconds changes are gathered.
+        The default is the object's own key. `keys` is called for both the old and the new state. If `facts` is given,
+        changes that do not affect its result are ignored. Changes are batched for `delay` seconds.
         """
         informer = self.context.informers.of(kind)
         concerned = keys or (lambda changed: (changed.key,))
@@ -106,14 +105,14 @@ class Controller(ABC):
 
     @abstractmethod
     async def reconcile(self, key: Key) -> float | None:
-        """Bring the object of that key one step nearer to what is wanted; idempotent.
+        """Move the object one step towards its desired state. Must be idempotent.
 
-        Returns the seconds after which to look again without any change, or None. Raises StatusError when a write was
-        refused: the runtime tries again later.
+        Returns the seconds after which to requeue the key, or None. Raises StatusError if a write is rejected; the
+        runtime then retries.
         """
 
     def close(self) -> None:
-        """Stop listening to changes: nothing is queued any more. The informers go on for others."""
+        """Stop queueing keys. The shared informers keep running."""
         for end in self._endings:
             end()
         self._endings.clear()
@@ -138,11 +137,11 @@ class Controller(ABC):
                 await self._caught_up()
                 again = await self.reconcile(key)
             except LeadershipLost:
-                # The reign is over; whoever cancels this task is on the way.
+                # Leadership is lost; this task is about to be cancelled.
                 log.info("%s: %s not reconciled, this process no longer leads", self.name, key)
             except StatusError as error:
                 wait = self.queue.retry(key)
-                # Lost races are the ordinary way of optimistic concurrency.
+                # Conflicts are normal with optimistic concurrency.
                 level = logging.DEBUG if error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS) else logging.WARNING
                 log.log(level, "%s: %s: %s; trying again in %.2f s", self.name, key, error, wait)
             except Exception:

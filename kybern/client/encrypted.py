@@ -1,7 +1,7 @@
-"""A store whose values are encrypted as a configuration says; callers see plain text.
+"""Encryption at rest: a store wrapper whose callers see plain text.
 
-A value can be read under its own key of the store alone, so that nobody with a way into the store can put one object's
-secret into another's place. Values that cannot be read come as a text that says why, and `problem` finds it.
+Each value is bound to its store key, so an attacker with store access cannot swap one object's secret for another's. A
+value that cannot be decrypted is returned as an error marker, which `problem` detects.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _NONCE = bytes(12)
 
 
 def problem(value: bytes) -> str:
-    """Why a value of a store is no document; empty when it may be one."""
+    """The reason a value could not be decrypted; empty if it is not an error marker."""
     if value.startswith(_UNREADABLE):
         return value.removeprefix(_UNREADABLE).decode(errors="replace")
     if value.startswith(_MARK):
@@ -57,7 +57,7 @@ def sealed_with(value: bytes) -> str:
 
 
 def seal(key: Key, where: bytes, value: bytes) -> bytes:
-    """A value encrypted for its place in the store."""
+    """Encrypt a value, bound to its store key."""
     head, salt = _MARK + f"{key.algorithm}:{key.name}:".encode(), os.urandom(_SALT)
     derived = _derived(key, where, salt)
     if key.algorithm != "aescbc":
@@ -69,7 +69,7 @@ def seal(key: Key, where: bytes, value: bytes) -> bytes:
 
 
 def unseal(keys: Iterable[Key], where: bytes, value: bytes) -> bytes:
-    """The plain text of a stored value, or a text that `problem` understands."""
+    """Decrypt a stored value, or return an error marker (see `problem`)."""
     if not value.startswith(_MARK):
         return value
     algorithm, name, rest = value.removeprefix(_MARK).split(b":", 2)
@@ -113,7 +113,7 @@ def _mac(derived: bytes, data: bytes) -> hmac.HMAC:
 
 
 class Keyring:
-    """Which key a value of the store is written with, and all that values may be read with."""
+    """The encryption keys to write with, and all keys to read with."""
 
     def __init__(self, rules: Sequence[Rule]) -> None:
         self._rules = rules
@@ -122,7 +122,7 @@ class Keyring:
         self._keys = tuple(dict.fromkeys(key for rule in rules for key in rule.keys))
 
     def writing(self, where: bytes) -> Key | None:
-        """The key for a place in the store; None for plain text."""
+        """The encryption key for a store key; None for plain text."""
         if not where.startswith(REGISTRY):
             return None
         _, _, first, second, *_ = (*where.split(b"/", 4), b"")
@@ -135,16 +135,16 @@ class Keyring:
         return self._chosen[about]
 
     def seal(self, where: bytes, value: bytes) -> bytes:
-        """A value as it is stored."""
+        """Encode a value for storage."""
         key = self.writing(where)
         return value if key is None else seal(key, where, value)
 
     def unseal(self, where: bytes, value: bytes) -> bytes:
-        """A stored value in plain text, or a text that `problem` understands."""
+        """Decrypt a stored value, or return an error marker (see `problem`)."""
         return unseal(self._keys, where, value)
 
     def stale(self, where: bytes, value: bytes) -> bool:
-        """Whether a stored value would be written in another way today."""
+        """Whether a stored value needs rewriting to match the current configuration."""
         key = self.writing(where)
         return sealed_with(value) != (IDENTITY if key is None else f"{key.algorithm}/{key.name}")
 
@@ -178,7 +178,7 @@ class EncryptedStore(StoreClient):
     async def txn(
         self, compares: Sequence[Compare], then: Sequence[Operation], otherwise: Sequence[Operation] = ()
     ) -> TxnResult:
-        """As `StoreClient.txn`; values cannot be compared."""
+        """Run a transaction. Comparing values is not supported."""
         done = await self._store.txn(compares, self._sealed(then), self._sealed(otherwise))
         return replace(done, reads=[pair and self._plain(pair) for pair in done.reads])
 

@@ -1,7 +1,7 @@
 """Records Events about objects: what `kubectl describe` shows.
 
-Recording never blocks and never fails: events are sent by a task of their own, like ones are counted up in one object,
-and when the API cannot take them the oldest are dropped.
+Recording never blocks and never fails: a background task sends the events, duplicates increment a count, and when the
+API cannot keep up the oldest are dropped.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class EventRecorder:
     def __init__(
         self, client: Client, component: str, clock: Clock, *, host: str = "", busy: Callable[[], bool] = lambda: False
     ) -> None:
-        """While `busy` holds, events trickle out, so that they do not slow down the work that they are about."""
+        """While `busy` is true, events are throttled so that they do not slow down the work they describe."""
         self._busy = busy
         self._client = client
         self._component = component

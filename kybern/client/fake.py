@@ -1,6 +1,6 @@
 """The API in memory: objects with revisions, watches, preconditions and status isolation; no schema and no admission.
 
-For tests of what is written against `Client`. `fail_next` makes calls fail the way a lost or slow master does.
+For testing code that uses `Client`. `fail_next` makes calls fail the way a lost or slow master does.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ Document = dict[str, Any]
 
 @dataclass
 class Call:
-    """A write that was asked for, for assertions."""
+    """A recorded write, for assertions."""
 
     verb: str
     resource: Resource
@@ -61,7 +61,7 @@ class _Watcher:
 
 
 class FakeClient(Client):
-    """Implements `Client`. Deterministic: uids and generated names are counted."""
+    """Implements `Client`. Deterministic: uids and generated names are sequential."""
 
     def __init__(self, clock: Clock | None = None) -> None:
         self.clock: Clock = clock or LoopClock()
@@ -96,7 +96,7 @@ class FakeClient(Client):
         return [_copy(d) for (r, _), d in self._objects.items() if r == resource]
 
     def fail_next(self, verb: str, error: Exception, times: int = 1) -> None:
-        """Let the next calls of a verb (`get`, `create`, ...; `*` for any) raise `error` and change nothing."""
+        """Make the next calls of a verb (`get`, `create`, ...; `*` for any) raise `error` and change nothing."""
         self._failures.extend([(verb, error)] * times)
 
     def break_watches(self, error: errors.StatusError | None = None) -> None:
@@ -168,7 +168,7 @@ class FakeClient(Client):
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.create`; of subresources it knows `pods/binding`."""
+        """Create an object. The only supported subresource is `pods/binding`."""
         await self._enter("create")
         new = _copy(document)
         meta = new.setdefault("metadata", {})
@@ -222,7 +222,7 @@ class FakeClient(Client):
         force: bool = False,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.patch`; merge patches alone."""
+        """Patch an object. Only merge patches are supported."""
         await self._enter("patch")
         key = Key(namespace, name)
         self.calls.append(Call("patch", resource, key, subresource, _copy(patch), options))
@@ -250,7 +250,7 @@ class FakeClient(Client):
         propagation: Propagation | None = None,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        """As `Client.delete`; pods bound to a node end gracefully, the rest when they have no finalizers.
+        """Delete an object: gracefully for a bound pod, otherwise as soon as it has no finalizers.
 
         Policies become finalizers for a garbage collector, and a namespace waits for its own finalizers.
         """
@@ -375,7 +375,7 @@ def _scale(document: Document) -> Document:
 
 
 def _held(document: Document) -> bool:
-    """Whether finalizers keep it from going."""
+    """Whether finalizers block the deletion."""
     return bool(document["metadata"].get("finalizers") or (document.get("spec") or {}).get("finalizers"))
 
 

@@ -1,8 +1,8 @@
-"""The API over gRPC, from whichever of the masters answers.
+"""The gRPC API client, with failover between masters.
 
-Calls go round all masters that are connected. A master that hangs is noticed by unanswered pings within two and a half
-seconds; reads are then sent to another one, writes fail with a transient error, because nobody knows whether they had
-their effect, and whoever sends them again reaches another master. Watches end with a transient error likewise.
+Calls go round-robin to the connected masters. Pings detect a hung master within 2.5 s. Reads are then retried on
+another master. Writes fail with a transient error, because their outcome is unknown, and the caller's retry reaches
+another master. Watches also end with a transient error.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-# Pings of the client: a stopped master's kernel still acknowledges, so a ping without an answer means that it hangs.
+# A stopped master's kernel still acknowledges packets, so only unanswered pings reveal a hang.
 _OPTIONS: list[tuple[str, Any]] = [
     ("grpc.keepalive_time_ms", 1_000),
     ("grpc.keepalive_timeout_ms", 1_500),
@@ -88,11 +88,11 @@ class _Master:
 
     @property
     def connected(self) -> bool:
-        """Whether calls may be under way; asks for no connection."""
+        """Whether calls may be in flight; does not trigger a connection."""
         return self.channel.get_state() is grpc.ChannelConnectivity.READY
 
     def state(self) -> grpc.ChannelConnectivity:
-        """How the connection is now; asks for one if there is none."""
+        """The connection state; connects if idle."""
         return self.channel.get_state(try_to_connect=True)
 
 
@@ -108,7 +108,7 @@ class _Masters:
         self._configured = self._addresses = list(addresses)
         self._tls = tls
         self._masters: list[_Master] = []
-        # Whether it was said that none can be reached.
+        # Whether the outage has been logged.
         self._away = False
         # Clients that start together do not begin with the same master.
         self._turn = itertools.count(random.randrange(len(addresses)))  # noqa: S311
@@ -127,7 +127,7 @@ class _Masters:
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT):
                 while True:
-                    # Read once: a change between two readings would be waited for in vain.
+                    # Read once, or we could wait for a change that happened between two reads.
                     states = [(m, m.state()) for m in self._masters]
                     if (found := self._next(states)) is not None:
                         return found
@@ -137,10 +137,10 @@ class _Masters:
             raise errors.unavailable(f"no API server can be reached ({', '.join(self._addresses)})") from None
 
     async def wait(self) -> _Master:
-        """A connected master, however long that takes.
+        """Wait indefinitely for a connected master.
 
-        Whoever waits is given one in the same moment: a node that was cut off must not know of its pods' deletion
-        seconds before it knows that services no longer lead to them.
+        All waiters wake together: a reconnecting node must not learn that its pods were deleted seconds before it
+        learns that they left their Services.
         """
         while True:
             try:
@@ -156,7 +156,7 @@ class _Masters:
             return found
 
     async def _renew(self) -> None:
-        """Begin connections anew that are none and whose certificate was exchanged: gRPC goes on with the old one."""
+        """Recreate disconnected channels after a certificate rotation; gRPC would keep using the old one."""
         now = stamp(self._tls)
         old = [m for m in self._masters if m.stamp != now and m.state() is not grpc.ChannelConnectivity.READY]
         with contextlib.suppress(StartupError):  # in the middle of an exchange: again after the next attempt
@@ -165,7 +165,7 @@ class _Masters:
                 await master.channel.close()
 
     async def learn(self, addresses: Sequence[str]) -> None:
-        """Go by these as well as by the configured ones; whoever is none of them and not connected is forgotten."""
+        """Use these in addition to the configured masters, and drop any others that are disconnected."""
         self._addresses = list(dict.fromkeys([*self._configured, *addresses]))
         if not self._masters:
             return  # made when they are needed
@@ -194,7 +194,7 @@ class _Masters:
 
 
 async def _any_change(states: _States) -> None:
-    """Wait until some connection is no longer as it was."""
+    """Wait until any connection changes state."""
     tasks = [asyncio.ensure_future(m.channel.wait_for_state_change(state)) for m, state in states]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -211,7 +211,7 @@ class GrpcClient(Client):
         self._masters = _Masters(addresses, tls)
 
     async def learn(self, addresses: Sequence[str]) -> None:
-        """Ask the API servers at these addresses too, instead of those that were learnt before."""
+        """Also use the API servers at these addresses, replacing those discovered earlier."""
         await self._masters.learn(addresses)
 
     async def close(self) -> None:
@@ -384,7 +384,7 @@ class GrpcClient(Client):
     # --- within
 
     async def _call(self, call: Callable[[_Master], Awaitable[T]], *, again: bool = False) -> T:
-        """Ask a master; with `again` ask further ones while that fails for reasons that are not the request's."""
+        """Call a master; with `again`, try others if the failure is not caused by the request."""
         attempts = len(self._masters) + 1 if again else 1
         while True:
             attempts -= 1

@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T", bound=Object)
 
-# Called with the object before and after; one of them is None when it appeared or went.
+# Called with the old and new object; one is None for a creation or deletion.
 Handler = Callable[[T | None, T | None], None]
 
 
@@ -58,7 +58,7 @@ class Informer(Generic[T]):
     # --- reading
 
     def get(self, key: Key) -> T | None:
-        """The object of that key."""
+        """The object with this key, or None."""
         return self._objects.get(key)
 
     def all(self) -> Collection[T]:
@@ -91,22 +91,22 @@ class Informer(Generic[T]):
     # --- setting up
 
     def on_change(self, handler: Handler[T]) -> Callable[[], None]:
-        """Call `handler(old, new)` for every change, in order, on the loop; also for objects that are known already.
+        """Call `handler(old, new)` on the loop for each existing object and then for every change, in order.
 
-        Returns what ends it.
+        Returns a function that unsubscribes.
         """
         self._handlers = [*self._handlers, handler]
         for current in list(self._objects.values()):
             handler(None, current)
 
         def end() -> None:
-            # A new list: a handler may end itself while the handlers are being called.
+            # Copy the list: a handler may unsubscribe during dispatch.
             self._handlers = [h for h in self._handlers if h is not handler]
 
         return end
 
     def index(self, name: str, values: Callable[[T], Iterable[str]]) -> None:
-        """Keep an index of the objects by the strings that `values` gives for each. Does nothing when it is kept."""
+        """Index the objects by the strings that `values` returns. Does nothing if the index exists."""
         if name in self._indexers:
             return
         self._indexers[name] = values
@@ -210,27 +210,27 @@ class Informers:
         self._running: dict[Any, asyncio.Task[None]] = {}
 
     def of(self, kind: Kind[T]) -> Informer[T]:
-        """The shared informer of a kind; asking for it makes it run, as soon as or because `run` does."""
+        """The shared informer for a kind. It starts with `run`, or immediately if that is running."""
         if kind not in self._informers:
             self._informers[kind] = Informer(self._client, kind)
             self._start(self._informers[kind])
         return self._informers[kind]
 
     def drop(self, kind: Kind[Any]) -> None:
-        """End the informer of a kind that is served no more."""
+        """Stop the informer of a kind that is no longer served."""
         self._informers.pop(kind, None)
         task = self._running.pop(kind, None)
         if task is not None:
             task.cancel()
 
     async def run(self) -> None:
-        """Run every informer that was or will be asked for, until cancelled."""
+        """Run all current and future informers until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             try:
                 for informer in self._informers.values():
                     self._start(informer)
-                # Wait for ever: a task group without a task would end, and could take no later ones.
+                # Wait forever: an empty task group would exit and accept no more tasks.
                 await asyncio.get_running_loop().create_future()
             finally:
                 self._tasks = None

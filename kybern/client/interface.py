@@ -1,8 +1,8 @@
-"""What a client of the API can do, whatever is behind it.
+"""The API client interface.
 
 Implementations: `kybern.client.grpc` (the API servers, over gRPC), `kybern.client.fake` (in memory, for tests), and the
-API server's own, which calls its handlers without a network between. Objects are JSON documents as bytes; `Kind` pairs
-a resource with the typed view that reads them.
+API server's own, which calls its handlers directly. Objects are JSON documents as bytes; `Kind` pairs a resource with
+the typed view that reads them.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Past:
     # Seconds since the epoch, by that master's clock.
     seen: float
     gone: bool = False
-    # When the request for it came, if that master has answered it.
+    # When the request arrived, if that master handled it.
     asked: float | None = None
 
 
@@ -57,7 +57,7 @@ class ListResult:
 
 
 class PatchType(StrEnum):
-    """How a patch is read; the values are the media types of the REST API."""
+    """Patch formats; the values are the media types of the REST API."""
 
     MERGE = "application/merge-patch+json"
     JSON = "application/json-patch+json"
@@ -75,7 +75,7 @@ class Propagation(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """A reign: the Lease, and the revision at which its present holder became the holder (see objects.proto)."""
+    """A fencing token: the Lease and the revision at which its holder acquired it (see objects.proto)."""
 
     namespace: str
     name: str
@@ -98,11 +98,11 @@ class Client(Protocol):
     """Reads and writes objects. Every method raises `kybern.api.errors.StatusError` when the API refuses or fails."""
 
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:
-        """The object as of now."""
+        """Get the current object."""
         ...
 
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
-        """The objects that match both selectors, as of now; in every namespace when none is given."""
+        """List the objects that match both selectors; in all namespaces if none is given."""
         ...
 
     def watch(

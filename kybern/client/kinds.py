@@ -1,4 +1,4 @@
-"""Pairs of a resource and the typed view that reads it: what informers and controllers are written in terms of."""
+"""Pairs each resource with its typed view, for informers and controllers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a kubeconfig says of where the API is and who asks it."""
+"""Reads the server address and credentials from a kubeconfig."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class KubeconfigError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """One context: where the API is, and what to show it. Certificates are PEM."""
+    """One context: the server address and credentials. Certificates are PEM."""
 
     server: str
     namespace: str = "default"
@@ -42,7 +42,7 @@ def default_files(fallback: Path | None = None) -> list[Path]:
 
 
 def read_access(files: Sequence[Path], context: str = "") -> Access:
-    """The context of that name, or the current one; of several files the first that has something counts.
+    """Read the named or current context. With several files, the first to define an entry wins.
 
     Raises:
         KubeconfigError: no file can be read, or a field is missing or wrong.
@@ -99,7 +99,7 @@ def _named(found: _Files, plural: str, singular: str, name: str) -> tuple[Path, 
 
 
 def _bytes(file: Path, entry: Mapping[str, Any], field: str) -> bytes:
-    """A field that is in the file (`FIELD-data`, in base64) or names another one, relative to it."""
+    """Read a field given inline (`FIELD-data`, base64) or as a path relative to the kubeconfig."""
     if data := entry.get(f"{field}-data"):
         try:
             return base64.b64decode(str(data), validate=False)

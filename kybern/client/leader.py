@@ -1,9 +1,9 @@
-"""Leadership through a Lease: at most one process acts, and it stops before another can begin.
+"""Leader election with a Lease: at most one process acts, and it stops before another can start.
 
-The holder renews well before its lease ends. It counts from the moment before it sent the renewal, on a clock that goes
-on while the process is stopped, and gives up `margin` before anyone else may take over. Others count from the moment
-that they saw the Lease change, on their own clock: nobody compares wall clocks of two hosts. Beyond that, every write
-of a leader carries the `Fence` of its reign, which the store's transaction checks.
+The holder renews well before expiry. It measures from just before it sent the renewal, on a clock that keeps running
+while the process is stopped, and steps down `margin` before anyone can take over. Candidates measure from when they saw
+the Lease change, so wall clocks are never compared. In addition, every write carries the leader's `Fence`, which the
+store's transaction checks.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ log = logging.getLogger(__name__)
 
 @dataclass
 class Leadership:
-    """One reign. `fence` is for every write that is made during it."""
+    """One leadership term. Every write during it must carry `fence`."""
 
     _fence: Fence
     _clock: Clock
     _until: float
 
     def fence(self) -> Fence:
-        """The reign's fence.
+        """The fence for this term.
 
         Raises:
             LeadershipLost: when the lease may have passed to another by now.
@@ -67,12 +67,12 @@ class LeaderElector:
         self._clock = clock
         self._duration = duration
         self._renew = renew if renew is not None else duration / 5
-        # Between giving up and another's start: a fifth of the lease covers what is under way and clock drift.
+        # Gap between stepping down and a takeover: covers in-flight requests and clock drift.
         self._margin = duration / 5
         self._seen: tuple[str, float] = ("", 0.0)
 
     async def run(self, lead: Callable[[Leadership], Awaitable[None]]) -> None:
-        """Campaign for ever; run `lead` during each reign and cancel it when the reign ends."""
+        """Campaign forever; run `lead` while leading and cancel it when leadership is lost."""
         while True:
             leadership = await self._campaign()
             log.info("%s leads %s", self._identity, self._lease)
@@ -101,7 +101,7 @@ class LeaderElector:
         held = lease.spec.holder_identity not in ("", self._identity)
         if held and before < self._seen[1] + (lease.spec.lease_duration_seconds or self._duration):
             return None
-        # A reign of ours that we do not remember is another reign: pass through "nobody" so that it gets a new fence.
+        # We hold the Lease from an earlier term: clear the holder first to get a new fence.
         if lease.spec.holder_identity == self._identity:
             document = await self._write(lease.metadata.resource_version, "", lease.spec.lease_transitions)
             version = decode(document, Lease).metadata.resource_version
@@ -127,7 +127,7 @@ class LeaderElector:
             await asyncio.gather(work, keeper, return_exceptions=True)
 
     async def _keep(self, leadership: Leadership) -> None:
-        """Renew until that fails for so long that the reign must end."""
+        """Keep renewing; return when renewals have failed for too long."""
         while True:
             await asyncio.sleep(min(self._renew, max(leadership.remaining, 0.0)))
             if leadership.remaining <= 0:
@@ -158,7 +158,7 @@ class LeaderElector:
         return True
 
     async def _release(self) -> None:
-        """Give the lease back, so that another need not wait for its end; losing this race does no harm."""
+        """Release the lease so that a successor need not wait for it to expire. Best effort."""
         with contextlib.suppress(StatusError, TimeoutError):
             async with asyncio.timeout(1.0):
                 await self._write(self._version, "", self._transitions)

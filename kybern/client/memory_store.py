@@ -49,7 +49,7 @@ class MemoryStore(StoreClient):
     # --- for tests
 
     def set_down(self, down: bool) -> None:
-        """Answer nothing (StoreUnavailable), as a store without a quorum does; open watches end."""
+        """Simulate lost quorum: calls raise StoreUnavailable and open watches end."""
         self._down = down
         self._wake()
 

@@ -1,4 +1,4 @@
-"""Objects over the REST API, for commands that act as their user does.
+"""A REST client for commands that act with the user's credentials.
 
 Daemons speak gRPC (`kybern.client.grpc`), which can watch too.
 """
@@ -74,7 +74,7 @@ class _Page(msgspec.Struct):
 
 
 def path(resource: Resource, namespace: str = "", name: str = "") -> str:
-    """Where the API has a resource, or one object of it."""
+    """The URL path of a resource or of one object."""
     root = f"/apis/{resource.group}/{resource.version}" if resource.group else f"/api/{resource.version}"
     within = f"/namespaces/{namespace}" if resource.namespaced and namespace else ""
     return f"{root}{within}/{resource.plural}{f'/{name}' if name else ''}"

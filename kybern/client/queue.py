@@ -1,6 +1,6 @@
 """A queue of keys to work on: serial per key, parallel across keys, with delays and back-off.
 
-A key that is added while it waits is there once; one that is added while it is worked on comes again afterwards.
+Queued keys are deduplicated; a key added while being processed is requeued afterwards.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ K = TypeVar("K", bound=Hashable)
 
 
 class WorkQueue(Generic[K]):
-    """Not a task of its own: delays are timers of the loop, and `get` waits."""
+    """A work queue with no background task: delays are loop timers, and `get` waits."""
 
     def __init__(self, *, base: float = 0.05, cap: float = 60.0, rng: random.Random | None = None) -> None:
         self._base = base
@@ -32,7 +32,7 @@ class WorkQueue(Generic[K]):
         self._available = asyncio.Event()
 
     def add(self, key: K) -> None:
-        """Work on the key as soon as possible."""
+        """Queue the key."""
         self._cancel_timer(key)
         if key in self._working:
             self._again.add(key)
@@ -42,7 +42,7 @@ class WorkQueue(Generic[K]):
             self._available.set()
 
     def add_after(self, key: K, seconds: float) -> None:
-        """Work on the key in a while; sooner when it is added meanwhile, or was already due sooner."""
+        """Queue the key after a delay. If it is added several times, the earliest time wins."""
         loop = asyncio.get_running_loop()
         due = loop.time() + seconds
         timer = self._timers.get(key)
@@ -55,14 +55,14 @@ class WorkQueue(Generic[K]):
         self._timers[key] = loop.call_at(due, self._fire, key)
 
     def retry(self, key: K) -> float:
-        """Work on the key again after its back-off; returns the seconds until then."""
+        """Requeue the key with backoff; returns the delay in seconds."""
         backoff = self._backoffs.setdefault(key, Backoff(base=self._base, cap=self._cap, rng=self._rng))
         wait = backoff.next()
         self.add_after(key, wait)
         return wait
 
     def forget(self, key: K) -> None:
-        """The key's work succeeded: its next failure starts from the shortest back-off."""
+        """Reset the key's backoff after a success."""
         self._backoffs.pop(key, None)
 
     async def get(self) -> K:
@@ -76,7 +76,7 @@ class WorkQueue(Generic[K]):
         return key
 
     def done(self, key: K) -> None:
-        """The work on the key has ended, one way or the other."""
+        """Mark the key as processed, successfully or not."""
         self._working.discard(key)
         if key in self._again:
             self._again.discard(key)

@@ -1,6 +1,6 @@
-"""Requests to the API over HTTPS with what a kubeconfig says.
+"""HTTPS requests to the API, configured by a kubeconfig.
 
-For commands that ask as their user does, from any machine that kubectl works on. Daemons speak gRPC (`grpc`).
+For commands that act as the user, from any machine where kubectl works. Daemons use gRPC (`grpc`).
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _SECONDS = 60.0
 
 
 def context_of(access: Access) -> ssl.SSLContext:
-    """TLS as the kubeconfig wants it.
+    """Build the TLS context for a kubeconfig.
 
     Raises:
-        KubeconfigError: the certificates are none, or do not fit each other.
+        KubeconfigError: the certificates are invalid or do not match.
     """
     try:
         context = ssl.create_default_context(cadata=access.authority.decode() or None)
@@ -44,7 +44,7 @@ def context_of(access: Access) -> ssl.SSLContext:
 
 @contextlib.contextmanager
 def _file(data: bytes) -> Iterator[str]:
-    """A name for data that never reaches a disk: `ssl` reads keys from files alone."""
+    """A path to in-memory data, because `ssl` only reads keys from files."""
     with memory_file("kybern") as file:
         file.write(data)
         file.flush()
@@ -52,7 +52,7 @@ def _file(data: bytes) -> Iterator[str]:
 
 
 class Api:
-    """Asks one API server; one connection a question, or one for all within `async with`."""
+    """A client for one API server. Each request opens a connection, unless made within `async with`."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
@@ -69,7 +69,7 @@ class Api:
             self._session = None
 
     async def get(self, path: str, query: Mapping[str, str], seconds: float = _SECONDS) -> Any:
-        """A document.
+        """GET a document.
 
         Raises:
             StatusError: the API refuses, or cannot be reached (503).
@@ -85,7 +85,7 @@ class Api:
         media_type: str = "application/json",
         seconds: float = _SECONDS,
     ) -> bytes:
-        """The body of an answer, which is JSON.
+        """Send a request and return the JSON response body.
 
         Raises:
             StatusError: the API refuses, or cannot be reached (503).

@@ -1,4 +1,4 @@
-"""What the control plane needs of its key-value store: a narrow view of etcd v3.
+"""The control plane's interface to its key-value store: a subset of etcd v3.
 
 Implementations: `kybern.client.etcd` (kybern-store or a real etcd, over gRPC) and `kybern.client.memory_store` (in
 memory, for tests and simulations). Keys and values are bytes; revisions are the store's.
@@ -44,7 +44,7 @@ class Compare(Frozen):
 
 
 class Put(Frozen):
-    """Set a key; the key is deleted when `lease` (0: none) ends."""
+    """Set a key; the key is deleted when `lease` (0: none) expires."""
 
     key: bytes
     value: bytes
@@ -68,7 +68,7 @@ Operation = Put | Delete | Get
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """What a transaction did. `revision` is the store's after it: that of the writes, when any were made.
+    """A transaction's result. `revision` is the store's revision after it, and that of any writes.
 
     `reads` has an entry for every Get of the branch that was taken, in order; None for an absent key.
     """
@@ -80,7 +80,7 @@ class TxnResult:
 
 @dataclass(frozen=True, slots=True)
 class RangeResult:
-    """Keys in order, as of `revision`. `more` tells that `limit` cut the answer; `count` is how many there are."""
+    """Sorted keys as of `revision`. `more` is set if `limit` truncated them; `count` is the total."""
 
     items: Sequence[KeyValue]
     revision: int
@@ -103,14 +103,14 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class WatchBatch:
-    """Changes in the store's order; all changes up to `revision` have been seen with it. Empty: progress alone."""
+    """Changes in order, complete up to `revision`. An empty batch is a progress notification."""
 
     changes: Sequence[Change]
     revision: int
 
 
 class Compacted(Exception):  # noqa: N818 - etcd's word
-    """The revision that was asked for is no longer kept."""
+    """The requested revision has been compacted."""
 
     def __init__(self, compact_revision: int) -> None:
         super().__init__(f"required revision has been compacted up to {compact_revision}")
@@ -122,18 +122,18 @@ class StoreUnavailable(Exception):  # noqa: N818
 
 
 class StoreRefused(Exception):  # noqa: N818
-    """The store answered that it will not do this: a lease that has ended, a request that breaks a rule or a limit."""
+    """The store rejected the request: its lease has expired, or it breaks a rule or limit."""
 
 
 class StoreClient(Protocol):
     """All methods raise `StoreUnavailable` when the store cannot answer, and `StoreRefused` when it will not."""
 
     async def revision(self) -> int:
-        """The store's revision, linearizable; callers that wait at the same time share one question."""
+        """The store's revision (linearizable). Concurrent callers share one request."""
         ...
 
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
-        """The keys from `start` up to but without `end` (None: that key alone), linearizable when `revision` is 0.
+        """Read the keys in [start, end), or only `start` if `end` is None. Linearizable if `revision` is 0.
 
         Raises:
             Compacted: when `revision` is no longer kept.
@@ -163,11 +163,11 @@ class StoreClient(Protocol):
         ...
 
     async def lease_keep_alive(self, lease: int) -> bool:
-        """Renew a lease; False when it has ended."""
+        """Renew a lease; False if it has expired."""
         ...
 
     async def lease_revoke(self, lease: int) -> None:
-        """End a lease and delete its keys; nothing happens when it has ended already."""
+        """Revoke a lease and delete its keys. Does nothing if it is already gone."""
         ...
 
     async def close(self) -> None:

@@ -1,13 +1,13 @@
-"""Compose files as manifests of Kubernetes. Pure but for reading the files that a project names.
+"""Converts Compose files to Kubernetes manifests. Pure, except for reading the project's files.
 
 | module | what |
 |---|---|
 | `text.py`, `variables.py` | YAML as Compose reads it; `.env` files and `${VARIABLES}` |
-| `spelling.py`, `merging.py` | the short forms made long; several files made one |
-| `project.py` | a project out of its files: `include`, `extends`, profiles |
-| `fields.py`, `notes.py` | fields read with their types; what is said of those that are not taken over |
-| `naming.py` | names and labels of what is made |
+| `spelling.py`, `merging.py` | expanding short syntax; merging files |
+| `project.py` | loading a project: `include`, `extends`, profiles |
+| `fields.py`, `notes.py` | typed field access; notes on unconverted fields |
+| `naming.py` | names and labels of generated objects |
 | `containers.py`, `storage.py`, `placement.py`, `workloads.py` | a service's pods, and what runs them |
-| `networks.py` | the names that services answer under, and their published ports |
-| `converting.py` | all of a project |
+| `networks.py` | service names and published ports |
+| `converting.py` | the whole conversion |
 """

@@ -1,4 +1,4 @@
-"""A service's container: what it runs, as whom, with which variables, limits and health check."""
+"""Converts a service's container: command, user, environment, limits and health check."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kybern.compose.pods import Pod
 from kybern.compose.text import Document
 from kybern.compose.variables import env_file
 
-# Variables whose values are nobody's business but the program's; NAME_FILE names a file, which is none.
+# Variables that hold secrets. NAME_FILE is only a path, so it is excluded.
 _SECRET = re.compile(
     r"(PASS(WORD|WD|PHRASE)?|SECRET|TOKEN|CREDENTIALS?|(API|ACCESS|PRIVATE|SECRET)_?KEY)(?!.*_FILE$)", re.I
 )
@@ -28,7 +28,7 @@ _DEFAULT_PERIOD = 100_000.0
 
 
 def read(pod: Pod) -> None:
-    """Read the fields that concern the container, and those of its security that concern the whole pod."""
+    """Read the container's fields and the pod-level security settings."""
     fields, container = pod.fields, pod.container
     for key, field in (("entrypoint", "command"), ("command", "args")):
         words = _words(fields, key)
@@ -65,7 +65,7 @@ def _words(fields: Fields, key: str) -> list[str] | None:
 
 
 def _literal(text: str) -> str:
-    """A text that the API leaves as it is, although it fills in `$(NAME)` and reads `$$` as `$`."""
+    """Escape text against Kubernetes' expansion of `$(NAME)` and `$$`."""
     return text.replace("$", "$$") if "$$" in text or "$(" in text else text
 
 
@@ -153,7 +153,7 @@ def _user(pod: Pod) -> None:
     context: Document = {}
     if name.isdecimal():
         context["runAsUser"] = int(name)
-        # As Docker gives a new volume to the user whom the image names.
+        # Docker makes the image's user the owner of a new volume.
         pod.spec.setdefault("securityContext", {})["fsGroup"] = int(group) if group.isdecimal() else int(name)
     if group.isdecimal():
         context["runAsGroup"] = int(group)
@@ -186,10 +186,10 @@ def _resources(pod: Pod) -> None:
                 text = "name the device plugin's resource in the manifest, such as nvidia.com/gpu: 1"
                 pod.note(f"deploy.resources.{key}.{name}", text)
         pod.building.notes.leftovers(pod.service, part, {}, f"deploy.resources.{key}.")
-    # The rest of it is read by who places the pod.
+    # The placement code reads the rest.
     fields.put("deploy", deploy.left())
     if limits:
-        # The API would reserve all of a limit; in Compose a limit reserves nothing.
+        # Kubernetes defaults requests to limits; in Compose a limit reserves nothing.
         requests = {**dict.fromkeys(limits, "0"), **requests}
     found = {"limits": limits, "requests": requests}
     if limits or requests:
@@ -204,7 +204,7 @@ def _amounts(target: dict[str, str], cpus: float | None, memory: int | None) -> 
 
 
 def _health(pod: Pod) -> None:
-    """The health check says when a pod is ready. Nothing is restarted for it, as with `docker compose`."""
+    """Convert the health check to a readiness probe. As in `docker compose`, failures cause no restart."""
     check = pod.fields.section("healthcheck")
     test = check.take("test")
     times = {key: check.duration(key) for key in ("interval", "timeout", "start_period", "start_interval")}
@@ -229,7 +229,7 @@ def _health(pod: Pod) -> None:
 
 
 def surroundings(pod: Pod) -> None:
-    """Read what Compose says of a container and the API of its pod: names, DNS, namespaces, how it ends."""
+    """Read container settings that are pod-level in Kubernetes: names, DNS, namespaces and termination."""
     fields, spec = pod.fields, pod.spec
     _hosts(pod)
     if (driver := fields.section("logging").text("driver") or "local") not in ("local", "json-file", "journald"):
@@ -256,7 +256,7 @@ def surroundings(pod: Pod) -> None:
 
 
 def _hosts(pod: Pod) -> None:
-    """The pod's own name, and how it finds others."""
+    """Read the hostname and name resolution settings."""
     fields, spec = pod.fields, pod.spec
     if host := fields.text("hostname"):
         first = host.partition(".")[0].lower()

@@ -9,9 +9,9 @@ from kybern.compose.text import Document
 
 
 def content_object(kind: str, name: str, files: Mapping[str, bytes]) -> Document:
-    """A ConfigMap, whose texts stay readable, or a Secret.
+    """Build a ConfigMap, keeping text readable, or a Secret.
 
-    A Secret's `stringData` would be a change each time that it is applied: the API keeps it as `data`.
+    Avoids `stringData`: the API stores it as `data`, so every apply would count as a change.
     """
     texts: dict[str, str] = {}
     others: dict[str, str] = {}

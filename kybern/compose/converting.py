@@ -1,4 +1,4 @@
-"""All of a project as manifests, and what is to be said of it."""
+"""Converts a whole project to manifests and notes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully
 
 @dataclass(frozen=True)
 class Workload:
-    """What runs a service, and which services it waits for: their names (as manifests have them) and conditions."""
+    """A service's workload and its dependencies (manifest names and conditions)."""
 
     document: Document
     after: Mapping[str, str]
@@ -27,7 +27,7 @@ class Workload:
 
 @dataclass(frozen=True)
 class Converted:
-    """A project as manifests. `workloads` come in the order in which they start."""
+    """A project as manifests. `workloads` are in start order."""
 
     project: str
     namespace: str
@@ -36,12 +36,12 @@ class Converted:
     notes: Sequence[Note]
 
     def manifests(self) -> list[Document]:
-        """All of it, in an order in which it can be applied."""
+        """All manifests, in the order to apply them."""
         return [*self.shared, *(w.document for w in self.workloads)]
 
 
 def convert(project: Project, settings: Settings | None = None, namespace: str = "") -> Converted:
-    """The manifests of a project; they go into a namespace of its name, or into one that is there.
+    """Convert a project, targeting a namespace named after it or an existing one.
 
     Raises:
         ComposeError: naming the field that breaks a rule.
@@ -75,7 +75,7 @@ def convert(project: Project, settings: Settings | None = None, namespace: str =
 
 
 def _say_of_all(building: Building) -> None:
-    """What concerns no single service."""
+    """Add project-wide notes."""
     project = building.project
     for name, profiles in project.inactive.items():
         building.notes.add(name, "profiles", f"left out: it runs with --profile {' or --profile '.join(profiles)}")
@@ -91,7 +91,7 @@ def _say_of_all(building: Building) -> None:
 
 
 def _dependencies(building: Building, name: str) -> dict[str, str]:
-    """The services that one waits for, with the conditions."""
+    """A service's dependencies and their conditions."""
     result: dict[str, str] = {}
     services = building.project.services
     fields = Fields({"depends_on": services[name].get("depends_on")}, f"services.{name}")
@@ -132,7 +132,7 @@ def _has_image(pod: Pod) -> bool:
 
 
 def _read(pod: Pod) -> networks.Network:
-    """Read all that concerns the pod itself."""
+    """Read all fields that affect the pod."""
     pod.fields.take("depends_on")
     containers.read(pod)
     containers.surroundings(pod)
@@ -141,7 +141,7 @@ def _read(pod: Pod) -> networks.Network:
 
 
 def _own(document: Document, project: str, namespace: str) -> None:
-    """Say whose an object is, and where it belongs."""
+    """Set an object's project labels and namespace."""
     metadata = document["metadata"]
     metadata["namespace"] = namespace
     metadata["labels"] = {naming.PROJECT: project, **metadata.get("labels", {})}

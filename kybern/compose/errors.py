@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class ComposeError(Exception):
-    """A file that cannot be taken over as it is. The text names the field and the rule; `hint` says what to do."""
+    """A file cannot be converted. The message names the field and rule; `hint` suggests a fix."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)

@@ -1,4 +1,4 @@
-"""Fields of a Compose file, read with their types. What nobody has read is known afterwards, and so never lost."""
+"""Typed access to Compose fields. Unread fields are tracked, so none is silently dropped."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(us|ms|s|m|h|d)")
 
 
 class Fields:
-    """A mapping of a file. Variables make every value a text, so numbers and truths are taken as texts too."""
+    """A mapping in a file. Interpolation yields strings, so numbers and booleans may be strings too."""
 
     def __init__(self, values: object, path: str) -> None:
         if values is not None and not isinstance(values, Mapping):
@@ -28,15 +28,15 @@ class Fields:
         return self._left.get(key) is not None
 
     def take(self, key: str) -> Any:
-        """A value as it is; None when it is absent."""
+        """Consume a raw value; None if it is absent."""
         return self._left.pop(key, None)
 
     def put(self, key: str, value: Any) -> None:
-        """Give a value back, for somebody else to read."""
+        """Put a value back for another reader."""
         self._left[key] = value
 
     def left(self) -> dict[str, Any]:
-        """What nobody has taken."""
+        """The unread fields."""
         return {k: v for k, v in self._left.items() if v is not None and not k.startswith("x-")}
 
     def wrong(self, key: str, value: object, rule: str) -> ComposeError:
@@ -44,7 +44,7 @@ class Fields:
         return ComposeError(f"{self.path}.{key} must be {rule}, not {said(value)}")
 
     def text(self, key: str) -> str | None:
-        """A text; numbers are texts as they were written, as far as YAML tells."""
+        """A string; numbers keep their written form as far as YAML allows."""
         value = self.take(key)
         if value is None or isinstance(value, str):
             return value
@@ -66,7 +66,7 @@ class Fields:
         raise self.wrong(key, value, "true or false")
 
     def number(self, key: str) -> float | None:
-        """A number that is not negative."""
+        """A non-negative number."""
         value = self.take(key)
         if value is None or value == "":
             return None
@@ -79,7 +79,7 @@ class Fields:
         return number
 
     def whole(self, key: str) -> int | None:
-        """A whole number that is not negative."""
+        """A non-negative integer."""
         value = self._left.get(key)
         number = self.number(key)
         if number is not None and number != int(number):
@@ -87,7 +87,7 @@ class Fields:
         return None if number is None else int(number)
 
     def texts(self, key: str) -> list[str]:
-        """A list of texts; a single text is a list of one."""
+        """A list of strings; a single string counts as a list of one."""
         value = self.take(key)
         if value is None:
             return []
@@ -97,7 +97,7 @@ class Fields:
         return [str(i) for i in items]
 
     def pairs(self, key: str) -> dict[str, str | None]:
-        """Names with texts, such as an environment; None for a name without a value."""
+        """A string mapping, such as an environment; None for a name without a value."""
         value = self.take(key)
         if value is None:
             return {}
@@ -107,7 +107,7 @@ class Fields:
                 for k, v in value.items()}  # fmt: skip
 
     def section(self, key: str) -> Fields:
-        """A mapping below this one; an empty one when it is absent."""
+        """A nested mapping; empty if it is absent."""
         return Fields(self.take(key), f"{self.path}.{key}")
 
     def sections(self, key: str) -> list[Fields]:
@@ -125,7 +125,7 @@ class Fields:
         return {name: Fields(item, f"{self.path}.{key}.{name}") for name, item in (value or {}).items()}
 
     def size(self, key: str) -> int | None:
-        """Bytes, out of `512m`, `1.5G` or a number."""
+        """Bytes, from `512m`, `1.5G` or a number."""
         value = self.take(key)
         if value is None or value == "":
             return None
@@ -135,7 +135,7 @@ class Fields:
         return int(float(match[1]) * _UNITS[match[2]])
 
     def duration(self, key: str) -> float | None:
-        """Seconds, out of `1m30s` or `500ms`."""
+        """Seconds, from `1m30s` or `500ms`."""
         value = self.take(key)
         if value is None or value == "":
             return None
@@ -148,7 +148,7 @@ class Fields:
 
 
 def quantity(size: int) -> str:
-    """Bytes as the API writes them, in the largest unit that holds them whole."""
+    """Format bytes as a quantity, in the largest unit that divides evenly."""
     for unit, power in (("Gi", 30), ("Mi", 20), ("Ki", 10)):
         if size and size % (1 << power) == 0:
             return f"{size >> power}{unit}"
@@ -156,7 +156,7 @@ def quantity(size: int) -> str:
 
 
 def said(value: object) -> str:
-    """A value in an error; mappings and lists by their kind alone, since they may be long."""
+    """Describe a value for an error; mappings and lists only by type, since they may be long."""
     if isinstance(value, Mapping):
         return "a mapping"
     return "a list" if isinstance(value, list) else repr(value)[:80]

@@ -1,4 +1,4 @@
-"""Makes one document of several, the later ones on top, as `docker compose -f A -f B` does."""
+"""Merges documents, later ones taking precedence, like `docker compose -f A -f B`."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from typing import Any
 
 from kybern.compose.text import Document, Override
 
-# Lists that say one thing: a later one replaces an earlier one.
+# Lists that form a single value: replaced, not concatenated.
 _WHOLE = frozenset({"command", "entrypoint", "test"})
 
 
 def merged(below: Any, above: Any, key: str = "") -> Any:
-    """Two values of one field: mappings are merged, lists are put together, everything else is the later one's.
+    """Merge two values: mappings recursively, lists by concatenation; otherwise the later one wins.
 
-    Marks stay: what replaces everything below it also replaces what comes below later. `plain` takes them away.
+    Override markers are kept, since they also apply to bases merged in later. `plain` removes them.
     """
     if isinstance(above, Override) or below is None:
         return above
@@ -32,7 +32,7 @@ def merged(below: Any, above: Any, key: str = "") -> Any:
 
 
 def plain(value: Any) -> Any:
-    """A value without marks; what was reset is gone."""
+    """Strip override markers and drop values that were reset."""
     if isinstance(value, Override):
         return plain(value.value)
     if isinstance(value, dict):

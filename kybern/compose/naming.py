@@ -1,4 +1,4 @@
-"""Names and labels of what a project becomes."""
+"""Names and labels of the generated objects."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ PROJECT = "compose.kybern.io/project"
 SERVICE = "compose.kybern.io/service"
 NETWORK = "network.compose.kybern.io/"
 ALIAS = "alias.compose.kybern.io/"
-# Which contents of files and variables a pod was made with: it is replaced when they change.
+# Digest of the files and variables a pod uses, so that it is replaced when they change.
 CONTENTS = "compose.kybern.io/contents"
 
-# Room for what is added to the names of pods and published Services.
+# Leaves room for the suffixes of pods and published Services.
 _LONGEST = 50
 
 
 def label(name: str, longest: int = _LONGEST) -> str:
-    """The DNS label that is nearest to a name; a longer one ends with a digest, so that two stay two."""
+    """Convert a name to a DNS label. Long names end in a digest to keep them distinct."""
     text = re.sub(r"[^a-z0-9-]+", "-", name.lower()).strip("-") or "x"
     if not text[0].isalpha():
         text = f"x-{text}"
@@ -33,7 +33,7 @@ def labels_of(names: Iterable[str], what: str) -> dict[str, str]:
     """The DNS labels of several names.
 
     Raises:
-        ComposeError: when two become one.
+        ComposeError: when two collide.
     """
     result: dict[str, str] = {}
     owners: dict[str, str] = {}

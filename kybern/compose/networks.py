@@ -1,7 +1,7 @@
-"""The names that services answer under, their published ports, and who reaches whom.
+"""Service names, published ports and network isolation.
 
-A service's own name is a headless Service, as names are in Compose: it leads to the containers themselves, to every
-port of theirs, healthy or not. Published ports are a Service of their own, with an address of the cluster's hosts.
+Each service name becomes a headless Service. As in Compose, it resolves to the containers, on every port, healthy or
+not. Published ports get a separate Service on the hosts' addresses.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ _DEFAULT = "default"
 
 @dataclass
 class Network:
-    """What one service's fields say of the network."""
+    """A service's network settings."""
 
     # Ports of the container: number and protocol.
     ports: dict[tuple[int, str], None] = field(default_factory=dict)
-    # Published ones with the port outside; None for any.
+    # Published ports with their external port; None for any.
     published: list[tuple[int, str, int | None]] = field(default_factory=list)
     aliases: list[str] = field(default_factory=list)
     networks: list[str] = field(default_factory=list)
@@ -88,7 +88,7 @@ def _port(pod: Pod, port: Fields, network: Network, *, host_network: bool) -> No
 
 
 def _names(pod: Pod, network: Network) -> None:
-    """The service's further names, and the networks that it is in."""
+    """Read the service's aliases and networks."""
     if name := pod.fields.text("container_name"):
         network.aliases.append(name)
     declared = pod.building.project.networks
@@ -138,7 +138,7 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, Pod]) -> Iterab
             owners.setdefault(label, []).append(service)
     for name, owning in sorted(owners.items()):
         if len(owning) > 1:
-            # Several services share a name: pods say by a label that it is theirs.
+            # Several services share this name, so select their pods by a label.
             for service in owning:
                 pods[service].labels[f"{naming.ALIAS}{name}"] = "true"
         selector = {f"{naming.ALIAS}{name}": "true"} if len(owning) > 1 else {naming.SERVICE: pods[owning[0]].label}
@@ -168,7 +168,7 @@ def _service(name: str, selector: Mapping[str, str], spec: Document) -> Document
 
 
 def policies(networks: Mapping[str, Network], pods: Mapping[str, Pod]) -> Iterable[Document]:
-    """Keep services apart that share no network; nothing when all are in the same ones."""
+    """Isolate services that share no network. Empty if all are on the same networks."""
     if len({frozenset(n.networks) for n in networks.values()}) < 2:
         return
     for name in sorted({name for network in networks.values() for name in network.networks}):

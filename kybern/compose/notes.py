@@ -1,4 +1,4 @@
-"""What is said of a project's fields that could not be taken over, in plain words and with a way out."""
+"""Notes for the user about fields that could not be converted, with workarounds."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kybern.compose.project import meant
 
 
 class Note(msgspec.Struct, frozen=True):
-    """One thing that is otherwise than in the file. `service` is empty for what concerns all."""
+    """One difference from the Compose file. `service` is empty for project-wide notes."""
 
     service: str
     field: str
@@ -22,18 +22,18 @@ class Note(msgspec.Struct, frozen=True):
 
 @dataclass
 class Notes:
-    """Gathers notes; the same is not said twice."""
+    """Collects notes, without duplicates."""
 
     said: list[Note] = field(default_factory=list)
 
     def add(self, service: str, name: str, text: str) -> None:
-        """Say something of a field."""
+        """Add a note about a field."""
         note = Note(service, name, text)
         if note not in self.said:
             self.said.append(note)
 
     def leftovers(self, service: str, fields: Fields, known: Mapping[str, str], prefix: str = "") -> None:
-        """Say of each field that nobody has read why that is so.
+        """Add a note explaining each unread field.
 
         Raises:
             ComposeError: when there is no such field in Compose files.
@@ -52,7 +52,7 @@ READ = (
 )  # fmt: skip
 
 _HOST = "pods have no say in this of their host"
-# Fields of a service that are known and have nothing to become; an empty text is for what needs no word.
+# Known service fields with no equivalent. An empty string means no note is needed.
 SERVICE: Mapping[str, str] = {
     "attach": "",
     "develop": "",

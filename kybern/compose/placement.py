@@ -1,4 +1,4 @@
-"""Swarm's `deploy:` as far as it says how many pods run where, and how they are replaced."""
+"""Converts the replica, placement and update settings in Swarm's `deploy:`."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def place(pod: Pod, deploy: Fields, selector: Mapping[str, str]) -> None:
 
 
 def _key(name: str) -> str | None:
-    """The label of nodes that Swarm's word for them stands for."""
+    """The node label for a Swarm constraint key."""
     for prefix in ("node.labels.", "engine.labels."):
         if name.startswith(prefix):
             return name.removeprefix(prefix)

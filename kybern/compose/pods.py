@@ -1,4 +1,4 @@
-"""What a pod is built up in while its service is read."""
+"""Mutable state for building a pod from a service."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from kybern.compose.notes import Notes
 from kybern.compose.project import Project
 from kybern.compose.text import Document
 
-# The largest object that the API takes, less what surrounds the contents.
+# The API's object size limit, minus overhead.
 MOST_CONTENT = 1_000_000
 
 
 @dataclass(frozen=True)
 class Settings:
-    """What the command line says of how a project is taken over."""
+    """Conversion options from the command line."""
 
-    # The node that has the folders of the host; they are left out without one.
+    # The node with the host folders; without one they are skipped.
     folders_on: str = ""
     volume_size: str = "10Gi"
 
@@ -46,7 +46,7 @@ class Building:
 
 @dataclass
 class Pod:
-    """A service's pod. Readers add to it what their fields say."""
+    """A service's pod, filled in as its fields are read."""
 
     building: Building
     service: str
@@ -55,11 +55,11 @@ class Pod:
     spec: Document = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
     annotations: dict[str, str] = field(default_factory=dict)
-    # Whether it writes to a volume that outlives it: then there is one of it at a time.
+    # Whether it writes to a persistent volume, so that old and new pods must not overlap.
     keeps: bool = False
     # Whether other services depend on it.
     awaited: bool = False
-    # What the object says that runs it, and the pod does not.
+    # Metadata for the workload object but not its pods.
     outer: dict[str, str] = field(default_factory=dict)
     _contents: list[bytes] = field(default_factory=list)
 
@@ -69,11 +69,11 @@ class Pod:
         return self.building.labels[self.service]
 
     def note(self, name: str, text: str) -> None:
-        """Say that a field is taken over otherwise, or not at all."""
+        """Note that a field is converted differently or not at all."""
         self.building.notes.add(self.service, name, text)
 
     def depend(self, *contents: object) -> None:
-        """The pod was made with these contents of files or variables: it is replaced when they change."""
+        """Record file or variable contents whose change must replace the pod."""
         self._contents.append(msgspec.json.encode(contents, order="deterministic"))
 
     def digest(self) -> str:

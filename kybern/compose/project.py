@@ -1,4 +1,4 @@
-"""A project out of its files: variables filled in, `include` and `extends` followed, later files on top."""
+"""Loads a project: interpolates variables, resolves `include` and `extends`, and merges files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kybern.compose.merging import merged, plain
 from kybern.compose.text import Document, Override
 from kybern.compose.variables import Variables, env_file
 
-# What `docker compose` looks for, in this order; the second of a pair goes on top.
+# What `docker compose` looks for, in this order; the second of a pair overrides the first.
 _NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 _PARTS = ("services", "volumes", "networks", "configs", "secrets")
 _TOP = (*_PARTS, "name", "version", "include", "models")
@@ -26,7 +26,7 @@ _MOST_EXTENDED = 20
 
 @dataclass(frozen=True)
 class Asked:
-    """What was asked for on the command line. `environment`: the variables of the shell."""
+    """Command-line options; `environment` holds the shell's variables."""
 
     files: Sequence[Path]
     environment: Mapping[str, str] = field(default_factory=dict)
@@ -46,7 +46,7 @@ class Project:
     networks: Mapping[str, Any] = field(default_factory=dict)
     configs: Mapping[str, Any] = field(default_factory=dict)
     secrets: Mapping[str, Any] = field(default_factory=dict)
-    # Services whose profiles nobody asked for, with these.
+    # Services in inactive profiles, with those profiles.
     inactive: Mapping[str, Sequence[str]] = field(default_factory=dict)
     # Variables that are used and not set.
     missing: Sequence[str] = ()
@@ -87,7 +87,7 @@ def load(asked: Asked) -> Project:
 
 
 def _files(path: Path) -> list[Path]:
-    """The file, or a folder's Compose file with the one that goes on top of it."""
+    """The given file, or a folder's Compose file and its override file."""
     if not path.is_dir():
         return [path]
     for name in _NAMES:
@@ -99,7 +99,7 @@ def _files(path: Path) -> list[Path]:
 
 
 def _environment(folder: Path, asked: Asked) -> dict[str, str]:
-    """The variables: those of the shell come before those of the files."""
+    """Collect variables; the shell takes precedence over files."""
     known = dict(asked.environment)
     values: dict[str, str] = {}
     default = folder / ".env"
@@ -110,7 +110,7 @@ def _environment(folder: Path, asked: Asked) -> dict[str, str]:
 
 
 def _project_name(name: str) -> str:
-    """The name as it may be one: lower case, no characters but letters, digits and hyphens."""
+    """The project name, reduced to lower-case letters, digits and hyphens."""
     label = re.sub(r"[^a-z0-9-]+", "-", str(name).lower()).strip("-")[:63].rstrip("-")
     if not label:
         raise ComposeError(f"{name!r} is no name for a project", "name it: --project-name NAME")
@@ -160,7 +160,7 @@ def _check_top(document: Document, path: Path) -> None:
 
 
 def meant(word: str, known: Iterable[str]) -> str:
-    """A question whether another word was meant, when one is near."""
+    """A "did you mean" hint, if there is a close match."""
     near = difflib.get_close_matches(word.lower().strip(), known, 1)
     return f"; did you mean {near[0]}?" if near else ""
 
@@ -206,7 +206,7 @@ class _Services:
         """A service in long form.
 
         Raises:
-            ComposeError: when it is not well formed, or extends itself or what is not there.
+            ComposeError: when it is not well formed, or extends itself or a missing service.
         """
         if name not in self._services:
             raise ComposeError(f"{self._path} has no service {name} to extend{meant(name, self._services)}")
@@ -226,7 +226,7 @@ class _Services:
             raise ComposeError(f"services.{name}.extends must name a service")
         reader = self._of(source["file"]) if source.get("file") else self
         below = reader.service(source["service"], (*above, (self._path, name)))
-        # What depends on others is said anew by each service.
+        # Dependencies are not inherited.
         return merged({k: v for k, v in below.items() if k not in ("depends_on", "links", "volumes_from")}, own)
 
     def _of(self, file: str) -> _Services:

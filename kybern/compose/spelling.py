@@ -1,4 +1,4 @@
-"""Makes the short forms of a service long, so that files can be merged and one form is left to read.
+"""Expands a service's short syntax, so that merging and reading deal with only one form.
 
 Lists of `NAME=VALUE` become mappings; ports, mounts and references to configs and secrets become mappings with their
 fields; relative paths become absolute.
@@ -29,7 +29,7 @@ def service(document: Any, path: str, folder: Path) -> Document:
     """A service in long form; `folder` is what its paths are relative to.
 
     Raises:
-        ComposeError: naming a field that has none of the forms that it may have.
+        ComposeError: naming a field with invalid syntax.
     """
     if not isinstance(document, dict):
         raise ComposeError(f"{path} must be a mapping, not {said(document)}")
@@ -111,7 +111,7 @@ def _range(value: Any, path: str) -> list[int]:
 
 
 def _mounts(value: Any, path: str, folder: Path) -> Document:
-    """Mounts by their place in the container, so that a later file replaces an earlier one's."""
+    """Mounts keyed by target path, so that a later file overrides an earlier one."""
     if not isinstance(value, list):
         raise ComposeError(f"{path} must be a list, not {said(value)}")
     result: Document = {}
@@ -126,7 +126,7 @@ def _mounts(value: Any, path: str, folder: Path) -> Document:
 
 
 def _short_mount(item: str, path: str) -> Document:
-    """`[SOURCE:]TARGET[:MODES]`; a source that looks like a path is one of the host, and so is a drive."""
+    """Parse `[SOURCE:]TARGET[:MODES]`; a source that looks like a path or drive is a host path."""
     drive = re.match(r"[A-Za-z]:[\\/]", item)
     head, rest = (item[:2], item[2:]) if drive else ("", item)
     parts = rest.split(":")
@@ -180,11 +180,11 @@ def _deploy(value: Any, path: str, _folder: Path) -> Document:
 
 
 def rooted(path: str, folder: Path) -> str:
-    """A path of the host, absolute; `~` is the user's own folder."""
+    """Make a host path absolute, expanding `~`."""
     if re.match(r"[A-Za-z]:[\\/]", path):
         return path
     text = path.replace("\\", "/") if path.startswith((".\\", "..\\")) else path
-    # Links stay: what they lead to may be another folder tomorrow.
+    # Do not resolve symlinks: their targets may change.
     return os.path.normpath(folder / Path(text).expanduser())
 
 

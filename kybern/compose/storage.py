@@ -20,7 +20,7 @@ from kybern.compose.text import Document
 _DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 _MOST_FILES = 100
 _SECRETS = "/run/secrets"
-# What a mount may say that a pod's mount has no word for, and needs none.
+# Mount options that have no equivalent and can be ignored.
 _QUIET = ("consistency", "volume", "bind")
 
 
@@ -30,7 +30,7 @@ def read(pod: Pod) -> None:
     for other in pod.fields.texts("volumes_from"):
         mounts = {**_mounts_of(pod, other), **mounts}
     left_out: list[str] = []
-    # From the top down: a volume within a folder that is left out shows what the image has there.
+    # Parents first: a volume inside a skipped folder shows the image's contents.
     for target in sorted(mounts):
         _mount(pod, mounts[target], target, left_out)
     for entry in pod.fields.texts("tmpfs"):
@@ -109,7 +109,7 @@ def _volume(pod: Pod, source: str, target: str, options: Document) -> None:
 
 
 def _claim(building: Building, source: str, definition: Fields, driver: Mapping[str, str | None]) -> str:
-    """The name of the claim that a volume becomes; one from outside of the project must be there."""
+    """The claim name for a volume. An external volume's claim must already exist."""
     external = definition.take("external")
     name = definition.text("name") or (external.get("name") if isinstance(external, dict) else None) or source
     label = naming.label(name)
@@ -143,7 +143,7 @@ def _claim_object(name: str, size: str, storage_class: str | None) -> Document:
 
 
 def _bind(pod: Pod, source: str, target: str, options: Document) -> bool:
-    """Take over a file or folder of the host; whether that was possible."""
+    """Convert a bind mount; returns whether that was possible."""
     path = Path(source)
     if pod.building.settings.folders_on:
         pod.mount(f"host-{naming.label(source, 40)}", {"hostPath": {"path": source}}, target, **options)
@@ -174,7 +174,7 @@ def _bind(pod: Pod, source: str, target: str, options: Document) -> bool:
 
 
 def _empty_folder(pod: Pod, source: str, target: str, options: Document) -> None:
-    """Docker makes a folder that is not there; here a volume takes its place, which stays as that folder would."""
+    """Docker creates a missing host folder; use a persistent volume in its place."""
     building = pod.building
     name = naming.label(f"folder-{os.path.relpath(source, building.project.folder)}")
     building.keep(_claim_object(name, building.settings.volume_size, None))
@@ -184,7 +184,7 @@ def _empty_folder(pod: Pod, source: str, target: str, options: Document) -> None
 
 
 class _NotTaken(Exception):  # noqa: N818 - not an error: it is told
-    """Why something of the host stays there."""
+    """The reason a host path cannot be converted."""
 
 
 _ON_A_NODE = "put it into the image or a volume, or name the node that has it: --host-folders-on NODE"

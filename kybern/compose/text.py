@@ -1,6 +1,6 @@
-"""Reads the YAML of Compose files: text keys, merge keys and anchors, `!reset` and `!override`.
+"""Reads the YAML of Compose files: string keys, merge keys and anchors, `!reset` and `!override`.
 
-Compose follows YAML 1.2: `yes` and `on` are texts, and so is `22:22`, which PyYAML takes for a number to the base 60.
+Compose follows YAML 1.2: `yes` and `on` are strings, and so is `22:22`, which PyYAML reads as a base-60 number.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from kybern.compose.errors import ComposeError
 
 Document = dict[str, Any]
 
-# Far more than people write; whoever sends more wants something else.
+# Far larger than any legitimate file.
 MOST_BYTES = 4 << 20
 MOST_VALUES = 200_000
 DEEPEST = 50
 
-# What an editor or a page has put into a line, and nobody sees.
+# Invisible characters inserted by editors or copied from web pages.
 _UNSEEN = {
     "\t": "indent with spaces: YAML takes no tabs there",
     "\u00a0": "there is a non-breaking space in that line: type an ordinary one",
@@ -32,17 +32,17 @@ _TAG = "tag:yaml.org,2002:"
 
 
 class Override:
-    """A value of a later file that replaces the earlier one (`!override`); None takes it away (`!reset`)."""
+    """A value of a later file that replaces the earlier one (`!override`); None removes it (`!reset`)."""
 
     def __init__(self, value: Any) -> None:
         self.value = value
 
 
 def read(path: Path) -> str:
-    """The text of a file, whatever marks Windows has put before it.
+    """Read a text file, honouring a byte-order mark.
 
     Raises:
-        ComposeError: when it cannot be read, or is in a character set that it does not name.
+        ComposeError: when it cannot be read, or its encoding is unknown.
     """
     try:
         size = path.stat().st_size
@@ -70,10 +70,10 @@ def decoded(data: bytes, name: str) -> str:
 
 
 def parse(text: str, name: str) -> Document:
-    """The mapping in a YAML text.
+    """Parse a YAML mapping.
 
     Raises:
-        ComposeError: when it is not YAML, not a mapping, too large once its anchors are followed, or names a key twice.
+        ComposeError: when it is not YAML, not a mapping, too large once its anchors are followed, or repeats a key.
     """
     try:
         document = _Loader(text).get_single_data()
@@ -94,7 +94,7 @@ def parse(text: str, name: str) -> Document:
 
 
 def _check_size(document: Document, name: str) -> None:
-    """Refuse what anchors within anchors blow up."""
+    """Reject documents that nested anchors expand too far."""
     waiting: list[tuple[Any, int]] = [(document, 0)]
     seen = 0
     while waiting:
@@ -115,11 +115,11 @@ class _Loader(yaml.SafeLoader):
 
     def __init__(self, stream: str) -> None:
         super().__init__(stream)
-        # Mappings whose own keys were looked at: afterwards they hold those that merges have brought too.
+        # Mappings already checked for duplicates; after flattening they also hold merged keys.
         self._checked: set[int] = set()
 
     def flatten_mapping(self, node: yaml.MappingNode) -> None:
-        """Bring in what `<<` names; a mapping must not name a key twice by itself."""
+        """Resolve `<<` merges, and reject duplicates among a mapping's own keys."""
         if id(node) not in self._checked:
             self._checked.add(id(node))
             seen: set[str] = set()
@@ -158,7 +158,7 @@ def _integer(loader: _Loader, node: yaml.ScalarNode) -> int:
     if "x" in text:
         return int(text, 16)
     digits = text.lstrip("+-")
-    # As modes of files are written; 08 is none, and stays what it looks like.
+    # A leading zero means octal, as in file modes; 08 is not valid octal.
     octal = len(digits) > 1 and digits[0] == "0" and not set(digits) & {"8", "9"}
     return int(text, 8 if octal else 10)
 

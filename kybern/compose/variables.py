@@ -19,17 +19,17 @@ _OPERATOR = re.compile(r":?[-?+]")
 
 
 class Variables:
-    """What `$NAME` stands for. Remembers the names that nobody has set."""
+    """Values for `$NAME`. Tracks the names that are unset."""
 
     def __init__(self, values: Mapping[str, str]) -> None:
         self.values = values
         self.missing: dict[str, None] = {}
 
     def fill(self, value: Any, path: str) -> Any:
-        """A value of a file with its variables filled in; keys stay as they are.
+        """Interpolate variables in a value, leaving keys unchanged.
 
         Raises:
-            ComposeError: for a `$` that begins nothing, and for `${NAME:?text}` when there is no such variable.
+            ComposeError: for a stray `$`, and for `${NAME:?text}` when there is no such variable.
         """
         if isinstance(value, str):
             return self.text(value, path) if "$" in value else value
@@ -42,7 +42,7 @@ class Variables:
         return value
 
     def text(self, template: str, path: str) -> str:
-        """The same for one text."""
+        """Interpolate one string."""
         result, position = _Template(template, path, self._find).read(0, "")
         return result if position == len(template) else result + template[position:]
 
@@ -63,7 +63,7 @@ class Variables:
 
 
 class _Template:
-    """One text with variables; defaults may hold further ones."""
+    """A string with variables, which may be nested in defaults."""
 
     def __init__(self, template: str, path: str, find: Callable[[str, str, Callable[[], str], str], str]) -> None:
         self._template = template
@@ -101,7 +101,7 @@ class _Template:
         word = ""
         if operator is not None:
             start = operator.end()
-            # What is not needed must not be complained of either.
+            # An unused branch must not report errors.
             silent = _Template(self._template, self._path, lambda *_: "")
             _, position = silent.read(start, "}")
             word = self._template[start:position]

@@ -11,14 +11,14 @@ from kybern.compose.pods import Pod
 from kybern.compose.text import Document
 
 _CONDITIONS = {"none": "no", "on-failure": "on-failure", "any": "always"}
-# As often as a Job may try when nobody says how often.
+# A Job's retry limit if none is given.
 _FOR_EVER = 1_000_000
 
 
 def made(pod: Pod, *, awaited_end: bool) -> Document:
-    """The object that runs the pod; `awaited_end`: another service waits until this one is through.
+    """Build the pod's workload; `awaited_end` means that another service waits for it to complete.
 
-    Its template takes the labels that the pod has by then, so networks are to be read first.
+    The template copies the pod's current labels, so read the networks first.
     """
     fields = pod.fields
     deploy = fields.section("deploy")
@@ -43,14 +43,14 @@ def made(pod: Pod, *, awaited_end: bool) -> Document:
         raise ComposeError(f"{deploy.path}.mode must be replicated, global, replicated-job or global-job, not {mode!r}")
     spec: Document = {"replicas": count, "selector": {"matchLabels": selector}, "template": _template(pod)}
     if pod.keeps:
-        # One after the other, never two of a kind: nobody else writes to what it keeps.
+        # Replace pods without overlap, so that the volume has a single writer.
         rest = {k: v for k, v in strategy.items() if k != "strategy"}
         return _object("apps/v1", "StatefulSet", pod, {**spec, **rest, "serviceName": pod.label})
     return _object("apps/v1", "Deployment", pod, {**spec, **strategy})
 
 
 def _restart(fields: Fields, deploy: Fields) -> tuple[str, int | None]:
-    """When it is started again: `no`, `on-failure`, `always`, or nothing when it is not said; and how often."""
+    """The restart policy (`no`, `on-failure`, `always` or unset) and retry limit."""
     text = fields.text("restart") or ""
     text = {"false": "no", "true": "always"}.get(text, text)
     kind, _, most = text.partition(":")
@@ -70,7 +70,7 @@ def _restart(fields: Fields, deploy: Fields) -> tuple[str, int | None]:
 
 
 def _serves(pod: Pod) -> bool:
-    """Whether others talk to it, so that it is no program that runs once."""
+    """Whether other services connect to it, so that it is not a one-off job."""
     return bool(pod.container.get("ports") or pod.container.get("readinessProbe")) or pod.awaited
 
 

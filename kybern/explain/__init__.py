@@ -1,1 +1,1 @@
-"""Why an object is as it is: the reasoning behind `kybern why`, without network, clock or cluster."""
+"""The reasoning behind `kybern why`; needs no network, clock or cluster."""

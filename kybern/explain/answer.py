@@ -1,4 +1,4 @@
-"""What is answered to `why`: the chain that was walked, the cause, and what to type next."""
+"""The result of `why`: the chain of objects, the cause and the next command to run."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from kybern.api.types.base import View
 
 
 class State(StrEnum):
-    """How an object is."""
+    """An object's health."""
 
     FINE = "Fine"
-    # On its way; nothing is wrong as far as can be seen.
+    # In progress, with no visible problem.
     WAITING = "Waiting"
     BROKEN = "Broken"
 
@@ -28,7 +28,7 @@ class Ref(View, omit_defaults=False):
 
 
 class Link(View, omit_defaults=False):
-    """One object of the chain, and what is to be said of it."""
+    """One object in the chain, with its description."""
 
     object: Ref
     state: State
@@ -36,7 +36,7 @@ class Link(View, omit_defaults=False):
 
 
 class Next(View, omit_defaults=False):
-    """What to do: in words, and as a line to type. CAPITALS in the line stand for what only the reader knows."""
+    """The next step, in words and as a command. CAPITALS in the command are placeholders."""
 
     text: str
     command: str = ""
@@ -50,9 +50,9 @@ class Finding(View, omit_defaults=False):
     # One plain sentence.
     cause: str
     next: Next
-    # The object that it was found at; filled in by whoever explains that object.
+    # The affected object; filled in by that object's explainer.
     object: Ref | None = None
-    # What the container wrote last, or other lines that help to see it.
+    # The container's last log lines, or other supporting output.
     lines: tuple[str, ...] = ()
 
 
@@ -72,7 +72,7 @@ class Explanation(View, omit_defaults=False):
 
 
 class Verdict(View):
-    """What was found out about one object and those below it; the gravest finding comes first."""
+    """Findings for an object and its dependents, most severe first."""
 
     state: State
     chain: tuple[Link, ...]
@@ -80,22 +80,22 @@ class Verdict(View):
 
     @property
     def says(self) -> str:
-        """The object's own sentence."""
+        """The description of the object itself."""
         return self.chain[0].says
 
 
 def fine(about: Ref, says: str, *below: Verdict) -> Verdict:
-    """All is well."""
+    """The verdict for a healthy object."""
     return Verdict(State.FINE, (Link(about, State.FINE, says), *_links(below)))
 
 
 def waiting(about: Ref, says: str, *below: Verdict) -> Verdict:
-    """It takes its time."""
+    """The verdict for an object that is still in progress."""
     return Verdict(State.WAITING, (Link(about, State.WAITING, says), *_links(below)), _findings(below))
 
 
 def broken(about: Ref, says: str, *found: Finding | Verdict) -> Verdict:
-    """Something is wrong: found here, or at objects below."""
+    """The verdict for an object that has a problem, or whose dependents do."""
     own = tuple(_at(f, about) for f in found if isinstance(f, Finding))
     below = tuple(v for v in found if isinstance(v, Verdict))
     return Verdict(State.BROKEN, (Link(about, State.BROKEN, says), *_links(below)), own + _findings(below))

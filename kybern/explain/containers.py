@@ -26,13 +26,13 @@ _AWAY = re.compile(
 )
 _KEY = re.compile(r"couldn't find key (?P<key>\S+) in (?P<kind>Secret|ConfigMap) (?:[^/\s]+/)?(?P<name>\S+)")
 _OBJECT = re.compile(r'(?P<kind>secret|configmap)s? "(?P<name>[^"]+)" (?:was )?not found', re.IGNORECASE)
-# A container that was started again in this time is not all right, whatever it does at the moment.
+# A container restarted this recently counts as unhealthy, whatever its current state.
 _LATELY = timedelta(minutes=10)
 _SHELL_CODES = {126: "cannot be executed", 127: "does not exist"}
 
 
 def trouble(world: World, pod: Pod, spec: Container, status: ContainerStatus, where: Ref) -> Finding | None:
-    """What is wrong with a container; None when nothing is, or it is on its way."""
+    """A container's problem; None if it is healthy or still starting."""
     state, waiting = status.state, status.state.waiting
     if waiting is not None and waiting.reason in _PULLING:
         return _image(spec, waiting.reason, waiting.message, where)
@@ -54,7 +54,7 @@ def trouble(world: World, pod: Pod, spec: Container, status: ContainerStatus, wh
 
 
 def _counts(world: World, pod: Pod, status: ContainerStatus, ended: StateTerminated) -> bool:
-    """Whether an end is what is wrong, and not what was to come or is long past."""
+    """Whether a termination is a problem, as opposed to expected or long past."""
     if status.state.terminated is not None:
         return ended.exit_code != 0 or (pod.spec.restart_policy == "Always" and not pod.finished)
     if status.state.waiting is not None:
@@ -90,7 +90,7 @@ def _image(spec: Container, reason: str, message: str, where: Ref) -> Finding:
 
 
 def configuration(message: str, where: Ref) -> Finding:
-    """What a container is to be given and is not there: keys, Secrets, ConfigMaps, volumes."""
+    """Find missing keys, Secrets, ConfigMaps or volumes that a container needs."""
     namespace = where.namespace
     if found := _KEY.search(message):
         kind, name, key = found["kind"], found["name"], found["key"]
@@ -183,7 +183,7 @@ def _doubled(amount: str) -> str:
 
 
 def _killed_by_probe(spec: Container, ended: StateTerminated, events: Sequence[Event], where: Ref) -> Finding | None:
-    """The liveness or startup probe that ended a container: an end by a signal after a refusal of the probe."""
+    """The liveness or startup probe that killed a container: a probe failure followed by a signal."""
     if ended.exit_code not in (0, 137, 143) and not ended.signal:
         return None
     for event in events:
@@ -191,7 +191,7 @@ def _killed_by_probe(spec: Container, ended: StateTerminated, events: Sequence[E
         kind = event.message.partition(" probe failed")[0].lower()
         if event.reason != "Unhealthy" or kind not in ("liveness", "startup") or at is None:
             continue
-        # Events have whole seconds, and the same one counts up.
+        # Event times have one-second resolution, and repeats update the same event.
         if ended.started_at is not None and at < ended.started_at - timedelta(seconds=1):
             continue
         probe = spec.liveness_probe if kind == "liveness" else spec.startup_probe
@@ -227,7 +227,7 @@ def _unready(world: World, pod: Pod, spec: Container, status: ContainerStatus, w
 
 
 def asked(probe: Probe | None) -> str:
-    """What a probe asks, such as `GET /healthy on port 8080`."""
+    """Describe a probe, such as `GET /healthy on port 8080`."""
     if probe is None:
         return "that it had"
     if probe.http_get is not None:

@@ -1,4 +1,4 @@
-"""Why an object that was deleted is still there: finalizers, and who takes them away."""
+"""Why a deleted object still exists: its finalizers and what removes them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from kybern.explain.answer import Finding, Next, Ref, Verdict, broken, waiting
 from kybern.explain.words import ago, kubectl, ref, several
 from kybern.explain.world import World
 
-# So long a controller may take before somebody should look.
+# Seconds a controller may take before it counts as stuck.
 _PATIENCE = 30
 _KNOWN = {
     "foregroundDeletion": "the objects that it manages are deleted first",

@@ -1,4 +1,4 @@
-"""From an object to the answer: who reasons about which kind."""
+"""Dispatches an object to the explainer for its kind."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ _BY_KIND: Mapping[str, _Reasoner] = {
     "horizontalpodautoscalers.autoscaling": _Reasoner(Anything, explain_autoscaler),
 }
 _ANY = _Reasoner(Anything, explain_any)
-# Their own reasoning knows what a deletion waits for.
+# Kinds whose explainers handle deletion themselves.
 _KNOW_DELETION = frozenset({"pods", "namespaces"})
 
 
 def explain(world: World, resource: Resource, namespace: str, name: str) -> Explanation:
-    """Why an object is as it is.
+    """Explain an object's state.
 
     Raises:
         StatusError: 404 when there is none; the message names one with a similar name.
@@ -83,7 +83,7 @@ def explain(world: World, resource: Resource, namespace: str, name: str) -> Expl
 
 
 def _distinct(verdict: Verdict) -> list[Any]:
-    """Findings without those that say the same again."""
+    """Remove duplicate findings."""
     found = {(f.reason, f.cause): f for f in reversed(verdict.findings)}
     return [f for f in verdict.findings if found.get((f.reason, f.cause)) is f]
 

@@ -1,4 +1,4 @@
-"""Reads what an explanation asks for, with the rights of whoever wants to know."""
+"""Fetches the data an explanation needs, with the user's permissions."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from kybern.explain.answer import Explanation
 from kybern.explain.explaining import explain
 from kybern.explain.world import Answer, Facts, Find, Get, Ports, Question, Refused, Tail, Unread, World
 
-# More than any chain needs: what asks for more is stuck in a circle.
+# More than any chain needs; exceeding it indicates a cycle.
 _MOST_QUESTIONS = 300
 
 
 class Nodes(Protocol):
-    """Asks the nodes of pods."""
+    """Queries the nodes that run pods."""
 
     async def tail(self, question: Tail) -> Sequence[str]:
-        """The last lines.
+        """The last log lines.
 
         Raises:
-            StatusError: the user may not, or the node does not answer.
+            StatusError: access is denied, or the node does not answer.
         """
         ...
 
     async def ports(self, question: Ports) -> Mapping[int, bool]:
-        """The ports that are listened on, each with whether others can reach it.
+        """The listening ports, and whether each is reachable from outside the pod.
 
         Raises:
             StatusError: likewise.
@@ -57,7 +57,7 @@ async def explained(
 
 
 async def _ask(client: Client, nodes: Nodes, question: Question, *, must: bool) -> Answer:
-    """An answer; a refusal is one, unless it is about the object itself (`must`)."""
+    """Run a query. A refusal is a result too, unless it concerns the object itself (`must`)."""
     try:
         match question:
             case Get():

@@ -31,7 +31,7 @@ def explain_job(world: World, job: Anything) -> Verdict:
         step = Next("Mend what its pods say, then make the Job anew", kubectl(job.namespace, "delete", str(about)))
         own = Finding(f"Job{failed.reason}", f"Job {job.name} was given up: {why}.", step, about)
         found = Verdict(State.BROKEN, (), (own,))
-        # What its pods say is the cause; that the Job was given up follows from it.
+        # The pods' problem is the cause; the Job's failure is a consequence.
         return broken(about, f"has failed: {why}", *below, found)
     if (done := job.condition("Complete")) is not None and done.true:
         return fine(about, f"is done, with {count(int(status.get('succeeded') or 0), 'pod')} that ended well")

@@ -1,7 +1,7 @@
-"""When the steps of pods ended, from the changes that a master saw and the events that nodes recorded.
+"""Times the steps of pod startup, from the master's change history and the nodes' events.
 
-Conditions and timestamps of objects have whole seconds. The master's memory of changes is finer, and so are the names
-of events, which hold the microsecond at which they happened.
+Object timestamps have one-second resolution. The change history is finer, and so are event names, which encode the
+microsecond.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ _ORDER = tuple(Step)
 
 
 def offsets(leases: Iterable[Past]) -> dict[str, float]:
-    """Seconds to add to a node's clock to have the master's, by node.
+    """Seconds to add to each node's clock to get the master's time.
 
-    A node writes its own time into its Lease, and the master sees that a little later. The quickest of many renewals
-    tells the difference of the clocks to a few milliseconds, which is what that renewal was on its way.
+    A node writes its time into its Lease, and the master sees it slightly later. The fastest of many renewals gives the
+    offset to within its transit time, a few milliseconds.
     """
     found: dict[str, float] = {}
     for past in leases:
@@ -37,14 +37,14 @@ def offsets(leases: Iterable[Past]) -> dict[str, float]:
 
 
 def happened(event: Event) -> float:
-    """When an event happened first, by the clock of whoever recorded it."""
+    """When an event first occurred, by its recorder's clock."""
     first = event.first_timestamp or event.event_time or event.metadata.creation_timestamp
     seconds = first.timestamp() if first is not None else 0.0
     try:
         exact = int(event.name.rpartition(".")[2][:-_HASH], 16) / 1e6
     except ValueError:
         return seconds
-    # Other components name their events otherwise.
+    # Other components name their events differently.
     return exact if abs(exact - seconds) < 1.5 else seconds
 
 
@@ -68,7 +68,7 @@ class Served:
 
 
 def served_since(slices: Iterable[Past]) -> dict[str, Served]:
-    """The first such moment of each pod, by uid."""
+    """When each pod was first ready in a slice, by uid."""
     found: dict[str, Served] = {}
     for past in slices:
         view = decode(past.document, EndpointSlice)
@@ -87,7 +87,7 @@ def pod_times(
     served: float | None,
     routed: float | None,
 ) -> PodTimes:
-    """The moments of one pod. What the master no longer remembers is taken from the object, in whole seconds."""
+    """One pod's step times. Those missing from the history come from the object, in whole seconds."""
     ends: dict[Step, float | None] = {
         Step.CONTROLLERS: _first(changes, lambda p: True) if _complete(changes) else _seconds(_created(pod)),
         Step.SCHEDULER: _first(changes, lambda p: bool(p.spec.node_name)) or _condition(pod, "PodScheduled"),
@@ -126,7 +126,7 @@ def _condition(pod: Pod, kind: str) -> float | None:
 
 
 def _on_node(events: Sequence[Event], offset: float) -> dict[Step, float | None]:
-    """What the node's agent told: when it came to the images, had them, and had started the containers."""
+    """From the agent's events: when the image pulls started and finished, and when the containers started."""
     times: Mapping[str, list[float]] = {
         reason: [happened(e) + offset for e in same]
         for reason, same in groupby(sorted(events, key=lambda e: e.reason), key=lambda e: e.reason)
@@ -140,7 +140,7 @@ def _on_node(events: Sequence[Event], offset: float) -> dict[Step, float | None]
 
 
 def _in_order(ends: Mapping[Step, float | None]) -> dict[Step, float]:
-    """The known moments, none before the one of the step before it: clocks differ by milliseconds, and steps do not."""
+    """Clamp the known times into step order, since clocks differ by milliseconds."""
     found: dict[Step, float] = {}
     latest = 0.0
     for step in _ORDER:

@@ -1,4 +1,4 @@
-"""Which kind people mean: `deploy`, `Deployment`, `deployments.apps` and `deployments.v1.apps` are one."""
+"""Resolves kind names: `deploy`, `Deployment`, `deployments.apps` and `deployments.v1.apps` are the same."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from kybern.api.kinds.kind import Resource
 def find_kind(text: str, registry: Iterable[Resource]) -> Resource:
     """The resource that a word stands for, as kubectl reads it; letter case does not matter.
 
-    Of equal names the core group's comes first, then built-in kinds, then custom ones.
+    If ambiguous, the core group comes first, then built-in kinds, then custom ones.
 
     Raises:
-        StatusError: 400 when there is none; the message says what is near.
+        StatusError: 400 when there is none; the message suggests close matches.
     """
     wanted = text.strip().lower()
     served = [r for r in registry if "get" in r.verbs]

@@ -48,7 +48,7 @@ def explain_node(world: World, node: Node) -> Verdict:
 
 
 def _cordoned(world: World, node: Node) -> Verdict:
-    """A node that is to be drained, and what holds that up."""
+    """Explain a cordoned node and what blocks its drain."""
     about = ref(node, "Node")
     pods = [p for p in world.find(PODS, Pod, fields=f"spec.nodeName={node.name}") if not p.finished and not _stays(p)]
     held = [f for p in _one_per_owner(pods) if (f := _budget(world, p)) is not None]

@@ -1,4 +1,4 @@
-"""Budgets, autoscalers, namespaces, and objects of any other kind by what their conditions say."""
+"""Explains budgets, autoscalers and namespaces, and any other kind from its conditions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kybern.explain.words import count, kubectl, ref, sentence
 from kybern.explain.workloads import unattended
 from kybern.explain.world import Anything, World
 
-# Conditions that are good when they hold; the first of these that an object has says how it is.
+# Conditions that are healthy when true; the first one present decides.
 _GOOD = ("Ready", "Available", "Healthy", "Synced", "Established", "Accepted", "Succeeded", "Complete", "Approved")
 _BAD = ("Failed", "Degraded", "Stalled", "Error", "Denied")
 
@@ -78,7 +78,7 @@ def explain_autoscaler(world: World, scaler: Anything) -> Verdict:
 
 
 def _without_request(scaler: Anything, scaled: Anything) -> tuple[str, str] | None:
-    """A container that requests none of what is measured in percent, and of what."""
+    """A container with no request for a resource that has a utilization target, and that resource."""
     template = (scaled.wanted.get("template") or {}).get("spec") or {}
     for metric in scaler.wanted.get("metrics") or ():
         measured = metric.get("resource") or {}
@@ -92,7 +92,7 @@ def _without_request(scaler: Anything, scaled: Anything) -> tuple[str, str] | No
 
 
 def explain_namespace(world: World, namespace: Anything) -> Verdict:
-    """The verdict on a namespace that is being deleted, or is there."""
+    """The verdict on an active or terminating namespace."""
     about = ref(namespace)
     if not namespace.deleting:
         return fine(about, "is there")

@@ -1,4 +1,4 @@
-"""Who manages an object: what a user has to change, so that the change lasts."""
+"""Finds an object's owners: the place where a user's change will last."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ def above(world: World, about: Object) -> tuple[Link, ...]:
 
 
 def edit(where: Ref, text: str) -> Next:
-    """Change the object by hand."""
+    """Suggest editing the object."""
     if where.kind in ("Pod", "Job"):
-        # Most of their fields are fixed.
+        # Most of their fields are immutable.
         line = kubectl(where.namespace, "get", str(where), "-o", "yaml")
         return Next(
             f"{text}; a {where.kind} is replaced, not changed", f"{line} > FILE; kubectl replace --force -f FILE"

@@ -1,4 +1,4 @@
-"""Why the scheduler finds no node for a pod: the nodes are ruled out one reason after the other, until none is left."""
+"""Why a pod is unschedulable: rules out nodes, one reason at a time, until none is left."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _HINDERING = ("NoSchedule", "NoExecute")
 _SICK = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
 _CORDONED = "node.kubernetes.io/unschedulable"
 
-# What the remaining reasons of the scheduler mean, by their beginning, and what helps.
+# Explanations and remedies for the scheduler's other reasons, by prefix.
 _RULES: Mapping[str, tuple[str, str, str]] = {
     "node(s) didn't match pod anti-affinity rules": (
         "AntiAffinity", "its anti-affinity keeps it off every node that has such a pod already",
@@ -58,7 +58,7 @@ _RULES: Mapping[str, tuple[str, str, str]] = {
 
 
 def unplaced(world: World, pod: Pod, message: str, where: Ref) -> Finding:
-    """Why no node takes a pod. `message` is what the scheduler says of it."""
+    """Why no node fits a pod. `message` is the scheduler's."""
     if "persistentvolumeclaim" in message.lower():
         return Finding(
             "VolumeNotBound", f"Its volume is not there yet: {_told(message)}.", edit(where, "Mend the claim")
@@ -73,7 +73,7 @@ def unplaced(world: World, pod: Pod, message: str, where: Ref) -> Finding:
 
 
 def _funnel(pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding | None:
-    """The first reason that rules out all nodes that were left; None when some are left by what nodes tell."""
+    """The first reason that rules out all remaining nodes; None if some still appear to fit."""
     fitting = [n for n in nodes if chosen(pod, n)]
     if not fitting:
         return _none_chosen(pod, nodes, where)
@@ -130,7 +130,7 @@ def _tainted(hindering: Mapping[str, Taint], which: str, where: Ref) -> Finding:
 
 
 def requested(pod: Pod) -> dict[str, Decimal]:
-    """What a pod asks for in all: its containers together, or more if an init container alone wants more."""
+    """A pod's total request: the sum of its containers, or the largest init container if greater."""
     total: dict[str, Decimal] = {}
     for container in pod.spec.containers:
         for name, amount in container.resources.requests.items():
@@ -166,7 +166,7 @@ def _written(pod: Pod, name: str) -> str:
 
 
 def _by_message(message: str, where: Ref) -> Finding:
-    """What the scheduler's own words tell: its most frequent reason."""
+    """Fall back to the most frequent reason in the scheduler's message."""
     parts = [_PART.fullmatch(p.strip().rstrip(".")) for p in re.split(r",(?= \d)", _told(message))]
     found = sorted(((int(p["number"]), p["text"]) for p in parts if p), reverse=True)
     for _, text in found:
@@ -182,6 +182,6 @@ def _by_message(message: str, where: Ref) -> Finding:
 
 
 def _told(message: str) -> str:
-    """The scheduler's reasons without its count of nodes and its thoughts on preemption."""
+    """The scheduler's reasons, without the node count and the preemption part."""
     text = re.sub(r"^\d+/\d+ nodes are available: ", "", sentence(message.partition(" preemption: ")[0], 400))
     return text.rstrip(". ")

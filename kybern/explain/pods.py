@@ -19,12 +19,12 @@ from kybern.explain.words import ago, count, kubectl, ref, sentence, several
 from kybern.explain.world import World
 
 _DEFAULT_SCHEDULER = "default-scheduler"
-# A pod that its node has not taken up after this time is not just slow.
+# A pod that its node has not picked up after this time is not just slow.
 _UNTOUCHED = timedelta(seconds=30)
 
 
 def explain_pod(world: World, pod: Pod) -> Verdict:
-    """The verdict on a pod, and what it stands on."""
+    """The verdict on a pod and its dependencies."""
     about, where = ref(pod, "Pod"), home(world, pod, "Pod")
     if pod.deleting:
         return _leaving(world, pod)
@@ -56,7 +56,7 @@ def _state(word: str) -> str:
 
 
 def _containers(pod: Pod) -> Iterator[tuple[Container, ContainerStatus]]:
-    """Specs with statuses: the init container that is at work, or all others. Sidecars count with both."""
+    """Specs with statuses: the current init container, or all others. Sidecars count with both."""
     init = {s.name: s for s in pod.status.init_container_statuses}
     for spec in pod.spec.init_containers:
         status = init.get(spec.name)
@@ -126,7 +126,7 @@ def _failed(pod: Pod, about: Ref, where: Ref, found: tuple[Finding, ...]) -> Ver
 
 
 def _not_yet(world: World, pod: Pod, about: Ref, word: str) -> Verdict:
-    """A pod on a node that is on its way, as far as its containers tell."""
+    """Explain a scheduled pod whose containers are still starting."""
     unmet = [g.condition_type for g in pod.spec.readiness_gates if not _holds(pod, g.condition_type)]
     ready = pod.condition("ContainersReady")
     if unmet and ready is not None and ready.true:
@@ -163,7 +163,7 @@ def _holds(pod: Pod, kind: str) -> bool:
 
 
 def crowd(world: World, pods: list[Pod]) -> tuple[Verdict, ...]:
-    """Of many pods one per kind of trouble, the most frequent first; a few are looked at, like ones once."""
+    """One sample pod per kind of problem, most frequent first. Only a few distinct pods are examined."""
     poor = sorted((p for p in pods if not p.ready and p.status.phase != "Succeeded"), key=lambda p: p.name)
     shaky = [p for p in pods if p.ready and any(s.restart_count for s in p.status.container_statuses)]
     alike: dict[tuple[str, ...], list[Pod]] = {}
@@ -175,7 +175,7 @@ def crowd(world: World, pods: list[Pod]) -> tuple[Verdict, ...]:
 
 
 def _look(pod: Pod) -> tuple[str, ...]:
-    """Pods that look the same have the same trouble."""
+    """A grouping key: pods with the same key have the same problem."""
     said = pod.condition("PodScheduled")
     reason = said.message if said is not None and not said.true else ""
     return summarize(pod).reason, reason, pod.spec.node_name if pod.deleting else ""

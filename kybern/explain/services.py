@@ -1,4 +1,4 @@
-"""Why nobody answers behind a Service or an Ingress."""
+"""Why a Service or Ingress has no working backend."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def _nobody(world: World, service: Service) -> Finding:
 
 
 def _nearest(wanted: dict[str, str], pods: Sequence[Pod], name: str) -> dict[str, str]:
-    """The same keys with values that pods have and that look alike; nothing when none do."""
+    """The same label keys with similar values that pods do have, if any."""
     for pod in sorted(pods, key=lambda p: p.name):
         there = {k: pod.metadata.labels.get(k, "") for k in wanted}
         alike = all(v and difflib.SequenceMatcher(None, v, wanted[k]).ratio() >= 0.6 for k, v in there.items())
@@ -76,7 +76,7 @@ def _nearest(wanted: dict[str, str], pods: Sequence[Pod], name: str) -> dict[str
 
 
 def _ports(world: World, service: Service, ready: Sequence[Pod]) -> tuple[Finding, ...]:
-    """Ports that lead nowhere: no container has their name, or nobody listens on them."""
+    """Target ports that no container names or listens on."""
     declared = [c for p in ready for one in (*p.spec.containers, *p.spec.init_containers) for c in one.ports]
     found = []
     for port in service.spec.ports:
@@ -97,7 +97,7 @@ def _ports(world: World, service: Service, ready: Sequence[Pod]) -> tuple[Findin
 
 
 def _unheard(world: World, service: Service, port: ServicePort, number: int, pod: Pod) -> Finding | None:
-    """Whether nobody listens on a port of a pod, or nobody whom others reach."""
+    """Check for a pod port with no listener, or only an unreachable one."""
     heard = world.ports(pod)
     if heard is None or heard.get(number):
         return None
@@ -132,7 +132,7 @@ def _without_selector(world: World, service: Service, about: Ref) -> Verdict:
 
 
 def _by_slices(world: World, service: Service, about: Ref) -> Verdict:
-    """For those who may not see pods."""
+    """Fall back to EndpointSlices for users who cannot read pods."""
     number = _endpoints(world, service)
     if number:
         return fine(about, f"{count(number, 'endpoint')} behind it")
@@ -199,7 +199,7 @@ def _backends(ingress: Ingress) -> Iterator[IngressBackend]:
 
 
 def _backend(world: World, ingress: Ingress, backend: IngressBackend) -> Finding | Verdict | None:
-    """What is wrong with what a path leads to."""
+    """The problem with a path's backend."""
     wanted = backend.service
     if wanted is None:
         return None

@@ -1,10 +1,9 @@
-"""Where the time of a change went: from the request to the last pod that serves.
+"""Breaks down the time of a change, from the request until the last pod serves.
 
-Pods start side by side, so the times of all of them add up to nothing. What counts is the chain in which each step
-waited for the one before: it ends with the pod that served last, and goes back from there through whatever that pod had
-to wait for. The steps of that chain follow each other without a gap, so they add up to the whole.
+Pods start in parallel, so summing their times is meaningless. This follows the critical path: backwards from the last
+pod to serve, through everything it waited for. The steps have no gaps, so they add up to the total.
 
-All moments are seconds since the epoch by the clock of the master that answers; `master.rest.histories` sees to that.
+All times are seconds since the epoch on the responding master's clock; `master.rest.histories` converts them.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from kybern.explain.answer import Ref
 
 
 class Step(StrEnum):
-    """What is waited for, in the order in which it happens to a pod."""
+    """The steps of a pod's startup, in order."""
 
     STORE = "store"
     OLD_PODS = "old pods"
@@ -44,7 +43,7 @@ MEANINGS: Mapping[Step, str] = {
     Step.ENDPOINTS: "Services learn of it",
     Step.ROUTES: "every node routes to it, and DNS names it",
 }
-# The moments of a pod that end a step, in their order.
+# The points that end each step, in order.
 _MARKS = (
     Step.CONTROLLERS,
     Step.SCHEDULER,
@@ -59,7 +58,7 @@ _MARKS = (
 
 @dataclass(frozen=True, slots=True)
 class PodTimes:
-    """When each step of a pod ended; steps that it did not have, or that nobody knows of, are absent."""
+    """When each of a pod's steps ended; skipped and unknown steps are absent."""
 
     name: str
     node: str
@@ -81,12 +80,12 @@ class Change:
 
     about: Ref
     what: str
-    # When the request came, if this master answered it, and when its outcome was stored.
+    # When the request arrived, if this master handled it, and when it was stored.
     asked: float | None
     stored: float
     pods: Sequence[PodTimes]
     wanted: int
-    # When a controller asked for more pods of the new kind, and when old pods were gone.
+    # When a controller scaled up the new pods, and when old pods were gone.
     grown: Sequence[float] = ()
     gone: Sequence[float] = ()
     notes: Sequence[str] = ()
@@ -119,7 +118,7 @@ class Timeline(View, omit_defaults=False):
     seconds: float
     steps: tuple[Part, ...]
     longest: str
-    # The pods of the chain that the steps are about, the last one first.
+    # The pods on the critical path, last first.
     chain: tuple[str, ...] = ()
     pods: tuple[PodLine, ...] = ()
     notes: tuple[str, ...] = ()
@@ -134,14 +133,14 @@ class _Chain:
     pods: list[str] = field(default_factory=list)
 
     def back_to(self, moment: float, step: Step) -> None:
-        """The time since a moment was spent on a step."""
+        """Attribute the time since `moment` to a step."""
         moment = min(moment, self.until)
         self.spent[step] = self.spent.get(step, 0.0) + self.until - moment
         self.until = moment
 
 
 def timeline(change: Change, now: float, began: str) -> Timeline:
-    """The answer for a change."""
+    """Compute the timeline of a change."""
     start = change.asked if change.asked is not None else change.stored
     served = [p for p in change.pods if p.served is not None]
     done = len(served) >= change.wanted
@@ -170,7 +169,7 @@ def timeline(change: Change, now: float, began: str) -> Timeline:
 
 
 def _last(pods: Sequence[PodTimes], now: float) -> PodTimes:
-    """The pod that everybody waited for, or still waits for."""
+    """The pod that served last or is still awaited."""
     return max(pods, key=lambda p: (p.served if p.served is not None else now + 1, p.name))
 
 
@@ -199,7 +198,7 @@ def _follow(change: Change, last: PodTimes, chain: _Chain) -> None:
 
 
 def _back(pod: PodTimes, chain: _Chain) -> None:
-    """The steps of one pod, from where the chain is back to its creation, which is the caller's."""
+    """Walk one pod's steps back to its creation, which the caller handles."""
     known = [(s, m) for s in _MARKS if (m := pod.at(s)) is not None and m <= chain.until]
     if not known:
         return

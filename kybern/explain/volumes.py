@@ -16,7 +16,7 @@ _FIRST_CONSUMER = "WaitForFirstConsumer"
 
 
 def claims_of(world: World, pod: Pod) -> Iterator[Anything]:
-    """The claims that a pod's volumes name; one that is not there is an object without a uid."""
+    """The claims a pod refers to; a missing one is an object without a uid."""
     for volume in pod.spec.volumes:
         source = volume.persistent_volume_claim
         name = source.claim_name if source else f"{pod.name}-{volume.name}" if volume.ephemeral else ""

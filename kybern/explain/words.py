@@ -1,4 +1,4 @@
-"""Sentences and commands: counts, lists, and lines to type in which names stay names."""
+"""Formats counts, lists and safely quoted commands."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def ref(about: Object, kind: str = "") -> Ref:
 
 
 def kubectl(namespace: str, *words: str) -> str:
-    """A line to type; CAPITALS are left for the reader to fill in."""
+    """A kubectl command; CAPITALS are placeholders."""
     scope = ["-n", shlex.quote(namespace)] if namespace else []
     return " ".join(["kubectl", *scope, *(shlex.quote(w) for w in words)])
 
@@ -54,7 +54,7 @@ def ago(moment: datetime | None, now: datetime) -> str:
 
 
 def sentence(text: str, most: int = 300) -> str:
-    """A message of some program as one line without a full stop, not longer than people read."""
+    """Shorten a program's message to one line without a full stop."""
     line = " ".join(text.split()).rstrip(".")
     return line if len(line) <= most else f"{line[: most - 1]}…"
 

@@ -1,4 +1,4 @@
-"""Why a Deployment, a StatefulSet or another keeper of pods does not have the pods that it is to have."""
+"""Why a Deployment, StatefulSet or other workload lacks its desired pods."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def explain_deployment(world: World, deployment: Anything) -> Verdict:
 
 
 def _with_way_back(verdict: Verdict, about: Ref) -> Verdict:
-    """Beside the repair there is always the way back."""
+    """Offer a rollback as well as the fix."""
     cause = "The earlier revision worked, and can be taken again while the new one is mended."
     step = Next("Go back to it", kubectl(about.namespace, "rollout", "undo", str(about)))
     return Verdict(verdict.state, verdict.chain, (*verdict.findings, Finding("RolloutStuck", cause, step, about)))
@@ -92,7 +92,7 @@ def _without_set(world: World, deployment: Anything, about: Ref) -> Verdict:
 
 
 def unattended(owner: Anything, about: Ref) -> Verdict | None:
-    """A change that no controller has taken note of; None when one has."""
+    """Report a change that no controller has observed; None otherwise."""
     seen = owner.found.get("observedGeneration")
     if not owner.metadata.generation or (isinstance(seen, int) and seen >= owner.metadata.generation):
         return None
@@ -122,12 +122,12 @@ def explain_keeper(world: World, owner: Anything) -> Verdict:
 
 
 def _of_interest(owner: Anything, pods: Sequence[Pod]) -> list[Pod]:
-    """Deleted pods make room; they matter only where the next one waits for their name."""
+    """Terminating pods matter only if their replacement needs their name."""
     return [p for p in pods if not p.deleting or owner.kind == "StatefulSet"]
 
 
 def _counts(owner: Anything) -> tuple[int, int, int]:
-    """Pods that are wanted, that there are, and that are ready."""
+    """The desired, current and ready pod counts."""
     status = owner.found
     if owner.kind == "DaemonSet":
         names = ("desiredNumberScheduled", "currentNumberScheduled", "numberReady")
@@ -138,7 +138,7 @@ def _counts(owner: Anything) -> tuple[int, int, int]:
 
 
 def _refusal(world: World, owner: Anything) -> str:
-    """Why pods of it were refused last."""
+    """Why creating its pods was last rejected."""
     condition = owner.condition("ReplicaFailure")
     if condition is not None and condition.true and condition.reason == "FailedCreate":
         return condition.message

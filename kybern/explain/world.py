@@ -1,8 +1,8 @@
-"""What is known of a cluster while something is explained.
+"""The cluster state available to an explanation.
 
-Explanations are plain functions that ask a `World` for objects as if all of them were there. One that was not read yet
-raises `Unread`; `gathering` reads it, with the rights of whoever asked, and begins again. So the reasoning stays
-without awaits, reads just what it needs, and a test gives it objects.
+Explainers are plain functions that query a `World` as if it held every object. An object not fetched yet raises
+`Unread`; `gathering` fetches it with the user's permissions and starts over. The reasoning thus needs no awaits, reads
+only what it uses, and is easy to test.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Find:
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """The last lines that a container wrote; `previous`: before it was started again."""
+    """A container's last log lines; `previous` selects the instance before the restart."""
 
     namespace: str
     pod: str
@@ -86,11 +86,11 @@ class Tail:
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The TCP ports that are listened on in a pod, each with whether it can be reached from outside."""
+    """A pod's listening TCP ports, and whether each is reachable from outside."""
 
     namespace: str
     pod: str
-    # One of its containers, by whose log it is known whether the user may look into the pod.
+    # Permission to read this container's log decides whether the user may inspect the pod.
     container: str
 
 
@@ -121,7 +121,7 @@ class Facts:
     """What was read so far."""
 
     answers: dict[Question, Answer] = field(default_factory=dict)
-    # The same as views, so that beginning again costs little.
+    # Decoded views, cached so that starting over is cheap.
     views: dict[tuple[Question, type[Object]], Any] = field(default_factory=dict)
 
 
@@ -148,7 +148,7 @@ class World:
         return next(iter(self._read(question, view, (answer,))), None)
 
     def missing(self, resource: Resource, name: str, namespace: str = "") -> bool:
-        """Whether there surely is no such object."""
+        """Whether the object is known not to exist."""
         return self._answer(Get(resource, namespace if resource.namespaced else "", name)) is None
 
     def find(
@@ -162,11 +162,11 @@ class World:
         return self._read(question, view, [a for a in answer if isinstance(a, bytes)])
 
     def may_find(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> bool:
-        """Whether the list of `find` is the truth."""
+        """Whether `find` could read the list."""
         return not isinstance(self._answer(Find(resource, namespace, labels, fields)), Refused)
 
     def selected(self, resource: Resource, view: type[T], namespace: str, selector: Any) -> Sequence[T]:
-        """The objects that a `LabelSelector` selects; none for none, as for one that cannot be read."""
+        """The objects matching a `LabelSelector`; empty if it is absent or invalid."""
         try:
             found = selectors.from_label_selector(selector)
         except (ValueError, AttributeError):
@@ -187,7 +187,7 @@ class World:
         return tuple(line for line in answer if isinstance(line, str))
 
     def ports(self, pod: Pod) -> Mapping[int, bool] | None:
-        """On which TCP ports somebody listens in a pod, each with whether others can reach it; None: nobody knows."""
+        """A pod's listening TCP ports and whether each is reachable from outside; None if unknown."""
         answer = self._answer(Ports(pod.namespace, pod.name, pod.spec.containers[0].name))
         return answer if isinstance(answer, Mapping) else None
 
@@ -208,7 +208,7 @@ class World:
 
 
 def _view(document: bytes, view: type[T]) -> T | None:
-    """A document that the view cannot read is one less to reason about, not a failure of the answer."""
+    """Decode a document. One that does not fit the view is skipped, not an error."""
     try:
         return decode(document, view)
     except msgspec.ValidationError:

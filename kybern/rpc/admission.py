@@ -1,6 +1,6 @@
-"""How services are added to a server: without what gRPC makes every call pay for it, and behind admission if need be.
+"""Registers gRPC services without per-call overhead, optionally behind an access check.
 
-gRPC's own services, health and reflection, ask nobody who they are.
+gRPC's own health and reflection services do not check their callers.
 """
 
 from __future__ import annotations
@@ -13,16 +13,15 @@ import grpc
 import grpc.aio
 
 Context = grpc.aio.ServicerContext[Any, Any]
-# Ends the call with an error when its certificate is not admitted.
+# Aborts the call if its certificate is not allowed.
 Admit = Callable[[Context], Awaitable[None]]
 
 
 class GenericServices:
-    """Stands for a server where generated code adds a servicer to it; with `admit` its methods are behind that.
+    """Stands in for a server when generated code adds a servicer; `admit` guards its methods.
 
-    Methods are not made known to gRPC's core by name, as generated code would do: grpc.aio then waits for calls of each
-    such method by itself, and every call of any method pays for every one of them. An interceptor, the usual way to
-    admit, would cost each call of every service too.
+    Methods are not registered by name with gRPC's core: grpc.aio polls each registered method separately, which slows
+    down every call. An interceptor, the usual way to check access, would also slow down every service.
     """
 
     def __init__(self, server: grpc.aio.Server, admit: Admit | None) -> None:
@@ -34,11 +33,11 @@ class GenericServices:
         self._server.add_generic_rpc_handlers([_Behind(handler, self._admit) for handler in handlers])
 
     def add_registered_method_handlers(self, _service: str, _handlers: Mapping[str, Any]) -> None:
-        """Not done: what is generic serves them."""
+        """Do nothing: the generic handlers serve these methods."""
 
 
 class _Behind(grpc.GenericRpcHandler):
-    """A service, its methods behind `admit`."""
+    """A service whose methods are guarded by `admit`."""
 
     def __init__(self, service: grpc.GenericRpcHandler, admit: Admit | None) -> None:
         self._service = service

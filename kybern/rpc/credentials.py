@@ -17,7 +17,7 @@ from kybern.tls import Renewed, client_context
 KEEPALIVE_OPTIONS: list[tuple[str, int]] = [
     ("grpc.keepalive_time_ms", 5_000),
     ("grpc.keepalive_timeout_ms", 3_000),
-    # What gRPC's core really goes by for pings; its default is a minute.
+    # The ping timeout that gRPC's core actually uses; the default is a minute.
     ("grpc.http2.ping_timeout_ms", 3_000),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
@@ -35,19 +35,19 @@ RECONNECT_OPTIONS: list[tuple[str, int]] = [
 
 
 def server_credentials(tls: Tls, *, strangers: bool = False) -> grpc.ServerCredentials:
-    """Credentials of a server that demands a certificate of its authority from every client.
+    """Server credentials that require a client certificate from the same CA.
 
-    With `strangers` it asks for none, and shows the authority's certificate with its own: who knows no more of the
-    cluster than the authority's fingerprint finds there whom to trust.
+    With `strangers`, none is required, and the chain includes the CA certificate for clients that only know its
+    fingerprint.
 
-    They are read again when the files were exchanged: `kybern.tls.Renewed`.
+    The files are reloaded when they change (`kybern.tls.Renewed`).
 
     Raises:
         StartupError: when a file cannot be read, or is not what it should be.
     """
 
     def make() -> grpc.ServerCertificateConfiguration:
-        # gRPC takes everything here and complains in each handshake.
+        # Validate now: gRPC accepts anything here and then fails every handshake.
         client_context(tls)
         key, cert, ca = _read(tls)
         chain = cert + ca if strangers else cert
@@ -57,7 +57,7 @@ def server_credentials(tls: Tls, *, strangers: bool = False) -> grpc.ServerCrede
     given = renewed.get()
 
     def newer() -> grpc.ServerCertificateConfiguration | None:
-        """Asked before each handshake, by one of gRPC's threads; None: as before."""
+        """Called from a gRPC thread before each handshake; None means unchanged."""
         nonlocal given
         newest = renewed.get()
         if newest is given:
@@ -73,7 +73,7 @@ def server_credentials(tls: Tls, *, strangers: bool = False) -> grpc.ServerCrede
 
 
 def channel_credentials(tls: Tls) -> grpc.ChannelCredentials:
-    """Credentials of a client that shows its certificate and accepts servers of its authority alone.
+    """Client credentials that present a certificate and trust only its CA.
 
     Raises:
         StartupError: when a file cannot be read.
@@ -93,7 +93,7 @@ def open_channel(address: str, tls: Tls, options: list[tuple[str, Any]] | None =
 
 
 def peer_identity(context: grpc.aio.ServicerContext[Any, Any]) -> Identity:
-    """User and groups of the certificate that the client of this call showed; empty without one."""
+    """The user and groups in the caller's certificate; empty without one."""
     pem = next(iter(context.auth_context().get("x509_pem_cert", ())), b"")
     return _identity(bytes(pem)) if pem else Identity("")
 

@@ -30,7 +30,7 @@ _CODES: dict[str, int] = {
     Reason.SERVICE_UNAVAILABLE: code_pb2.UNAVAILABLE,
     Reason.TIMEOUT: code_pb2.DEADLINE_EXCEEDED,
 }
-# For answers that carry no kybern.v1.Status: gRPC itself failed, or another server spoke.
+# For responses without a kybern.v1.Status, from gRPC itself or another kind of server.
 _REASONS: dict[grpc.StatusCode, tuple[int, Reason]] = {
     grpc.StatusCode.UNAVAILABLE: (503, Reason.SERVICE_UNAVAILABLE),
     grpc.StatusCode.DEADLINE_EXCEEDED: (504, Reason.TIMEOUT),
@@ -49,7 +49,7 @@ _REASONS: dict[grpc.StatusCode, tuple[int, Reason]] = {
 
 
 def to_message(error: StatusError) -> kybern_status.Status:
-    """The wire form of an error."""
+    """Encode an error."""
     details = kybern_status.StatusDetails(
         name=error.name,
         group=error.group,
@@ -64,7 +64,7 @@ def to_message(error: StatusError) -> kybern_status.Status:
 
 
 def from_message(status: kybern_status.Status) -> StatusError:
-    """The error that a wire form stands for."""
+    """Decode an error."""
     details = status.details
     return StatusError(
         code=status.code,
@@ -80,7 +80,7 @@ def from_message(status: kybern_status.Status) -> StatusError:
 
 
 async def abort(context: grpc.aio.ServicerContext[Any, Any], error: StatusError, code: int | None = None) -> NoReturn:
-    """End a call with an error; `code` (of `google.rpc.code_pb2`) where the error's reason does not say it."""
+    """Abort a call; `code` (from `google.rpc.code_pb2`) overrides the one derived from the reason."""
     detail = any_pb2.Any()
     detail.Pack(to_message(error))
     if code is None:
@@ -90,7 +90,7 @@ async def abort(context: grpc.aio.ServicerContext[Any, Any], error: StatusError,
 
 
 def from_rpc(error: grpc.aio.AioRpcError) -> StatusError:
-    """The error that a failed call stands for."""
+    """Convert a failed call to a StatusError."""
     for key, value in error.trailing_metadata() or ():
         if key == "grpc-status-details-bin" and isinstance(value, bytes):
             rich = status_pb2.Status.FromString(value)

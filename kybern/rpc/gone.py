@@ -1,7 +1,7 @@
-"""Clients that are gone before they have their answer: no news, though gRPC logs some of them as errors.
+"""Silences gRPC's error logs about clients that disconnect before their response.
 
-grpc.aio logs an answer that could not be written with a traceback when it learns of the failed write before it learns
-that the connection has ended; the two come in any order (`_handle_exceptions` in its server.pyx.pxi).
+grpc.aio logs a traceback if it sees the failed write before the closed connection, and the two can come in either order
+(`_handle_exceptions` in its server.pyx.pxi).
 """
 
 from __future__ import annotations
@@ -10,18 +10,18 @@ import logging
 
 import grpc.aio
 
-# What a batch of operations says that was begun and then failed, as all do when the connection ends; one that cannot
-# even begin ("Failed grpc_call_start_batch") is a mistake and stays in the log.
+# The message for a batch that started and then failed, as on a disconnect. One that cannot start ("Failed
+# grpc_call_start_batch") is a bug and stays in the log.
 _ENDED = 'Failed "execute_batch"'
 
 
 def client_is_gone(error: BaseException | None) -> bool:
-    """Whether gRPC raised this because an answer found no client any more."""
+    """Whether gRPC raised this because the client disconnected."""
     return isinstance(error, grpc.aio.InternalError) and str(error).startswith(_ENDED)
 
 
 class _Gone(logging.Filter):
-    """Turns what gRPC logs of a client that is gone into one line for those who debug."""
+    """Reduces gRPC's disconnect errors to one DEBUG line."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Whether to log a record, which is changed when it is about a client that is gone."""
@@ -36,6 +36,6 @@ _FILTER = _Gone()
 
 
 def expect_clients_to_go() -> None:
-    """From now on gRPC's servers in this process log clients that are gone on DEBUG, without a traceback."""
-    # A filter that is there already is not added again.
+    """Make this process's gRPC servers log disconnects at DEBUG, without a traceback."""
+    # Adding the same filter twice has no effect.
     logging.getLogger("grpc._cython.cygrpc").addFilter(_FILTER)

@@ -1,7 +1,7 @@
-"""Objects on the wire of kybern.v1.Objects: typed metadata with a Struct, or JSON bytes; and resources' names.
+"""Wire encodings for kybern.v1.Objects: resource names, and objects as JSON or as typed metadata plus a Struct.
 
-Used by API servers and clients alike. A Struct knows nothing but doubles: whole numbers come back as integers by the
-kind's schema, and integers that a double does not hold travel as decimal text.
+Used by servers and clients. A Struct only has doubles, so integers are restored from the kind's schema, and those too
+large for a double are sent as decimal strings.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def resource_message(resource: Resource) -> pb.Resource:
 
 
 def to_object(raw: bytes, encoding: pb.Encoding.ValueType) -> pb.Object:
-    """An object as the peer wants it encoded."""
+    """Encode an object in the peer's chosen encoding."""
     if encoding == pb.ENCODING_JSON:
         return pb.Object(json=raw)
     document: Document = _decode(raw)
@@ -72,7 +72,7 @@ def json_object(document: Mapping[str, Any]) -> pb.Object:
 
 
 def _write_struct(values: Mapping[str, Any], struct: struct_pb2.Struct) -> None:
-    # An empty Struct must be there too: it is the body.
+    # Mark even an empty Struct as present: it is the body.
     struct.SetInParent()
     for key, value in values.items():
         _write_value(value, struct.fields[key])
@@ -145,7 +145,7 @@ def from_object(message: pb.Object, schema: Schema) -> bytes:
     """The JSON of an object that came over the wire.
 
     Raises:
-        StatusError: 400 when it has no body, or numbers that JSON does not have.
+        StatusError: 400 when it has no body, or numbers that JSON cannot represent.
     """
     which = message.WhichOneof("body")
     if which == "json":

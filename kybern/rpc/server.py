@@ -1,4 +1,4 @@
-"""What every gRPC server of Kybern has: mTLS, health, reflection, bounded messages, and an address of its own."""
+"""The shared gRPC server setup: mTLS, health, reflection, message limits and an exclusive port."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class RpcServer:
         admit: Admit | None = None,
         strangers: bool = False,
     ) -> None:
-        """`admit` is asked before health and reflection answer; a server's own services see to themselves.
+        """`admit` guards health and reflection; other services do their own checks.
 
         With `strangers`, clients need no certificate.
         """
@@ -51,7 +51,7 @@ class RpcServer:
                 ("grpc.max_receive_message_length", max_message),
                 # Two servers on one port must be an error, not a lottery.
                 ("grpc.so_reuseport", 0),
-                # Who has shown no certificate by then gets no descriptor any longer; gRPC's default is two minutes.
+                # Drop clients that stall the handshake, to free descriptors; gRPC's default is two minutes.
                 ("grpc.server_handshake_timeout_ms", HANDSHAKE_SECONDS * 1000),
                 *options,
             ],

@@ -1,1 +1,1 @@
-"""SPDY/3.1 as far as Kubernetes' streams need it: kubectl's port-forwarding and old exec, shells of CRI runtimes."""
+"""The subset of SPDY/3.1 needed for kubectl's port-forward and legacy exec, and for CRI streams."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 FLAG_FIN = 1
 
-# A length has 24 bits; nobody who speaks to us needs more than this.
+# The length field has 24 bits, but no peer needs more than this.
 MOST_FRAME = 1 << 20
 _MOST_HEADERS = 64 * 1024
 
@@ -59,7 +59,7 @@ class SynStream:
 
 @dataclass(frozen=True, slots=True)
 class SynReply:
-    """The other side took a stream of ours."""
+    """The peer accepted our stream."""
 
     stream: int
     headers: Mapping[str, str] = field(default_factory=dict)
@@ -94,7 +94,7 @@ class RstStream:
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """To be sent back as it is."""
+    """A ping, to be echoed back."""
 
     number: int
 
@@ -113,14 +113,14 @@ _CONTROL = 0x8003
 
 
 class Decoder:
-    """Cuts what arrives into frames. SETTINGS, WINDOW_UPDATE and types that it does not know it passes over."""
+    """Splits input into frames, skipping SETTINGS, WINDOW_UPDATE and unknown types."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
         self._inflate = zlib.decompressobj(zdict=DICTIONARY)
 
     def feed(self, data: bytes) -> Iterator[Frame]:
-        """The frames that are complete with `data`.
+        """Add `data` and return the completed frames.
 
         Raises:
             SpdyError: when the bytes are not SPDY/3.1.
@@ -180,7 +180,7 @@ class Decoder:
 
 
 class Encoder:
-    """Makes the bytes of frames."""
+    """Encodes frames."""
 
     def __init__(self) -> None:
         self._deflate = zlib.compressobj(zdict=DICTIONARY)
@@ -190,7 +190,7 @@ class Encoder:
         return _frame(_SYN_STREAM, struct.pack(">IIH", stream, 0, 0) + self._headers(headers), fin)
 
     def syn_reply(self, stream: int, headers: Mapping[str, str] | None = None) -> bytes:
-        """Take a stream that the other side has opened."""
+        """Accept a stream opened by the peer."""
         return _frame(_SYN_REPLY, struct.pack(">I", stream) + self._headers(headers or {}))
 
     def data(self, stream: int, data: bytes, *, fin: bool = False) -> bytes:
@@ -206,7 +206,7 @@ class Encoder:
         return _frame(_PING, struct.pack(">I", number))
 
     def go_away(self, last: int) -> bytes:
-        """Say that no more streams are taken."""
+        """Announce that no more streams are accepted."""
         return _frame(_GOAWAY, struct.pack(">II", last, 0))
 
     def _headers(self, headers: Mapping[str, str]) -> bytes:

@@ -1,4 +1,4 @@
-"""A SPDY session over any transport of bytes: streams that the other side opens (a server's), or we (a client's)."""
+"""A SPDY client or server session over any byte transport."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Protocol
 
 from kybern.spdy import frames
 
-# Bytes of a stream that wait for their reader before nothing more is read from the connection.
+# Bytes buffered per stream before reading from the connection pauses.
 _MOST_WAITING = 256 * 1024
 _MOST_STREAMS = 1024
 _PIECE = 64 * 1024
@@ -20,11 +20,11 @@ class Transport(Protocol):
     """A connection that carries the frames."""
 
     async def read(self) -> bytes:
-        """What has arrived; empty at the end."""
+        """Read the available bytes; empty at EOF."""
         ...
 
     async def write(self, data: bytes) -> None:
-        """Send; waits while the other side does not take it.
+        """Send bytes, with backpressure.
 
         Raises:
             ConnectionError: when the connection is gone.
@@ -33,7 +33,7 @@ class Transport(Protocol):
 
 
 class Stream:
-    """One stream. It has two halves, each of which ends on its own."""
+    """One stream. Each direction closes independently."""
 
     def __init__(self, session: Session, number: int, headers: Mapping[str, str]) -> None:
         self.number = number
@@ -72,13 +72,13 @@ class Stream:
             await self._session.send(self._session.encoder.data(self.number, data[at : at + _PIECE]))
 
     async def close(self) -> None:
-        """Say that nothing more is sent; nothing happens when that is said already."""
+        """Close the sending side. Idempotent."""
         if not self._closed and not self._broken:
             self._closed = True
             await self._session.send(self._session.encoder.data(self.number, b"", fin=True))
 
     async def put(self, data: bytes, fin: bool) -> None:
-        """Take what the other side sent; waits while the reader is behind."""
+        """Buffer data from the peer; waits while the buffer is full."""
         if self._broken or self._ended:
             return
         self._ended = fin
@@ -91,10 +91,10 @@ class Stream:
             await self._room.wait()
 
     def break_off(self) -> None:
-        """End reading and writing now: the stream was reset, or nobody needs it any more."""
+        """Abort both directions: the stream was reset or is no longer needed."""
         self._chunks.clear()
         self._size = 0
-        # Whoever waits for room would hold up the whole connection.
+        # A wait for buffer space would block the whole connection.
         self.lose()
 
     def lose(self) -> None:
@@ -104,7 +104,7 @@ class Stream:
         self._room.set()
 
     async def finish(self) -> None:
-        """Close our half, and want nothing more of the other side's."""
+        """Close the sending side and discard further input."""
         try:
             await self.close()
         finally:
@@ -126,7 +126,7 @@ class Session:
         self._next = 1
 
     async def run(self) -> None:
-        """Serve the connection to its end.
+        """Serve the connection until it closes.
 
         Raises:
             SpdyError: when the other side does not speak SPDY/3.1.
@@ -173,13 +173,13 @@ class Session:
                 await self._open(number, headers, fin)
             case frames.Data(number, data, fin):
                 stream = self.streams.get(number)
-                # Data of a stream that was reset a moment ago is nobody's.
+                # Drop late data for a stream that was reset.
                 if stream is not None:
                     await stream.put(data, fin)
             case frames.RstStream(number, _):
                 stream = self.streams.pop(number, None)
                 if stream is not None:
-                    # What came before it can be read: containerd resets a stream that it has just written to.
+                    # Earlier data stays readable: containerd resets a stream that it has just written to.
                     stream.lose()
             case frames.Ping(number):
                 # Even numbers are answers to pings of ours, and we send none.
@@ -197,7 +197,7 @@ class Session:
             return
         stream = self.streams[number] = Stream(self, number, headers)
         async with self._sending:
-            # The compression of headers is a stream too: what is made first must leave first.
+            # Header compression is stateful, so frames must be sent in encoding order.
             await self._transport.write(self.encoder.syn_reply(number))
         self._new.put_nowait(stream)
         if fin:

@@ -1,7 +1,7 @@
-"""`StoreClient` over gRPC: etcd v3, and the pipe where the store has one.
+"""`StoreClient` over gRPC: etcd v3, plus the pipe if the store supports it.
 
-Writes go through the pipe, which can send them again without a second effect. On a real etcd they are unary calls, and
-one whose outcome is unknown is `StoreUnavailable`. Reads, leases and watches are etcd's own calls on both.
+Writes go through the pipe, which makes retries safe. On a real etcd they are unary calls, and an unknown outcome raises
+`StoreUnavailable`. Reads, leases and watches use etcd's calls on both.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _REVISION = kv_pb2.RangeRequest(key=b"\0", count_only=True)
 class EtcdClient(StoreClient):
     """Implements `StoreClient` on the members at `endpoints` (`host:port`).
 
-    `timeout` is how many seconds a call may look for a member that answers; it should outlast a change of leader.
+    `timeout` is how many seconds a call may spend finding a responsive member; it should outlast a change of leader.
     `watch_patience` is the same for a watch that has lost its member.
 
     Raises:
@@ -76,7 +76,7 @@ class EtcdClient(StoreClient):
 
     @override
     async def revision(self) -> int:
-        # A question that is already on its way may have been answered before this call: only the next one will do.
+        # An in-flight request may have been answered before this call, so wait for the next one.
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(self._ask_revision())
             self._asking.add_done_callback(_retrieve)
@@ -90,11 +90,11 @@ class EtcdClient(StoreClient):
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
         request = kv_pb2.RangeRequest(key=start, range_end=end or b"", limit=limit, revision=revision)
         try:
-            # Long answers would hold up the pipe's others.
+            # Large responses would block other calls on the pipe.
             response = await (self._read(request) if end is None else self._unary_range(request))
         except StoreRefused as refused:
             if COMPACTED_TEXT in str(refused):
-                # etcd does not say up to where; it is beyond what was asked for.
+                # etcd does not report the compacted revision, only that it is past the requested one.
                 raise Compacted(revision + 1) from refused
             raise
         return range_result(response)
@@ -117,7 +117,7 @@ class EtcdClient(StoreClient):
 
     @override
     async def watch(self, start: bytes, end: bytes, *, since: int) -> AsyncGenerator[WatchBatch, None]:
-        """As `StoreClient.watch`; goes on with another member when one fails."""
+        """Watch a range, failing over to another member when needed."""
         loop = asyncio.get_running_loop()
         watching = Watching(self._endpoints, start, end, since, self._watch_patience, loop.time)
         self._watches.add(watching)
@@ -137,7 +137,7 @@ class EtcdClient(StoreClient):
 
     @override
     async def lease_grant(self, ttl: int) -> int:
-        # A number of our own, so that a second attempt finds the first one's lease.
+        # Choose the ID here, so that a retry finds the first attempt's lease.
         request = lease_pb2.LeaseGrantRequest(TTL=ttl, ID=secrets.randbits(62) | 1)
         try:
             await self._unary("/etcdserverpb.Lease/LeaseGrant", request, lease_pb2.LeaseGrantResponse)
@@ -161,7 +161,7 @@ class EtcdClient(StoreClient):
                     return bool(response.TTL > 0)
                 raise EndpointFailed(endpoint.address, "it has ended the stream")
             except asyncio.InvalidStateError:
-                # gRPC's word for a stream that had ended before anything was written to it.
+                # gRPC raises this if the stream closed before the first write.
                 raise EndpointFailed(endpoint.address, "it has ended the stream") from None
             finally:
                 call.cancel()
@@ -178,13 +178,13 @@ class EtcdClient(StoreClient):
                 raise
 
     async def learn_members(self) -> dict[str, str]:
-        """Ask a member who the others are, and go on with those too when the ones that were given fail.
+        """Fetch the member list and add the members as failover endpoints.
 
-        Returns where each that has come serves clients, by name.
+        Returns the client addresses of started members, by name.
 
         Raises:
             StoreUnavailable: when none answers.
-            StoreRefused: when it does not tell.
+            StoreRefused: when the request is rejected.
         """
         request = cluster_pb2.MemberListRequest()
         answer = await self._unary("/etcdserverpb.Cluster/MemberList", request, cluster_pb2.MemberListResponse)
@@ -210,7 +210,7 @@ class EtcdClient(StoreClient):
 
     async def _ask_after(self, earlier: asyncio.Task[int]) -> int:
         await asyncio.wait((earlier,))
-        # Whoever comes from here on must ask again.
+        # Later callers need a new request.
         self._asking, self._next_asking = self._next_asking, None
         return await self._ask_revision()
 
@@ -235,7 +235,7 @@ class EtcdClient(StoreClient):
         return await self._attempts(call, repeatable=repeatable)
 
     async def _attempts(self, call: Callable[[Endpoint], Coroutine[Any, Any, A]], *, repeatable: bool) -> A:
-        """Make a call, elsewhere again when a member fails; one that is not `repeatable` only if nothing was sent."""
+        """Make a call with failover. Unless `repeatable`, it is retried only if nothing was sent."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout
         backoff = Backoff(base=0.05, cap=0.5)
@@ -263,6 +263,6 @@ def _encode(message: Message) -> bytes:
 
 
 def _retrieve(task: asyncio.Task[int]) -> None:
-    """Take a task's exception even when all who asked have gone."""
+    """Retrieve a task's exception even if no caller is waiting."""
     if not task.cancelled():
         task.exception()

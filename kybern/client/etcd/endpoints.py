@@ -1,8 +1,7 @@
-"""Connections to the store's members, and which of them to use now.
+"""Connections to the store's members, and failover between them.
 
-A member that is stopped or cut off answers nothing and refuses nothing: its kernel goes on acknowledging. So while
-anything waits for a member it is asked something cheap once a second, and all that waits for it goes elsewhere as soon
-as it does not answer.
+A stopped or partitioned member neither responds nor refuses, and its kernel may keep acknowledging packets. So a member
+with pending calls is probed once a second, and the calls fail over as soon as a probe times out.
 """
 
 from __future__ import annotations
@@ -26,18 +25,18 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-# Seconds: how long connecting and a probe's answer may take, and how long after one probe the next is made.
+# Connect timeout, probe timeout and probe interval, in seconds.
 CONNECT_TIMEOUT = 1.0
 PROBE_TIMEOUT = 1.0
 PROBE_INTERVAL = 1.0
 
 _CHANNEL_OPTIONS: list[tuple[str, Any]] = [
-    # Lists and batches of events may be large; the store bounds what one request may bring into it.
+    # Lists and event batches can be large; the store limits request sizes.
     ("grpc.max_receive_message_length", -1),
     # etcd ends connections that ping more often than every five seconds.
     ("grpc.keepalive_time_ms", 6_000),
 ]
-# Reads nothing, from the member's own state: tells only that the member lives.
+# An empty serializable read: only checks that the member is alive.
 _PROBE = kv_pb2.RangeRequest(key=b"\0", count_only=True, serializable=True)
 
 
@@ -55,7 +54,7 @@ class Endpoint:
     def __init__(self, address: str, tls: Tls) -> None:
         self.address = address
         self._tls = tls
-        # What the certificate's files were when the connection was made.
+        # State of the certificate files at connection time.
         self._stamp: Stamp = ()
         self._channel: grpc.aio.Channel | None = None
         self._users = 0
@@ -80,17 +79,17 @@ class Endpoint:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 await self.channel.channel_ready()
         except StartupError as error:
-            # The files of the certificate were there at the start; they may be in the middle of an exchange.
+            # The certificate files existed at startup; they may be mid-rotation.
             raise EndpointFailed(self.address, str(error), sent=False) from error
         except (TimeoutError, grpc.aio.UsageError):
-            # A usage error: somebody else found the member dead meanwhile and closed the connection.
+            # A usage error means that another task found the member dead and closed the channel.
             if self._channel is not None and stamp(self._tls) != self._stamp:
-                # gRPC would go on trying with a certificate that may have expired.
+                # gRPC would keep retrying with a certificate that may have expired.
                 self.fail()
             raise EndpointFailed(self.address, "no connection", sent=False) from None
 
     async def run(self, work: Awaitable[T]) -> T:
-        """Await something that this member is to answer, for as long as the member lives.
+        """Await a response from this member for as long as it is alive.
 
         Raises:
             EndpointFailed: when the member stopped answering.
@@ -111,12 +110,12 @@ class Endpoint:
                     with contextlib.suppress(asyncio.CancelledError, Exception):
                         await task
                 elif not task.cancelled():
-                    # Looked at, for when this was cancelled in the moment in which it failed.
+                    # Mark it retrieved, in case we were cancelled just as it failed.
                     task.exception()
 
     @contextlib.asynccontextmanager
     async def watched(self) -> AsyncIterator[asyncio.Event]:
-        """Probe the member meanwhile; the event is set when it does not answer."""
+        """Probe the member while in this context; the event is set if a probe fails."""
         failed = self._failed
         self._users += 1
         if self._monitor is None:
@@ -130,7 +129,7 @@ class Endpoint:
                 self._monitor = None
 
     def fail(self) -> None:
-        """Tell all that waits for this member to go elsewhere, and begin anew with the next who comes."""
+        """Make all pending calls fail over; the next call reconnects."""
         self._failed.set()
         self._failed = asyncio.Event()
         if self._monitor is not None:
@@ -161,7 +160,7 @@ class Endpoint:
             try:
                 await ask(_PROBE, timeout=PROBE_TIMEOUT)
             except grpc.aio.AioRpcError as error:
-                # Any answer is a sign of life, an error too.
+                # Any response, even an error, shows that the member is alive.
                 if error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                     continue
                 log.debug("store member %s does not answer", self.address)
@@ -180,7 +179,7 @@ class Endpoints:
     def __init__(self, addresses: Sequence[str], tls: Tls) -> None:
         if not addresses:
             raise ValueError("a store client needs the address of at least one member")
-        # Better now than with the first call.
+        # Fail now instead of on the first call.
         channel_credentials(tls)
         self._tls = tls
         self._all = [Endpoint(address, tls) for address in addresses]
@@ -192,14 +191,14 @@ class Endpoints:
         return self._all[self._at]
 
     def next(self, bad: Endpoint) -> None:
-        """Use another member than `bad`, unless somebody has seen to it already."""
+        """Switch away from `bad`, unless another task already has."""
         if bad is self.current:
             self._at = (self._at + 1) % len(self._all)
 
     def learn(self, addresses: Sequence[str]) -> None:
-        """Use these members as well, after those that are known when others fail; none is ever forgotten.
+        """Append members to the failover list.
 
-        A watch may be with any of them. One that has left the group costs an attempt now and then.
+        Members are never removed, since a watch may be using any of them. A former member costs an occasional attempt.
         """
         known = {endpoint.address for endpoint in self._all}
         new = [address for address in dict.fromkeys(addresses) if address not in known]

@@ -1,4 +1,4 @@
-"""What a failed call means: try elsewhere, or tell the caller."""
+"""Classifies failed calls: fail over, or report to the caller."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _TRY_ELSEWHERE = frozenset(
 )
 _BY_NUMBER = {code.value[0]: code for code in grpc.StatusCode}
 
-# etcd's texts, where the code alone does not tell.
+# etcd's messages, for errors that the code does not distinguish.
 COMPACTED_TEXT = "required revision has been compacted"
 NO_LEADER_TEXT = "etcdserver: no leader"
 OUTCOME_FORGOTTEN_TEXT = "the outcome of this call is no longer kept"
 LEASE_EXISTS_TEXT = "etcdserver: lease already exists"
 
-# gRPC's own text for a call that found no connection to be sent on.
+# gRPC's message for a call that had no connection.
 _NOT_CONNECTED_TEXT = "failed to connect to all addresses"
 
 # Asks a member that has lost its leader to say so instead of waiting.
@@ -34,7 +34,7 @@ REQUIRE_LEADER = (("hasleader", "true"),)
 
 
 def code_of(number: int) -> grpc.StatusCode:
-    """The status code with a number."""
+    """Look up a status code by number."""
     return _BY_NUMBER.get(number, grpc.StatusCode.UNKNOWN)
 
 
@@ -51,7 +51,7 @@ def to_caller(code: grpc.StatusCode, text: str) -> StoreUnavailable | StoreRefus
 
 
 def surely_not_done(text: str) -> bool:
-    """Whether a call that failed with this text can have had no effect: unsent, or refused before anything else."""
+    """Whether this error guarantees that the call had no effect: it was never sent, or rejected up front."""
     # etcd looks for a leader before it does anything.
     return text == NO_LEADER_TEXT or text.startswith(_NOT_CONNECTED_TEXT)
 

@@ -1,4 +1,4 @@
-"""Watches that go on: a stream that fails is replaced by one that begins where it ended."""
+"""Resumable watches: a failed stream is replaced by one that starts where it stopped."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ class Watching:
         self._asked.set()
 
     async def batches(self) -> AsyncGenerator[WatchBatch, None]:
-        """What changes, for ever.
+        """Yield batches of changes forever.
 
         Raises:
-            Compacted: when the revision to go on from is no longer kept.
+            Compacted: when the revision to resume from is no longer kept.
             StoreUnavailable: when no member has served the watch for `patience` seconds.
             StoreRefused: when the store will not serve it.
         """
@@ -91,18 +91,18 @@ class Watching:
             async with endpoint.watched() as failed:
                 stopper = asyncio.create_task(_cancel_when(failed, call))
                 try:
-                    # Not by itself: gRPC never wakes a writer whose stream was cancelled before it had begun.
+                    # Must be guarded: gRPC never wakes a writer whose stream was cancelled before it started.
                     await endpoint.run(call.write(watch_pb2.WatchRequest(create_request=create)))
                     asking = asyncio.create_task(self._ask_progress(call))
                     async for response in call:
                         yield self._batch(response, endpoint)
                 except asyncio.CancelledError:
-                    # Our own cancellation of the call, or somebody's of this task.
+                    # Either we cancelled the call, or this task was cancelled.
                     if not failed.is_set():
                         raise
                     raise EndpointFailed(endpoint.address, "it has stopped answering") from None
                 except asyncio.InvalidStateError:
-                    # gRPC's word for a stream that had ended before anything was written to it.
+                    # gRPC raises this if the stream closed before the first write.
                     raise EndpointFailed(endpoint.address, "it has ended the stream") from None
                 finally:
                     stopper.cancel()
@@ -118,10 +118,10 @@ class Watching:
         if response.canceled:
             raise EndpointFailed(endpoint.address, response.cancel_reason or "it has cancelled the watch")
         if response.created:
-            # What has happened up to its revision is still to come.
+            # Events up to its revision have not been sent yet.
             return None
         if response.events:
-            # The head's revision may be beyond what has been sent; a revision is never sent in part.
+            # The header's revision may be ahead of the events; a revision is never split.
             return WatchBatch([change(event) for event in response.events], response.events[-1].kv.mod_revision)
         return WatchBatch((), response.header.revision)
 
@@ -135,7 +135,7 @@ class Watching:
             try:
                 await call.write(request)
             except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-                # The reader of the stream sees the same, and why.
+                # The stream's reader gets the same failure, with its cause.
                 return
 
 

@@ -41,6 +41,11 @@ _SEEN = """word => new Promise(done => {
   const look = () => grid.innerText.includes(word) ? done(Date.now()) : requestAnimationFrame(look);
   look();
 })"""
+# Resolves once a frame with the element has been painted. Playwright's own waiting polls, in steps of up to 0.5 s.
+_PAINTED = """selector => new Promise(done => {
+  const look = () => document.querySelector(selector) ? setTimeout(done) : requestAnimationFrame(look);
+  requestAnimationFrame(look);
+})"""
 
 
 def _say(name: str, value: float, unit: str) -> None:
@@ -75,11 +80,11 @@ async def _measure(page: Page, url: str, client: LocalClient, count: int) -> Non
     await session.send("Performance.enable", {"timeDomain": "threadTicks"})
     server, began = time.process_time(), time.monotonic()
     await page.goto(f"{url}/ui/#/list/pods")
-    await page.locator("tbody a").first.wait_for()
+    await page.evaluate(_PAINTED, "tbody a")
     _say("first page", time.monotonic() - began, "s")
     _say("first page, CPU of the page", await _busy(session), "s")
     _say("first page, CPU of the server", time.process_time() - server, "s")
-    await page.locator(f'[data-count="{count}"]').wait_for()
+    await page.evaluate(_PAINTED, f'[data-count="{count}"]')
     _say("all rows", time.monotonic() - began, "s")
     _say("all rows, CPU of the page", await _busy(session), "s")
     _say("all rows, CPU of the server", time.process_time() - server, "s")

@@ -1,12 +1,14 @@
-"""The dashboard: the files of `master/ui` under `/ui/`. They hold nothing of the cluster, so everybody may read them.
+"""The dashboard: the files of `master/ui` under `/ui/`. They hold no cluster data, so anybody may read them.
 
-What the page shows it asks of the API, as the user who logged in to it.
+The page gets its data from the API, as the user who logged in.
 """
 
 from __future__ import annotations
 
 import gzip
 import hashlib
+import posixpath
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -20,6 +22,8 @@ FOLDER = Path(__file__).resolve().parents[1] / "ui"
 
 _ROOT = "/ui"
 _INDEX = "index.html"
+_MAIN = "js/main.js"
+_IMPORT = re.compile(rb'^import [^;]* from "([^"]+)";', re.MULTILINE)
 _TYPES = {
     ".html": "text/html; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -27,7 +31,7 @@ _TYPES = {
     ".svg": "image/svg+xml",
     ".txt": "text/plain; charset=utf-8",
 }
-# Code and styles come from here alone and never out of a document, so text of users cannot become either.
+# Scripts and styles come only from these files, never inline, so users' text cannot become either.
 _POLICY = "; ".join(
     (
         "default-src 'none'",
@@ -52,25 +56,28 @@ _HEADERS: Mapping[str, str] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class _File:
     body: bytes
-    packed: bytes
     headers: Mapping[str, str]
+
+    @cached_property
+    def packed(self) -> bytes:
+        return gzip.compress(self.body, mtime=0)
 
 
 class Pages:
-    """Answers for the files of a folder, which are read at the first request."""
+    """Serves the files of a folder, which are read at the first request."""
 
     def __init__(self, folder: Path = FOLDER) -> None:
         self._folder = folder
 
     def answers(self, path: str) -> bool:
-        """Whether a path is one of these."""
+        """Whether a path belongs to the dashboard."""
         return path == _ROOT or path.startswith(f"{_ROOT}/")
 
     def answer(self, request: web.BaseRequest, path: str) -> web.Response:
-        """A file, or that the client has it already.
+        """The file, or 304 if the client has it already.
 
         Raises:
             StatusError: 404 when there is none of that name.
@@ -90,23 +97,31 @@ class Pages:
 
     @cached_property
     def _files(self) -> Mapping[str, _File]:
-        return self._read()
-
-    def _read(self) -> Mapping[str, _File]:
         found = {
             path.relative_to(self._folder).as_posix(): path.read_bytes()
             for path in sorted(self._folder.rglob("*"))
             if path.suffix in _TYPES
         }
-        # All modules at once, instead of one round after another as each names the next.
-        modules = ", ".join(f"<{name}>; rel=modulepreload" for name in found if name.startswith("js/"))
+        # Saves the browser a round trip for each level of imports.
+        modules = ", ".join(f"<{name}>; rel=modulepreload" for name in _startup_modules(found))
         return {
             name: _file(name, body, {"Link": modules} if name == _INDEX and modules else {})
             for name, body in found.items()
         }
 
 
+def _startup_modules(files: Mapping[str, bytes]) -> list[str]:
+    """The main module and everything that it imports statically."""
+    names = [_MAIN] if _MAIN in files else []
+    for name in names:
+        for relative in _IMPORT.findall(files[name]):
+            imported = posixpath.normpath(posixpath.join(posixpath.dirname(name), relative.decode()))
+            if imported in files and imported not in names:
+                names.append(imported)
+    return names
+
+
 def _file(name: str, body: bytes, more: Mapping[str, str]) -> _File:
     etag = f'"{hashlib.sha256(body).hexdigest()[:32]}"'
     headers = {**_HEADERS, **more, "Content-Type": _TYPES[Path(name).suffix], "ETag": etag}
-    return _File(body, gzip.compress(body, mtime=0), headers)
+    return _File(body, headers)

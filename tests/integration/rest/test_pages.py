@@ -17,6 +17,8 @@ async def test_everybody_may_read_them_and_nothing_beside_them(served: Served) -
             assert "<script type=" in text
             assert "<script>" not in text
             assert "<js/main.js>; rel=modulepreload" in answer.headers["Link"]
+            assert "<js/parts/grid.js>" in answer.headers["Link"]
+            assert "yaml.js" not in answer.headers["Link"]
         async with session.get("/ui", allow_redirects=False) as answer:
             assert (answer.status, answer.headers["Location"]) == (308, "/ui/")
         for path in ("/ui/none.js", "/ui/vendor/update.sh", "/ui/js", "/ui/%2e%2e/rest/pages.py", "/uid"):

@@ -147,3 +147,12 @@ async def test_keys_are_enough(browse: Opened) -> None:
     await page.keyboard.press("Escape")
     await page.keyboard.press("Enter")
     await expect(page.locator("main h1")).to_contain_text("web")
+
+
+async def test_lists_need_no_object_page_and_its_loss_is_reported(browse: Opened) -> None:
+    window = await browse()
+    window.refusals.add(503)
+    await window.page.route("**/pages/show.js", lambda route: route.fulfill(status=503))
+    page = await window.open("/list/configmaps?ns=kube-public")
+    await page.get_by_role("link", name="kube-root-ca.crt").click()
+    await expect(page.get_by_role("alert")).to_contain_text("Reload the page")

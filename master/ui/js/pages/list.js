@@ -11,9 +11,9 @@ import { ListNote, Note } from "../parts/basics.js";
 import { Grid } from "../parts/grid.js";
 import { linkTo, route } from "../route.js";
 import { useUse } from "../use.js";
-import { create } from "./create.js";
+import { create } from "./deferred.js";
 
-// Figures of more pods than that would be asked for again and again in vain.
+// Polling the metrics of more pods than this costs more than it is worth.
 const MOST_MEASURED = 2000;
 
 function usedColumns(use) {
@@ -41,7 +41,8 @@ function Rows({ kind }) {
   const all = list.all.value;
   const definitions = list.columns.value;
   const rows = useMemo(() => filter(all, q), [all, q]);
-  const use = useUse("pods", namespace, kind.id === "pods" && all.length <= MOST_MEASURED);
+  const counted = !["loading", "filling"].includes(list.state.value);
+  const use = useUse("pods", namespace, kind.id === "pods" && counted && all.length <= MOST_MEASURED);
   const columns = useMemo(() => {
     const own = columnsOf(kind, definitions, { wide, everywhere: !namespace });
     return use && own.length ? [...own, ...usedColumns(use)] : own;

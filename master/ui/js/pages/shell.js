@@ -9,12 +9,12 @@ import { nextColours } from "../parts/screen.js";
 import { link, refine, route } from "../route.js";
 import { logOut, user } from "../session.js";
 import { useAllowed } from "../access.js";
+import { Show } from "./deferred.js";
 import { Events } from "./events.js";
 import { useKeys } from "./keys.js";
 import { Kinds, List, title } from "./list.js";
 import { Nodes } from "./nodes.js";
 import { Overview } from "./overview.js";
-import { Show } from "./show.js";
 import { Workloads } from "./workloads.js";
 
 const MENU = [
@@ -120,7 +120,7 @@ function Namespace() {
   const names = list.all.value.map((row) => row.name).sort();
   if (chosen && !names.includes(chosen)) names.unshift(chosen);
   const choose = (event) => refine({ ns: event.currentTarget.value });
-  // Who may not list namespaces knows the name of his own.
+  // Users who may not list namespaces type the name of their own.
   if (may === false) return html`<input class="namespace" aria-label="Namespace" placeholder="Namespace" value=${chosen} onChange=${choose} />`;
   return html`<select class="namespace" aria-label="Namespace" value=${chosen} onChange=${choose}>
     <option value="">All namespaces</option>${names.map((name) => html`<option key=${name} value=${name}>${name}</option>`)}

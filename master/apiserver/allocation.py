@@ -31,6 +31,10 @@ POD_CIDR = "podcidr"
 
 # So many random guesses before the range is searched from its beginning.
 _GUESSES = 16
+# The first nodes get their pod ranges in order, which people find easier to read. That takes knowing every range in
+# use, and only one of the nodes that register together can win: in a large cluster, or a crowd, ranges are random.
+ORDERED_NODES = 64
+_ORDERED_RACES = 8
 
 
 class ExhaustedError(Exception):
@@ -42,6 +46,7 @@ class Taken:
     """The values that are known to be taken, by kind. Grows while one request tries again."""
 
     values: dict[str, set[str]] = field(default_factory=dict)
+    lost_races: int = 0
 
     def has(self, kind: str, value: str) -> bool:
         """Whether a value is known to be taken."""
@@ -83,13 +88,19 @@ class Allocator:
         return self._choose(self.first_port, self.last_port, band, lambda p: taken.has(NODE_PORT, str(p)))
 
     def pod_cidr(self, taken: Taken) -> str:
-        """The lowest free range for a node's pods."""
+        """A free range for a node's pods."""
         if self.pods.prefixlen > self.node_bits:
             raise ExhaustedError(f"pod_cidr {self.pods} is smaller than a node's range of /{self.node_bits}")
-        for subnet in self.pods.subnets(new_prefix=self.node_bits):
-            if not taken.has(POD_CIDR, str(subnet)):
-                return str(subnet)
-        raise ExhaustedError(f"every /{self.node_bits} of {self.pods} is taken")
+        count, size = 1 << (self.node_bits - self.pods.prefixlen), 1 << (self.pods.max_prefixlen - self.node_bits)
+        ordered = len(taken.values.get(POD_CIDR, ())) < ORDERED_NODES and taken.lost_races < _ORDERED_RACES
+
+        def subnet(index: int) -> str:
+            return f"{self.pods[index * size]}/{self.node_bits}"
+
+        try:
+            return subnet(self._choose(0, count - 1, count if ordered else 0, lambda i: taken.has(POD_CIDR, subnet(i))))
+        except ExhaustedError:
+            raise ExhaustedError(f"every /{self.node_bits} of {self.pods} is taken") from None
 
     def _choose(self, first: int, last: int, band: int, is_taken: Callable[[int], bool]) -> int:
         upper = first + band

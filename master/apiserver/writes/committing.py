@@ -214,10 +214,10 @@ class Committer:
     # --- shared values
 
     async def _known_taken(self, resource: Resource, document: Document) -> Taken:
-        """Ranges of nodes are given out from the lowest on, so guessing without knowledge would be futile."""
+        """The first nodes get the lowest free pod range, so a blind guess would nearly always fail."""
         taken = Taken()
         if resource == resources.NODES and not (document.get("spec") or {}).get("podCIDR"):
-            await self._load(allocation.POD_CIDR, taken)
+            await self._load(allocation.POD_CIDR, taken, limit=allocation.ORDERED_NODES)
         return taken
 
     async def _learn(
@@ -227,14 +227,15 @@ class Committer:
         asked = outcome.taken - chosen
         if asked:
             raise taken_error(resource, document, asked)
+        taken.lost_races += 1
         for claim in outcome.taken:
             taken.add(claim)
         for kind in {c.kind for c in outcome.taken}:
             await self._load(kind, taken)
 
-    async def _load(self, kind: str, taken: Taken) -> None:
+    async def _load(self, kind: str, taken: Taken, limit: int = 0) -> None:
         prefix = CLAIMS + f"{kind}/".encode()
-        found = await self._machinery.storage.range(prefix, prefix_end(prefix))
+        found = await self._machinery.storage.range(prefix, prefix_end(prefix), limit=limit)
         for pair in found.items:
             taken.add(Claim(kind, pair.key[len(prefix) :].decode()))
 

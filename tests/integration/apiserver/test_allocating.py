@@ -154,3 +154,10 @@ async def test_three_servers_allocate_at_once_and_nothing_is_given_twice(store: 
         await three.delete(resources.SERVICES, "s0-1")
         assert (await two.create(resources.SERVICES, service("late")))["spec"]["clusterIP"] in addresses
         assert len(await claims(one)) == 6 + 3 + 3
+
+
+async def test_nodes_that_register_all_at_once_fill_the_whole_range(api: Api) -> None:
+    nodes = await asyncio.gather(*(api.create(resources.NODES, node(f"n{n}")) for n in range(256)))
+    assert {d["spec"]["podCIDR"] for d in nodes} == {f"10.244.{n}.0/24" for n in range(256)}
+    with pytest.raises(StatusError, match="every /24"):
+        await api.create(resources.NODES, node("late"))

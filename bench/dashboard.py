@@ -35,6 +35,8 @@ from tests.integration.ui.cluster import token
 
 # Changes come in bursts, as in a rollout.
 _BURST = 20
+# Seconds for a new Chromium to finish starting: its own interface takes half a second of CPU after the window opens.
+_SETTLE = 3
 # Tells the moment at which a row has a word, without asking for it again and again.
 _SEEN = """word => new Promise(done => {
   const grid = document.querySelector('.grid');
@@ -78,6 +80,7 @@ async def _heap(session: CDPSession) -> float:
 async def _measure(page: Page, url: str, client: LocalClient, count: int) -> None:
     session = await page.context.new_cdp_session(page)
     await session.send("Performance.enable", {"timeDomain": "threadTicks"})
+    await asyncio.sleep(_SETTLE)
     server, began = time.process_time(), time.monotonic()
     await page.goto(f"{url}/ui/#/list/pods")
     await page.evaluate(_PAINTED, "tbody a")

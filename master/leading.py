@@ -1,4 +1,4 @@
-"""The components that lead: scheduler and controllers, on one master at a time, with the fence of their reign."""
+"""Runs the scheduler and the controllers on the elected master only, with their writes fenced."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def lease_of(components: Sequence[str]) -> Key:
 
 
 class Leading:
-    """Takes part in the election and runs the components during each reign."""
+    """Takes part in the election and runs the components while this master leads."""
 
     def __init__(
         self,

@@ -154,7 +154,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
 
 
 async def _once(event: asyncio.Event, part: Coroutine[Any, Any, None]) -> None:
-    """Run a part after an event."""
+    """Run a component once an event is set."""
     try:
         await event.wait()
     except asyncio.CancelledError:
@@ -196,7 +196,7 @@ def authority_beside(ca: Path) -> KeyPair | None:
 
 
 async def _until_stopped(process: daemon.Daemon, parts: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Run parts side by side; the failure of one ends the daemon."""
+    """Run components concurrently; if one fails, the daemon exits."""
     stopping = asyncio.create_task(process.run_until_stopped(), name="until-stopped")
     tasks = [asyncio.create_task(part) for part in parts]
     try:

@@ -1,4 +1,4 @@
-"""Members of the store that came after this master's configuration was written: asked for again and again."""
+"""Polls for store members that joined after this master's configuration was written."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _INTERVAL = 60.0
 
 
 async def follow_members(store: EtcdClient, found: Callable[[Mapping[str, str]], Awaitable[None]]) -> None:
-    """Keep the client acquainted with the store's members, until cancelled.
+    """Keep the client's list of store members current, until cancelled.
 
-    Were those gone that the configuration names, it would find nobody, though the others are a majority. They are known
-    for as long as this process lives. `found` is told each time where they serve, by name.
+    Otherwise it would find no member once the configured ones are gone, even if the others form a majority. The list
+    is kept in memory only. After each poll, `found` gets the members' addresses by name.
     """
     while True:
         try:

@@ -1,7 +1,7 @@
-"""How many pods of a kind are where: by row of the snapshot, and by domain of the topologies that were asked for.
+"""Pod counts by snapshot row, and by domain for the topologies in use.
 
-Sparse, because a cluster has thousands of workloads that are on a few nodes each. What selectors mean is worked out
-once for all pods of a namespace with the same labels, not for each pod.
+They are sparse, because a cluster has thousands of workloads that run on a few nodes each. Selectors are evaluated
+once for all pods with the same namespace and labels.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from master.scheduler.pods import Matcher, PodInfo, Term
 Mask = npt.NDArray[np.bool_]
 Ints = npt.NDArray[np.int64]
 
-# From so many rows on an array of all nodes is kept; below it is made when it is asked for.
+# From this many rows on, a dense array is kept; below that it is built on demand.
 _DENSE = 64
-# Selectors whose pods are counted all along; the least lately used is forgotten.
+# Selectors whose counts are kept current; the least recently used is dropped.
 _COUNTED = 8192
-# Sets of labels without a pod that are remembered, for pods that wait.
+# Label sets without a placed pod that are cached, for pending pods.
 _IDLE = 4096
 
 
@@ -40,7 +40,7 @@ class Topology:
 
 
 class Counts:
-    """Numbers by row."""
+    """Counts by row."""
 
     __slots__ = ("_array", "_sums", "rows")
 
@@ -50,7 +50,7 @@ class Counts:
         self._sums: dict[str, tuple[Topology, Ints]] = {}
 
     def add(self, row: int, change: int) -> None:
-        """Count more or fewer at a row."""
+        """Adjust the count of a row."""
         count = self.rows.get(row, 0) + change
         if count:
             self.rows[row] = count
@@ -72,7 +72,7 @@ class Counts:
                 del self._sums[name]
 
     def array(self, size: int) -> Ints:
-        """The numbers of all rows; not to be changed."""
+        """The counts of all rows; read-only."""
         if self._array is not None and len(self._array) == size:
             return self._array
         result = np.zeros(size, np.int64)
@@ -84,7 +84,7 @@ class Counts:
         return result
 
     def sums(self, name: str, topology: Topology) -> Ints:
-        """The numbers by domain of the topology of that name; what is in no domain counts in the last place."""
+        """The counts by domain of the named topology; the last entry is for rows outside every domain."""
         known = self._sums.get(name)
         if known is not None and known[0] is topology:
             return known[1]
@@ -109,7 +109,7 @@ class Counts:
 
 
 class Alike:
-    """The pods of a namespace with the same labels, and everything that means them."""
+    """The pods with the same namespace and labels, and the selectors that match them."""
 
     __slots__ = ("key", "live", "matchers", "pods", "terms")
 
@@ -122,7 +122,7 @@ class Alike:
         self.terms: dict[Term, Counts] = {}
 
     def means(self, matcher: Matcher) -> bool:
-        """Whether a matcher means these pods."""
+        """Whether a matcher selects these pods."""
         namespace, labels = self.key
         return matcher.matches(namespace, dict(labels))
 
@@ -145,7 +145,7 @@ class Tallies:
         self._owners: dict[str, Counts] = {}
 
     def add(self, info: PodInfo, row: int, change: int) -> None:
-        """A pod comes to a row (1) or goes from it (-1)."""
+        """Add a pod to a row (1) or remove it (-1)."""
         for term in (*info.anti_affinity, *info.pulls):
             self._add_term(term, row, change)
         alike = self._of(info.label_key)
@@ -165,7 +165,7 @@ class Tallies:
         return self._owners.get(owner)
 
     def count(self, matcher: Matcher, *, live: bool) -> Counts:
-        """The pods that a matcher means, with or without those that are being deleted."""
+        """The pods that a matcher selects, with or without terminating ones."""
         found = self._counted.get(matcher)
         if found is None:
             found = self._counted[matcher] = Counts(), Counts()
@@ -186,7 +186,7 @@ class Tallies:
         return found[live]
 
     def repelling(self, info: PodInfo) -> Mapping[Term, Counts]:
-        """Anti-affinity of placed pods that means this pod, with the pods that have it."""
+        """The anti-affinity terms that match this pod, each with the placed pods that have it."""
         return {term: counts for term, counts in self._of(info.label_key).terms.items() if not term.weight}
 
     def pulling(self, info: PodInfo) -> list[tuple[Term, Counts]]:
@@ -246,7 +246,7 @@ class Tallies:
                 _drop(self._by_pair, pair, key)
 
     def _meant(self, matcher: Matcher) -> Iterator[Alike]:
-        """What a matcher means, found by the values that it names, where it names any."""
+        """The pods that a matcher selects, looked up by label value where it names one."""
         pairs = _pairs(matcher)
         candidates: Iterable[Alike]
         if pairs is None:
@@ -270,7 +270,7 @@ def _pairs(matcher: Matcher) -> list[_Pair] | None:
 
 
 def _places(matcher: Matcher) -> Iterable[_Pair | None]:
-    """Where a matcher is found again by the labels of a pod."""
+    """The index keys under which a pod's labels find this matcher."""
     pairs = _pairs(matcher)
     return (None,) if pairs is None else pairs
 

@@ -1,7 +1,7 @@
-"""Extenders: programs that are asked over HTTP which nodes will do and which are better, in kube-scheduler's own form.
+"""Extenders: HTTP services that filter and score nodes, using kube-scheduler's protocol.
 
-Decisions wait for nobody. A pod that concerns an extender is asked about first, and decided once the answer is there:
-`Verdicts` is then a filter and a score like others.
+The scheduling loop never waits for them. They are asked first, and the pod is scheduled when their answers are in:
+`Verdicts` then acts as an ordinary filter and score plugin.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from typing import Any, TypeVar
 import aiohttp
 import msgspec
 import numpy as np
+from typing_extensions import override
 
 from kybern.api import resources
 from kybern.api.types import Object
 from kybern.client.interface import Client
 from kybern.config.models import SchedulerExtender
 from kybern.struct import Frozen
-from master.scheduler.plugins.base import Unfit
+from master.scheduler.plugins.base import BindPlugin, FilterPlugin, ScorePlugin, Unfit
 from master.scheduler.pods import PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 
@@ -32,7 +33,7 @@ T = TypeVar("T")
 # Largest answer that is read: 5,000 names and reasons are a tenth of it.
 _LARGEST = 16 << 20
 
-# Posts a document to an address within so many seconds, and returns the answer.
+# Posts a document to a URL with a timeout in seconds, and returns the answer.
 Post = Callable[[str, Mapping[str, Any], float], Awaitable[Any]]
 
 
@@ -42,7 +43,7 @@ class ExtenderError(Exception):
 
 @dataclass(slots=True)
 class Verdict:
-    """What extenders say of a pod: the nodes that will do, points for them, and reasons for the others."""
+    """The extenders' answers for a pod: feasible nodes, their scores, and reasons for the others."""
 
     nodes: set[str]
     points: dict[str, float] = field(default_factory=dict)
@@ -90,8 +91,8 @@ async def post(url: str, document: Mapping[str, Any], timeout: float) -> Any:
         raise ExtenderError(f"{url}: {str(error) or 'no answer in time'}") from error
 
 
-class Verdicts:
-    """Keeps the answers until the pods that they are about are decided on."""
+class Verdicts(BindPlugin, FilterPlugin, ScorePlugin):
+    """Keeps the extenders' answers until their pods have been scheduled."""
 
     name = "Extenders"
 
@@ -101,7 +102,7 @@ class Verdicts:
         self._send = send
         self._verdicts: dict[str, Verdict] = {}
 
-    # It counts beside plugins with up to 100 points; an extender's own weight is in its points.
+    # Scores go up to 100, like a plugin's, and already include each extender's weight.
     weight = 1.0
 
     def concerns_pod(self, pod: PodInfo) -> bool:
@@ -109,7 +110,7 @@ class Verdicts:
         return pod.uid not in self._verdicts and any(_meant(e, pod) for e in self._extenders)
 
     async def ask(self, pod: PodInfo, nodes: Sequence[str], document: Mapping[str, Any]) -> None:
-        """Ask every extender that the pod concerns about the nodes that will do so far.
+        """Ask every extender that handles the pod about the nodes that are still feasible.
 
         Raises:
             ExtenderError: one that must be heard failed.
@@ -168,8 +169,8 @@ class Verdicts:
             raise ExtenderError(f"{url}: {answer.error}")
         return answer
 
+    @override
     async def bind(self, pod: PodInfo, node: str) -> bool:
-        """See BindPlugin."""
         extender = next((e for e in self._extenders if e.bind and _meant(e, pod)), None)
         if extender is None:
             return False
@@ -181,11 +182,11 @@ class Verdicts:
         return True
 
     def forget(self, uid: str) -> None:
-        """The pod was decided on, or is gone: the next time it is asked about again."""
+        """Drop the answers for a pod, so that its next attempt asks again."""
         self._verdicts.pop(uid, None)
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         verdict = self._verdicts.get(pod.uid)
         if verdict is None:
             return None
@@ -193,15 +194,15 @@ class Verdicts:
         mask[[snapshot.rows[name] for name in verdict.nodes if name in snapshot.rows]] = True
         return mask
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         verdict = self._verdicts.get(pod.uid)
         refused = verdict.refused if verdict is not None else {}
         names = [node.name for row in rows if (node := snapshot.nodes[row]) is not None]
         return Counter(refused.get(name, "node(s) were not known when extenders were asked") for name in names)
 
+    @override
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
-        """See ScorePlugin."""
         verdict = self._verdicts.get(pod.uid)
         if verdict is None or not verdict.points:
             return None

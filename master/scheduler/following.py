@@ -33,7 +33,7 @@ PATIENCE = 10.0
 
 
 class Follower:
-    """Listens from its making until `close`."""
+    """Listens for changes until `close` is called."""
 
     def __init__(self, context: ControllerContext, scheduler: Scheduler, budgets: Budgets) -> None:
         self._scheduler = scheduler
@@ -48,7 +48,7 @@ class Follower:
         self._endings: list[Callable[[], None]] = []
         # Pods whose affinity selects namespaces by label, by uid.
         self._selecting: dict[str, Key] = {}
-        # What pods are looked at with comes before them.
+        # Pods come last, because handling them needs the other kinds.
         self._follow(context, "v1", "PersistentVolume", Document, self._on_volume)
         self._follow(context, "v1", "PersistentVolumeClaim", Document, self._on_claim)
         self._follow(context, "storage.k8s.io/v1", "StorageClass", StorageClass, self._on_class)
@@ -75,10 +75,10 @@ class Follower:
         self._endings.clear()
 
     async def synced(self) -> None:
-        """Wait until all is known."""
+        """Wait until the caches are filled."""
         for informer in (self._namespaces, self._nodes, self._pods):
             await informer.synced()
-        # An API server of an older version has not all of the rest: pods without volumes must not wait for it.
+        # An older API server lacks some of the other kinds; pods without volumes must not wait for them.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE):
                 for informer in self._informers:
@@ -176,7 +176,7 @@ class Follower:
         try:
             return pods.compile_pod(pod, partial(self._namespaces_of, pod))
         except ValueError as error:
-            # Validation lets no such pod in; a pod that is there all the same must not stop the others.
+            # Validation rejects such pods; one that got in anyway must not block the others.
             log.warning("%s cannot be scheduled: %s", pod.key, error)
             return None
 

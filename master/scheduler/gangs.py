@@ -1,4 +1,4 @@
-"""Pods that are of use together only: a PodGroup with the policy `gang` gets room for `minCount` pods, or for none."""
+"""Gang scheduling: a PodGroup with the `gang` policy gets room for `minCount` pods or for none."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ class _Members:
 
 
 class Gangs:
-    """Which pods belong together, and how many of them it takes."""
+    """Tracks each gang's members and minimum size."""
 
     def __init__(self) -> None:
         self._least: dict[GroupKey, int] = {}
         self._members: dict[GroupKey, _Members] = {}
 
     def follow(self, old: Document | None, new: Document | None) -> None:
-        """A PodGroup came, changed or went."""
+        """Record a created, changed or deleted PodGroup."""
         group = new or old
         if group is None:
             return
@@ -36,21 +36,21 @@ class Gangs:
             self._least[key] = int(gang.get("minCount") or 1) if gang else 1
 
     def waits(self, info: PodInfo) -> None:
-        """A pod has no node."""
+        """Record a pod as pending."""
         if info.group:
             members = self._members.setdefault((info.namespace, info.group), _Members())
             members.placed.discard(info.uid)
             members.waiting[info.uid] = None
 
     def placed(self, info: PodInfo) -> None:
-        """A pod has a node."""
+        """Record a pod as placed."""
         if info.group:
             members = self._members.setdefault((info.namespace, info.group), _Members())
             members.waiting.pop(info.uid, None)
             members.placed.add(info.uid)
 
     def gone(self, uid: str, key: GroupKey) -> None:
-        """A pod is no more, or has ended."""
+        """Forget a deleted or finished pod."""
         members = self._members.get(key)
         if members is not None:
             members.waiting.pop(uid, None)
@@ -59,7 +59,7 @@ class Gangs:
                 del self._members[key]
 
     def trouble(self, info: PodInfo) -> str:
-        """Why the pod's gang cannot be looked at yet; empty when it can."""
+        """Why the pod's gang cannot be scheduled yet; empty if it can."""
         key = info.namespace, info.group
         least = self._least.get(key)
         if least is None:
@@ -69,7 +69,7 @@ class Gangs:
         return f'{there} of the {least} pods that podgroup "{info.group}" needs are there' if there < least else ""
 
     def missing(self, info: PodInfo) -> int:
-        """How many pods of the gang need a node for it to be of use."""
+        """How many more pods the gang needs to reach its minimum."""
         key = info.namespace, info.group
         return max(self._least.get(key, 1) - len(self._members.get(key, _Members()).placed), 0)
 

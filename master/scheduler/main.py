@@ -1,4 +1,4 @@
-"""Runs the scheduler, again after a failure."""
+"""Runs the scheduler and restarts it after a failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decides once for pods that are equal to all plugins that look at nodes one by one.
+"""Caches the results of per-node plugins for equivalent pods.
 
 Most filters and scores of a node follow from the node, what is on it, and what the pod asks for. They are worked out
 for all nodes once for all pods that ask for the same, and after that for the nodes that changed.
@@ -16,7 +16,7 @@ from master.scheduler.plugins.base import FilterPlugin, ScorePlugin
 from master.scheduler.pods import PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 
-# Sorts of pods that are remembered; the least lately used is forgotten.
+# Classes of equivalent pods that are cached; the least recently used is dropped.
 _KEPT = 32
 
 
@@ -26,12 +26,12 @@ def looks_closely(plugin: Any, attribute: str) -> bool:
 
 
 class Memo:
-    """What the plugins that look at nodes one by one say of a sort of pod."""
+    """The per-node plugins' results for one class of equivalent pods."""
 
     __slots__ = ("_at", "_layout", "_mask", "_points", "points", "rows")
 
     def __init__(self) -> None:
-        # The nodes that will do, and their points.
+        # The feasible nodes and their scores.
         self.rows: Ints = np.zeros(0, np.int64)
         self.points: Floats = np.zeros(0, np.float64)
         self._mask: Mask = np.zeros(0, np.bool_)
@@ -42,7 +42,7 @@ class Memo:
     def refresh(
         self, pod: PodInfo, snapshot: Snapshot, filters: Sequence[FilterPlugin], scores: Sequence[ScorePlugin]
     ) -> None:
-        """Bring it to the present state of the cluster."""
+        """Bring the results up to date with the snapshot."""
         touched = snapshot.touched_since(self._at) if self._layout == snapshot.layout else None
         self._layout, self._at = snapshot.layout, snapshot.touches
         if touched is None:
@@ -86,7 +86,7 @@ def _rates(pod: PodInfo, snapshot: Snapshot, rows: Ints, scores: Sequence[ScoreP
 
 
 class Memos:
-    """One memo for each sort of pod that was decided on lately."""
+    """One memo for each class of pods that was scheduled recently."""
 
     def __init__(self, filters: Sequence[FilterPlugin], scores: Sequence[ScorePlugin]) -> None:
         self._filters = [p for p in filters if looks_closely(p, "local")]
@@ -94,7 +94,7 @@ class Memos:
         self._memos: OrderedDict[Hashable, Memo] = OrderedDict()
 
     def of(self, pod: PodInfo, snapshot: Snapshot) -> Memo:
-        """The memo for a pod, as of now."""
+        """The up-to-date memo for a pod."""
         memo = self._memos.get(pod.sort)
         if memo is None:
             memo = self._memos[pod.sort] = Memo()

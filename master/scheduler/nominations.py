@@ -1,4 +1,4 @@
-"""Pods that a node is being cleared for: they take their room there before they are bound, from all but better ones."""
+"""Reserves room on a preempting pod's nominated node against all but higher-priority pods."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from master.scheduler.snapshot import Snapshot
 
 
 class Nominations:
-    """Keeps nominated pods in the snapshot, on the node that is theirs soon."""
+    """Counts nominated pods in the snapshot as if they were on their nodes."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
@@ -23,28 +23,28 @@ class Nominations:
         return len(self._nominated)
 
     def add(self, info: PodInfo, node: str) -> None:
-        """A node is being cleared for the pod."""
+        """Nominate a node for the pod."""
         self._nominated[info.uid] = info, node
         self._snapshot.place(info, node)
 
     def drop(self, uid: str) -> bool:
-        """The pod needs no room there any more; whether it had any."""
+        """Release the pod's reservation; returns whether it had one."""
         if self._nominated.pop(uid, None) is None:
             return False
         self._snapshot.remove(uid)
         return True
 
     def lesser(self, node: str, priority: int) -> list[PodInfo]:
-        """Nominated pods on a node that are less important than a priority."""
+        """The pods nominated for a node that are below a priority."""
         if not self._nominated:
             return []
         return [p for p, at in self._nominated.values() if at == node and p.priority < priority]
 
     @contextlib.contextmanager
     def aside(self, info: PodInfo) -> Iterator[str | None]:
-        """Within, the snapshot is as the pod may see it: without its own room and that of less important ones.
+        """Temporarily remove the reservations of this pod and of lower-priority ones.
 
-        Gives the node that is being cleared for the pod. Its own room is given up; add it again to keep it.
+        Yields the pod's nominated node. Its own reservation is not restored; call `add` to keep it.
         """
         own = self._nominated.pop(info.uid, None)
         if own is not None:

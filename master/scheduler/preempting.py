@@ -1,4 +1,4 @@
-"""Ends the victims of a preemption: says why in their status, and deletes them."""
+"""Deletes the victims of a preemption after recording the reason in their status."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Preemptor:
         self._find = find
 
     async def clear(self, info: PodInfo, idea: Preemption) -> bool:
-        """Delete the victims; whether all of them are on their way."""
+        """Delete the victims; returns whether all are terminating."""
         done = await asyncio.gather(*(self._end(victim, info, idea.node) for victim in idea.victims))
         return all(done)
 
@@ -41,7 +41,7 @@ class Preemptor:
         try:
             await write_status(self._client, pod, {"conditions": with_condition(pod, reason, self._clock)})
         except StatusError as error:
-            # It says why, no more: the pod goes all the same.
+            # The condition is only informative, so the pod is deleted anyway.
             log.debug("%s: the reason of its end could not be written: %s", pod.key, error)
         try:
             await self._client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid)

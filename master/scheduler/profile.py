@@ -1,4 +1,4 @@
-"""Which plugins take part, in which order, and how a decision is made of what they say. Pure but for the tie-break.
+"""Selects and orders the plugins, and combines their results into a decision. Pure except for the tie-break.
 
 `TABLE` has the plugins that come with the scheduler; a profile in master.yaml leaves some out, weighs them otherwise,
 gives them arguments, and names others by module and class.
@@ -30,11 +30,11 @@ from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why no node will do. `reasons` counts nodes by reason; a node may have several."""
+    """Why no node is feasible. `reasons` counts nodes by reason; a node may have several."""
 
     nodes: int
     reasons: Mapping[str, int]
-    # Names of the plugins whose word it was.
+    # Names of the plugins that refused the pod.
     plugins: frozenset[str] = frozenset()
     # One reason that holds for the pod wherever it would go.
     general: str = ""
@@ -59,7 +59,7 @@ class Shared:
 
 Maker = Callable[[Handle, Shared], Any]
 
-# The order of the filters is that of the reasons: a node gets its first one's.
+# A node is reported with the reason of the first filter, in this order, that rules it out.
 TABLE: Mapping[str, Maker] = {
     "PrioritySort": lambda handle, _: PrioritySort(handle),
     "SchedulingGates": lambda handle, _: SchedulingGates(handle),
@@ -106,7 +106,7 @@ def make_plugins(settings: SchedulerProfile, handle: Handle, shared: Shared) -> 
 
 
 def check_profiles(settings: SchedulerConfig) -> None:
-    """Make sure that a scheduler can be made of its settings.
+    """Validate the scheduler's settings.
 
     Raises:
         ValueError: naming the profile and what is wrong with it.
@@ -172,12 +172,12 @@ class Profile:
             points = scorer.score(pod, snapshot, rows)
             if points is not None:
                 total = total + scorer.weight * points
-        # Equally good up to rounding: one of them by chance, or all pods of a moment would go to the first.
+        # Break ties at random, or a burst of pods would all go to the first node.
         best = (total >= total.max() - 1e-6).nonzero()[0]
         return node_name(snapshot, int(rows[best[self._rng.randrange(len(best))]]))
 
     def _candidates(self, pod: PodInfo, snapshot: Snapshot) -> tuple[Ints, Floats]:
-        """The nodes that will do, with the points of all that looks at nodes one by one. Not to be changed."""
+        """The feasible nodes, with the per-node plugins' scores; read-only."""
         memo = self._memos.of(pod, snapshot)
         rows, points = memo.rows, memo.points
         for plugin in self._wide_filters:
@@ -198,7 +198,7 @@ class Profile:
         return result
 
     def make_room(self, pod: PodInfo, snapshot: Snapshot) -> Preemption | None:
-        """What the first post-filter that has an idea would do for a refused pod."""
+        """The first preemption that a post-filter proposes for a refused pod."""
         if any(plugin.pre_filter(pod, snapshot) for plugin in self._pre_filters):
             return None
         ideas = (plugin.post_filter(pod, snapshot, self.filters) for plugin in self._post_filters)
@@ -210,7 +210,7 @@ class Profile:
         return any(h is None or (change.what in h.concerns and h.wakes(pod, change)) for h in hints)
 
     def concerned(self, refused_by: Iterable[str], what: base.What) -> bool:
-        """Whether changes of a sort can matter at all to pods that these plugins refused."""
+        """Whether this kind of change can matter to pods that these plugins refused."""
         hints = (self._hints.get(name) for name in refused_by)
         return any(hint is None or what in hint.concerns for hint in hints)
 
@@ -242,7 +242,7 @@ class Profile:
 
 
 def standard(handle: Handle | None = None) -> Profile:
-    """The profile that there is without configuration."""
+    """The default profile."""
     own = handle or Handle()
     return Profile(make_plugins(SchedulerProfile(), own, Shared()), own)
 

@@ -17,13 +17,13 @@ FIRST_WAIT = 1.0
 LONGEST_WAIT = 10.0
 # A refused pod is tried again after this even if nothing seems to have changed.
 FLUSH = 60.0
-# Changes that are remembered for pods whose decision is under way; more than that count as one for all.
+# Changes remembered for pods being scheduled; beyond this many, any change is assumed to have happened.
 _REMEMBERED = 256
 
 Order = Callable[[PodInfo], tuple[Any, ...]]
 # Whether a change may help a pod that these plugins refused.
 Wakes = Callable[[PodInfo, frozenset[str], Change], bool]
-# Whether changes of a sort are of any concern to these plugins.
+# Whether a kind of change matters to these plugins.
 Concerns = Callable[[frozenset[str], What], bool]
 
 
@@ -34,12 +34,12 @@ class _Entry:
     attempts: int = 0
     # When its back-off is over, on the monotonic clock.
     ready: float = 0.0
-    # What it waits for, on the same clock; None while it is active or being decided.
+    # When it is due, on the same clock; None while it is active or being decided.
     due: float | None = None
     # The queue's count of changes when its decision began.
     epoch: int = 0
     refused_by: frozenset[str] = frozenset()
-    # The node that is being cleared for it.
+    # Its nominated node.
     place: str = ""
 
 
@@ -60,7 +60,7 @@ class SchedulingQueue:
         self._entries: dict[str, _Entry] = {}
         self._active: list[tuple[tuple[Any, ...], int, str]] = []
         self._active_uids: set[str] = set()
-        # Refused pods by who refused them: most changes are of no concern to most plugins.
+        # Refused pods by refusing plugin, because most changes matter to few plugins.
         self._refused: dict[frozenset[str], dict[str, None]] = {}
         self._waiting: list[tuple[float, int, str]] = []
         self._numbers = itertools.count()
@@ -75,12 +75,12 @@ class SchedulingQueue:
         return uid in self._entries
 
     def get(self, uid: str) -> PodInfo | None:
-        """A pod that is in the queue's care."""
+        """A queued pod, by uid."""
         entry = self._entries.get(uid)
         return entry.info if entry is not None else None
 
     def add(self, info: PodInfo) -> None:
-        """A pod to schedule, or a changed one: it is tried as soon as its turn comes."""
+        """Queue a new or changed pod."""
         entry = self._entries.get(info.uid)
         if entry is None:
             entry = self._entries[info.uid] = _Entry(info, next(self._numbers))
@@ -88,14 +88,14 @@ class SchedulingQueue:
         self._activate(entry)
 
     def remove(self, uid: str) -> None:
-        """The pod is placed, or no more."""
+        """Remove a pod that was bound or deleted."""
         entry = self._entries.pop(uid, None)
         self._active_uids.discard(uid)
         if entry is not None:
             self._rouse(entry)
 
     def refuse(self, uid: str, plugins: Iterable[str] = (), *, place: str = "") -> None:
-        """No node will do now: wait for a change (see `changed`), at least the back-off and at most `FLUSH`.
+        """Park a pod until a change (see `changed`), for at least its back-off and at most `FLUSH`.
 
         A change since the decision began counts. `plugins` refused the pod; without any, every change wakes it.
         `place` is a node that is being cleared for the pod: what changes there wakes it without back-off.
@@ -114,7 +114,7 @@ class SchedulingQueue:
             self._wait(entry, self._clock.monotonic() + FLUSH)
 
     def retry(self, uid: str) -> None:
-        """The decision could not be carried out: again after the back-off, whatever happens."""
+        """Retry a pod after its back-off, without waiting for a change."""
         entry = self._entries.get(uid)
         if entry is not None:
             self._back_off(entry)
@@ -138,7 +138,7 @@ class SchedulingQueue:
         return self._clock.monotonic() if entry.place and change.at == entry.place else entry.ready
 
     def _rouse(self, entry: _Entry) -> None:
-        """It waits for no change any more."""
+        """Stop waiting for a change."""
         uids = self._refused.get(entry.refused_by)
         if uids is not None:
             uids.pop(entry.info.uid, None)
@@ -154,12 +154,12 @@ class SchedulingQueue:
         return not entry.refused_by or self._wakes(entry.info, entry.refused_by, change)
 
     async def pop(self) -> PodInfo:
-        """The next pod; it stays in the queue's care until `remove`, `refuse` or `retry`."""
+        """The next pod; the queue tracks it until `remove`, `refuse` or `retry`."""
         while True:
             if (info := self.take()) is not None:
                 return info
             self._wake.clear()
-            # Not shorter than a timer can tell: what rounding leaves would be waited for again and again.
+            # At least the timer's resolution, or a rounding remainder would cause a busy loop.
             timeout = max(self._waiting[0][0] - self._clock.monotonic(), 0.001) if self._waiting else None
             try:
                 async with asyncio.timeout(timeout):
@@ -168,12 +168,12 @@ class SchedulingQueue:
                 continue
 
     def take(self) -> PodInfo | None:
-        """As `pop`; None when none is due now."""
+        """The next pod without waiting; None if none is due."""
         now = self._clock.monotonic()
         while self._waiting and self._waiting[0][0] <= now:
             due, number, uid = heapq.heappop(self._waiting)
             entry = self._entries.get(uid)
-            # Heap entries whose pod went, or waits for another moment by now, mean nothing.
+            # Skip heap entries whose pod was removed or is due at another time.
             if entry is not None and entry.number == number and entry.due == due:
                 self._activate(entry)
         while self._active:

@@ -1,4 +1,4 @@
-"""Moves pods to nodes that have become better for them, by ending one and letting its owner make another.
+"""Moves pods to better nodes by evicting them, so that their owners replace them.
 
 Two sorts of pods are moved: those that could not be placed where they are any more (labels, taints and the spread of
 others have changed since), and those on nodes much fuller than the emptiest. The eviction API has the last word, so a
@@ -31,7 +31,7 @@ MOST = 5
 WORTH = 0.25
 # Pods that are looked at in one round.
 _LOOKED_AT = 200
-# With this annotation a pod says that it must not be moved, as it says to autoscalers.
+# The annotation that forbids moving a pod; cluster autoscalers use it too.
 _SAFE = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 _MOVABLE = frozenset({"ReplicaSet", "ReplicationController", "StatefulSet"})
 _CRITICAL = 2_000_000_000
@@ -80,7 +80,7 @@ def plan(snapshot: Snapshot, profiles: Callable[[PodInfo], Profile | None], most
 def _candidates(
     snapshot: Snapshot, profiles: Callable[[PodInfo], Profile | None]
 ) -> Iterator[tuple[PodInfo, str, bool]]:
-    """Movable pods of the fullest nodes, with whether they may not be where they are."""
+    """Movable pods of the fullest nodes, each with whether it violates its constraints there."""
     fullness = _fullness(snapshot)
     looked = 0
     for name in sorted(snapshot.rows, key=lambda n: -fullness[snapshot.rows[n]]):
@@ -102,7 +102,7 @@ def _candidates(
 
 
 def movable(info: PodInfo) -> bool:
-    """Whether somebody makes another pod in its place, and nothing of it is lost or missed meanwhile."""
+    """Whether a controller will replace the pod, and nothing is lost in the meantime."""
     owner, spec = info.pod.controller, info.pod.spec
     return (
         owner is not None
@@ -158,7 +158,7 @@ class Rebalancer:
         except LeadershipLost:
             raise
         except StatusError as error:
-            # A budget says no, or the pod is gone: the next round sees.
+            # A budget forbids it, or the pod is gone; the next round tries again.
             log.info("%s stays on %s: %s", key, move.node, error)
         else:
             text = f"Moved from {move.node}: {move.reason}; {move.to} would take it"

@@ -1,4 +1,4 @@
-"""Binds pods to nodes. Reads Pods, Nodes, Namespaces and what volumes, budgets and gangs are made of.
+"""Binds pods to nodes. Reads Pods, Nodes, Namespaces, volumes, disruption budgets and PodGroups.
 
 Writes pods' bindings, their PodScheduled condition and nominated node; for a more important pod it deletes lesser ones.
 One pod is decided at a time against the arrays of the snapshot, where it is placed at once (assumed); bindings go out
@@ -36,9 +36,9 @@ from master.scheduler.telling import Teller
 log = logging.getLogger(__name__)
 
 NAME = "default-scheduler"
-# Bindings that are under way at the same time.
+# Bindings in flight.
 BINDING = 128
-# Decisions without a turn for the others on the loop.
+# Decisions made before yielding to the event loop.
 TURN = 16
 
 
@@ -108,7 +108,7 @@ class Scheduler:
                 tasks.create_task(self._rebalancer.run(), name=f"{NAME}-rebalancer")
             decided = 0
             while True:
-                # No more decisions than can be carried out: others may have made better use of the room meanwhile.
+                # Do not decide faster than bindings complete, or the decisions would go stale.
                 await self._gate.acquire()
                 info = await self.queue.pop()
                 if unasked := self._unasked(info):
@@ -132,7 +132,7 @@ class Scheduler:
         return [each for each in (info, *others) if each is not None and self.verdicts.concerns_pod(each)]
 
     async def _ask(self, info: PodInfo, unasked: list[PodInfo]) -> None:
-        """Hear the extenders; the pod is decided on after that."""
+        """Ask the extenders, then requeue the pod."""
         try:
             for each in unasked:
                 mask = self._profile(each).feasible(each, self.snapshot)
@@ -170,7 +170,7 @@ class Scheduler:
         placed = sum(isinstance(d.choice, str) for d in decisions)
         if placed >= missing:
             return self._settled(decisions)
-        # Whoever has a node waits there until lesser pods have made room for the rest, or gives it back.
+        # Placed members keep their nodes if preemption makes room for the rest; otherwise they release them.
         clearing = placed + sum(d.preemption is not None for d in decisions) >= missing
         why = next((str(d.choice) for d in decisions if isinstance(d.choice, Refusal)), "the others are not ready")
         text = f'{placed} of the {missing} pods that podgroup "{info.group}" still needs would fit: {why}'
@@ -180,7 +180,7 @@ class Scheduler:
         info, choice, idea = decision.info, decision.choice, decision.preemption
         refusal = Refusal(len(self.snapshot.rows), {}, frozenset(), text)
         if isinstance(choice, str):
-            # Nothing has changed by it: nobody is woken, least of all the gang itself.
+            # Nothing has changed, so no pod is woken, least of all the gang itself.
             self._take_back(info, quiet=True)
             self.queue.refuse(info.uid, place=choice if clearing else "")
             if clearing:
@@ -237,7 +237,7 @@ class Scheduler:
         return Decision(info, name)
 
     def _settled(self, decisions: list[Decision]) -> list[Decision]:
-        """Pods that wait for others learn where these are."""
+        """Wake the pods that may have been waiting for these placements."""
         for decision in decisions:
             if isinstance(decision.choice, str):
                 self.queue.changed(Change(What.PLACED, decision.info, decision.choice))
@@ -248,12 +248,12 @@ class Scheduler:
         if idea is not None:
             self._budgets.take(idea.victims)
             for victim in idea.victims:
-                # From here on it is known to go: nobody else is to count on its end for free.
+                # Mark it as terminating, so that other preemptors do not count on its room too.
                 self.snapshot.place(victim.leaves(), idea.node)
         return Decision(info, refusal, idea)
 
     def _take_back(self, info: PodInfo, *, quiet: bool = False) -> None:
-        """A decision is not carried out: the pod does not take room there, unless the cache shows it by now."""
+        """Undo an assumed placement, unless the cache already shows the pod as bound."""
         if info.uid in self.assumed:
             self.assumed.discard(info.uid)
             at = self.snapshot.node_of(info.uid) or ""
@@ -285,7 +285,7 @@ class Scheduler:
             self._gate.release()
 
     def _stay(self, idea: Preemption) -> None:
-        """Not all victims could be ended: those that are as they were stay."""
+        """After a failed preemption, restore the victims that were not deleted."""
         for victim in idea.victims:
             pod = self._follower.pod(victim.key)
             if pod is not None and pod.uid == victim.uid and not pod.deleting and self.snapshot.pod(pod.uid):
@@ -322,7 +322,7 @@ class Scheduler:
             self._events.record(info.pod, "Scheduled", f"Successfully assigned {info.key} to {node}")
 
     async def _prepare(self, profile: Profile, info: PodInfo, node: str) -> None:
-        """Whatever has to be waited for before the pod is bound; others are bound meanwhile."""
+        """Run the permit and pre-bind plugins, letting other pods bind in the meantime."""
         permits = profile.permits
         prepares = profile.pre_binds
         if not permits and not info.claims and all(isinstance(p, VolumeBinding) for p in prepares):

@@ -1,6 +1,6 @@
-"""Says in the status of pods what the scheduler thinks of them. Writes conditions and the nominated node.
+"""Writes pods' PodScheduled condition and nominated node.
 
-What is said last counts: a pod whose state changes faster than it can be written is written once.
+Updates are coalesced: if a pod's state changes faster than it can be written, only the latest is written.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kybern.key import Key
 
 log = logging.getLogger(__name__)
 
-# Writes that are under way at the same time.
+# Writes in flight.
 WRITERS = 16
 
 Find = Callable[[Key], Pod | None]
@@ -38,7 +38,7 @@ class Teller:
         self._more = asyncio.Event()
 
     def say(self, pod: Pod, reason: str, message: str, nominated: str | None = None) -> None:
-        """The pod has no node for a reason; `nominated` is the one that is being cleared, None for no news of that."""
+        """Report why a pod is pending. A `nominated` of None leaves its nominated node unchanged."""
         before = self._said.pop(pod.uid, None)
         if nominated is None and before is not None:
             nominated = before[3]
@@ -46,11 +46,11 @@ class Teller:
         self._more.set()
 
     def forget(self, uid: str) -> None:
-        """The pod has a node, or is no more: nothing needs to be said of it."""
+        """Drop the pending report of a pod that was bound or deleted."""
         self._said.pop(uid, None)
 
     async def run(self) -> None:
-        """Write what is said."""
+        """Write reports until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for number in range(WRITERS):
                 tasks.create_task(self._write_on(), name=f"scheduler-tells-{number}")

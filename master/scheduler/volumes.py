@@ -31,7 +31,7 @@ class Document(Object):
 
 
 class StorageClass(Object):
-    """How volumes of a class come to be."""
+    """How a class's volumes are provisioned."""
 
     provisioner: str = ""
     volume_binding_mode: str = "Immediate"
@@ -40,7 +40,7 @@ class StorageClass(Object):
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """A claim that is bound when its pod has a node: volumes that would do, and where one can be made."""
+    """A claim that waits for its first consumer: matching volumes, and where one can be provisioned."""
 
     claim: Document
     volumes: tuple[Document, ...]
@@ -49,7 +49,7 @@ class Need:
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """What a pod's claims ask of nodes. `trouble` says why no node will do, whatever becomes of nodes and pods."""
+    """What a pod's claims require of nodes. `trouble` is a reason that rules out every node."""
 
     trouble: str = ""
     bound: tuple[tuple[str, NodeChoice], ...] = ()
@@ -148,7 +148,7 @@ class Volumes:
 
 
 def assign(needs: Sequence[Need], node: Node) -> dict[ClaimKey, Document | None] | None:
-    """A volume of its own for each claim on a node, None for one to be made; None when they cannot all have one.
+    """A distinct volume for each claim on a node (None: provision one), or None if there are not enough.
 
     Small claims choose first, and take the smallest that will do.
     """

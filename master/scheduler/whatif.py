@@ -23,13 +23,13 @@ from master.scheduler.snapshot import Snapshot
 class Question:
     """What if all of this happened?"""
 
-    # Pods that come, to be placed by priority and then in this order.
+    # New pods, placed by priority and then in this order.
     pods: Sequence[PodInfo] = ()
     # Uids of pods that end.
     ended: Sequence[str] = ()
-    # Nodes that join, or become as they are given.
+    # Nodes that join or change.
     nodes: Sequence[Node] = ()
-    # Names of nodes that go. Their pods are placed anew, but for those that belong to the node.
+    # Names of lost nodes. Their pods are rescheduled, except those tied to the node.
     lost: Sequence[str] = ()
 
 
@@ -39,7 +39,7 @@ class Outcome:
 
     placed: Mapping[Key, str] = field(default_factory=dict)
     refused: Mapping[Key, Refusal] = field(default_factory=dict)
-    # For refused pods: who would have to go for them.
+    # The preemptions that would make room for refused pods.
     preemptions: Mapping[Key, Preemption] = field(default_factory=dict)
 
 
@@ -85,13 +85,13 @@ def reasons(info: PodInfo, snapshot: Snapshot, profile: Profile) -> dict[str, tu
 
 
 def _bound_to_node(info: PodInfo) -> bool:
-    """Whether the pod is there for its node: it goes with it, and nobody makes another one."""
+    """Whether the pod is tied to its node and would not be replaced elsewhere."""
     owner = info.pod.controller
     return owner is not None and owner.kind in ("DaemonSet", "Node")
 
 
 def _place(info: PodInfo, node: str, snapshot: Snapshot, profile: Profile, undo: contextlib.ExitStack) -> str:
-    """Place a pod for the time of the question; why it cannot be done after all, or nothing."""
+    """Place a pod for the duration of the question; returns the reason if that fails."""
     there = snapshot.nodes[snapshot.rows[node]]
     for plugin in profile.reserves:
         undo.callback(plugin.unreserve, info, snapshot)

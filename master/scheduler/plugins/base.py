@@ -25,7 +25,7 @@ class What(StrEnum):
 
     NODE = "node"
     PLACED = "placed"
-    # A pod has ended, or has begun to.
+    # A pod has finished or is terminating.
     GONE = "gone"
     VOLUME = "volume"
     OTHER = "other"
@@ -55,7 +55,7 @@ class Handle:
 
 
 class Unfit(Exception):  # noqa: N818 - a plugin's word on a node, not a fault
-    """A plugin does not let a pod go to the node that was chosen; the pod is tried again."""
+    """A plugin rejects the chosen node; the pod is tried again."""
 
 
 class Plugin(Protocol):
@@ -66,7 +66,7 @@ class Plugin(Protocol):
 
 @runtime_checkable
 class QueueSortPlugin(Protocol):
-    """Says which pod is next. One per scheduler."""
+    """Orders the queue. A scheduler has only one."""
 
     def order(self, pod: PodInfo) -> tuple[Any, ...]:
         """Pods with a smaller value come first; equal ones by age."""
@@ -75,19 +75,19 @@ class QueueSortPlugin(Protocol):
 
 @runtime_checkable
 class PreEnqueuePlugin(Protocol):
-    """Holds pods back before they are looked at."""
+    """Keeps pods out of the queue."""
 
     def hold(self, pod: PodInfo) -> tuple[str, str] | None:
-        """Reason and message of why the pod has to wait for a change of itself; None when it may be scheduled."""
+        """The reason and message if the pod must wait until it is updated; None if it may be scheduled."""
         ...
 
 
 @runtime_checkable
 class PreFilterPlugin(Protocol):
-    """Speaks before nodes are looked at."""
+    """Checks a pod before any node is considered."""
 
     def pre_filter(self, pod: PodInfo, snapshot: Snapshot) -> str:
-        """Why no node at all will do; empty when one may."""
+        """Why no node can take the pod; empty if one might."""
         ...
 
 
@@ -95,17 +95,17 @@ class PreFilterPlugin(Protocol):
 class FilterPlugin(Protocol):
     """Rules nodes out.
 
-    With an attribute `final` that is true, no pod that goes would change its word. With `local` its word on a node
-    follows from the node, what is on it, and what all pods of the same `PodInfo.sort` have in common: it is asked once
-    for all of them, and again for nodes that changed.
+    Set `final` if preempting pods cannot change the result. Set `local` if the result for a node depends only on that
+    node, its pods and `PodInfo.sort`: the plugin then runs once for all equivalent pods, and again only for nodes
+    that changed.
     """
 
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """True for the rows that will do; None when all will."""
+        """True for the feasible rows; None if all are."""
         ...
 
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """Why each of these rows, all of which it ruled out, will not do: reasons and how many nodes they hold for."""
+        """Why these rows were ruled out: the number of nodes for each reason."""
         ...
 
 
@@ -113,17 +113,17 @@ class FilterPlugin(Protocol):
 class HintPlugin(Protocol):
     """Knows which changes may make room for pods that it refused. Without it, every change wakes them."""
 
-    # What it asks about at all.
+    # The kinds of change that matter to it.
     concerns: frozenset[What]
 
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """Whether a refused pod should be looked at again."""
+        """Whether a refused pod should be tried again."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Preemption:
-    """A node that will do for a pod once the victims are gone."""
+    """A node that fits a pod once the victims are gone."""
 
     node: str
     victims: tuple[PodInfo, ...]
@@ -131,18 +131,18 @@ class Preemption:
 
 @runtime_checkable
 class PostFilterPlugin(Protocol):
-    """Makes room when no node will do."""
+    """Makes room when no node is feasible."""
 
     def post_filter(self, pod: PodInfo, snapshot: Snapshot, filters: Sequence[FilterPlugin]) -> Preemption | None:
-        """What to do so that the pod fits; None when nothing helps. The snapshot is as before afterwards."""
+        """A preemption that makes the pod fit, or None. Leaves the snapshot unchanged."""
         ...
 
 
 @runtime_checkable
 class ScorePlugin(Protocol):
-    """Compares the nodes that will do. With the attribute `local_score` it is asked as rarely as a `local` filter."""
+    """Scores the feasible nodes. With `local_score` set, its results are cached like a `local` filter's."""
 
-    # How much it counts beside the others.
+    # Its weight relative to other score plugins.
     weight: float
 
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
@@ -152,24 +152,24 @@ class ScorePlugin(Protocol):
 
 @runtime_checkable
 class ReservePlugin(Protocol):
-    """Keeps books of what a pod takes on its node beyond what the snapshot counts."""
+    """Tracks resources that the snapshot does not count."""
 
     def reserve(self, pod: PodInfo, node: Node, snapshot: Snapshot) -> None:
-        """The node was chosen.
+        """Reserve what the pod needs on the chosen node.
 
         Raises:
-            Unfit: it will not do after all.
+            Unfit: the node does not fit after all.
         """
         ...
 
     def unreserve(self, pod: PodInfo, snapshot: Snapshot) -> None:
-        """The pod does not go there; also called when `reserve` was not."""
+        """Undo `reserve`; may be called even if `reserve` was not."""
         ...
 
 
 @runtime_checkable
 class PermitPlugin(Protocol):
-    """Lets pods that have a node wait for something."""
+    """Delays or denies the binding of a pod."""
 
     async def permit(self, pod: PodInfo, node: str) -> None:
         """Returns when the pod may be bound.
@@ -185,10 +185,10 @@ class PreBindPlugin(Protocol):
     """Prepares what the pod needs on its node."""
 
     async def pre_bind(self, pod: PodInfo, node: str, snapshot: Snapshot) -> None:
-        """Returns when all is there.
+        """Returns when everything is ready.
 
         Raises:
-            Unfit: it cannot be had there.
+            Unfit: it cannot be provided on this node.
             StatusError: the API refused or failed.
         """
         ...
@@ -196,7 +196,7 @@ class PreBindPlugin(Protocol):
 
 @runtime_checkable
 class BindPlugin(Protocol):
-    """Binds pods to nodes. The first that takes a pod on does it."""
+    """Binds pods to nodes. The first plugin that accepts a pod binds it."""
 
     async def bind(self, pod: PodInfo, node: str) -> bool:
         """Whether it has bound the pod.

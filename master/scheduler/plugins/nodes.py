@@ -1,4 +1,4 @@
-"""Plugins about nodes alone: their names, labels, taints and images."""
+"""Plugins that look only at nodes: their names, labels, taints and images."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from collections import Counter
 from functools import partial
 
 import numpy as np
+from typing_extensions import override
 
 from kybern.api.tolerations import tolerated
 from kybern.api.types import Node, Taint
-from master.scheduler.plugins.base import NODES, Change, Handle
+from master.scheduler.plugins.base import NODES, Change, FilterPlugin, Handle, HintPlugin, ScorePlugin
 from master.scheduler.pods import NodeTerm, PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 
@@ -17,7 +18,7 @@ UNSCHEDULABLE = "node.kubernetes.io/unschedulable"
 _FORBIDDING = ("NoSchedule", "NoExecute")
 
 
-class NodeUnschedulable:
+class NodeUnschedulable(FilterPlugin, HintPlugin):
     """Rules out cordoned nodes, unless the pod tolerates that."""
 
     name = "NodeUnschedulable"
@@ -28,23 +29,23 @@ class NodeUnschedulable:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         cordoned = snapshot.static("cordoned", snapshot.unschedulable.any)
         if not cordoned or tolerated(Taint(UNSCHEDULABLE, "", "NoSchedule"), pod.tolerations):
             return None
         return ~snapshot.unschedulable
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         return Counter({"node(s) were unschedulable": len(rows)})
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         return True
 
 
-class TaintToleration:
+class TaintToleration(FilterPlugin, HintPlugin, ScorePlugin):
     """Rules out nodes with a taint that the pod does not tolerate; among the rest prefers those without."""
 
     name = "TaintToleration"
@@ -56,12 +57,12 @@ class TaintToleration:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         return tolerable(pod, snapshot)
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         reasons: Counter[str] = Counter()
         for number, nodes in Counter(snapshot.taints[rows].tolist()).items():
             taint = _first(pod, snapshot.taint_sets[number])
@@ -69,12 +70,12 @@ class TaintToleration:
                 reasons[f"node(s) had untolerated taint {{{taint.key}: {taint.value}}}"] += nodes
         return reasons
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         return True
 
+    @override
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
-        """See ScorePlugin."""
         if len(snapshot.taint_sets) == 1:
             return None
 
@@ -106,8 +107,8 @@ def _first(pod: PodInfo, taints: tuple[Taint, ...]) -> Taint | None:
     return next((t for t in taints if t.effect in _FORBIDDING and not tolerated(t, pod.tolerations)), None)
 
 
-class NodeAffinity:
-    """Rules out nodes that the pod's node selector and affinity do not allow; prefers those that it prefers."""
+class NodeAffinity(FilterPlugin, HintPlugin, ScorePlugin):
+    """Filters by node selector and required node affinity, and scores by preferred node affinity."""
 
     name = "NodeAffinity"
     local = True
@@ -118,20 +119,20 @@ class NodeAffinity:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         return allowed(pod, snapshot)
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         return Counter({"node(s) didn't match Pod's node affinity/selector": len(rows)})
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         return True
 
+    @override
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
-        """See ScorePlugin."""
         if not pod.preferred_nodes:
             return None
         total = np.zeros(len(rows), np.float64)
@@ -160,7 +161,7 @@ def _meets(term: NodeTerm, node: Node) -> bool:
     return term.matches(node.metadata.labels, node.name)
 
 
-class ImageLocality:
+class ImageLocality(ScorePlugin):
     """Prefers nodes that have the pod's images already: large ones count, and those that many nodes have count more."""
 
     name = "ImageLocality"
@@ -173,8 +174,8 @@ class ImageLocality:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
-        """See ScorePlugin."""
         present = [name for image in pod.images if (name := _full(image)) in snapshot.images]
         if not present:
             return None
@@ -189,5 +190,5 @@ class ImageLocality:
 
 
 def _full(image: str) -> str:
-    """The name with its tag, as nodes tell it."""
+    """The image name with its tag, as nodes report it."""
     return image if ":" in image.rpartition("/")[2] else f"{image}:latest"

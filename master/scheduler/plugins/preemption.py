@@ -1,8 +1,8 @@
-"""Makes room for a pod by taking the places of lesser ones.
+"""Makes room for a pod by preempting lower-priority ones.
 
-Which node: one where no disruption budget is broken, then where the most important victim is the least important, then
-by the sum of their priorities, then by their number, then where they began last. Pure but for `Budgets`, which
-remembers what it allowed until the budget's status shows it.
+Nodes are ranked by violated disruption budgets, then the victims' highest priority, the sum of their priorities,
+their number, and the latest start time. Pure except for `Budgets`, which remembers the disruptions it allowed until
+the budget's status reflects them.
 """
 
 from __future__ import annotations
@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 import numpy as np
+from typing_extensions import override
 
 from kybern.api import selectors
 from kybern.api.selectors import Selector
-from master.scheduler.plugins.base import FilterPlugin, Handle, Preemption
+from master.scheduler.plugins.base import FilterPlugin, Handle, PostFilterPlugin, Preemption
 from master.scheduler.plugins.resources import NodeResourcesFit
 from master.scheduler.pods import Matcher, PodInfo
 from master.scheduler.snapshot import Ints, Mask, Snapshot
@@ -23,14 +24,14 @@ from master.scheduler.volumes import Document
 
 # Nodes whose victims are worked out for one decision: those that lack the least.
 _TRIED = 8
-# Further nodes that are tried when none of those will do without breaking a budget.
+# Further nodes that are tried if all of those would violate a budget.
 _FURTHER = 100
 _LONG_AGO = datetime.min.replace(tzinfo=UTC)
 
 
 @dataclass(slots=True)
 class Budget:
-    """A PodDisruptionBudget: what may still be disrupted. `taken` are pods that were since its status was written."""
+    """A PodDisruptionBudget. `taken` holds the pods preempted since its status was written."""
 
     namespace: str
     selector: Selector
@@ -53,7 +54,7 @@ class Budgets:
         self._budgets: dict[str, Budget] = {}
 
     def follow(self, old: Document | None, new: Document | None) -> None:
-        """A budget came, changed or went.
+        """Record a created, changed or deleted budget.
 
         Raises:
             ValueError: its selector cannot be read.
@@ -75,7 +76,7 @@ class Budgets:
         )
 
     def broken_by(self, pods: Sequence[PodInfo]) -> set[str]:
-        """Which of the pods could not go without breaking a budget, if they went in this order."""
+        """The pods that would violate a budget if they were preempted in this order."""
         if not self._budgets:
             return set()
         left = {uid: b.allowed - len(b.taken) for uid, b in self._budgets.items()}
@@ -98,23 +99,23 @@ class Budgets:
         return result
 
     def take(self, pods: Iterable[PodInfo]) -> None:
-        """These pods go."""
+        """Charge these pods to their budgets."""
         for pod in pods:
             for budget in self._budgets.values():
                 if budget.means(pod):
                     budget.taken.add(pod.uid)
 
 
-class DefaultPreemption:
-    """Finds a node where a pod fits once lesser pods are gone, with as few and as unimportant victims as it can."""
+class DefaultPreemption(PostFilterPlugin):
+    """Finds the node where a pod fits with the fewest and lowest-priority victims."""
 
     name = "DefaultPreemption"
 
     def __init__(self, handle: Handle, budgets: Budgets | None = None) -> None:
         self.budgets = budgets or Budgets()
 
+    @override
     def post_filter(self, pod: PodInfo, snapshot: Snapshot, filters: Sequence[FilterPlugin]) -> Preemption | None:
-        """See PostFilterPlugin."""
         levels = snapshot.lesser(pod.priority)
         if not levels or pod.pod.spec.preemption_policy == "Never":
             return None
@@ -140,7 +141,7 @@ class DefaultPreemption:
         return best[1] if best is not None else None
 
     def _possible(self, pod: PodInfo, snapshot: Snapshot, filters: Sequence[FilterPlugin]) -> tuple[Mask, Mask]:
-        """Nodes that could do if pods went; and those on which nothing but resources is in the way."""
+        """The nodes where preemption might help, and those where only resources are in the way."""
         possible, easy = snapshot.valid.copy(), np.ones(len(snapshot.valid), np.bool_)
         for plugin in filters:
             if isinstance(plugin, NodeResourcesFit):
@@ -183,7 +184,7 @@ class DefaultPreemption:
     def _victims(
         self, pod: PodInfo, snapshot: Snapshot, row: int, filters: Sequence[FilterPlugin] | None
     ) -> tuple[tuple[object, ...], Preemption] | None:
-        """Who has to go from a node, and how bad that is; None when it will not do even without all lesser pods."""
+        """A node's victims and their cost; None if even preempting every lower-priority pod is not enough."""
         node = snapshot.nodes[row]
         if node is None:
             return None
@@ -191,7 +192,7 @@ class DefaultPreemption:
         going = [p for p in lesser if p.leaving]
         lesser = sorted((p for p in lesser if not p.leaving), key=_worth, reverse=True)
         broken = self.budgets.broken_by(lesser)
-        # Those whose loss would break a budget may stay first.
+        # Pods protected by a budget are reprieved first.
         order = (
             [p for p in lesser if p.uid in broken] + [p for p in lesser if p.uid not in broken] if broken else lesser
         )
@@ -214,7 +215,7 @@ class DefaultPreemption:
 
 
 def _worth(pod: PodInfo) -> tuple[int, float]:
-    """More important pods, and among equals those that began earlier, stay rather than others."""
+    """Pods with a higher priority, and among equals the older ones, are reprieved first."""
     return pod.priority, -_began(pod).timestamp() if pod.pod.status.start_time else -float("inf")
 
 
@@ -223,7 +224,7 @@ def _began(pod: PodInfo) -> datetime:
 
 
 def _short_of_room(pod: PodInfo, snapshot: Snapshot, row: int, order: Sequence[PodInfo]) -> list[PodInfo]:
-    """Who has to go where nothing but resources is in the way, and there is enough without all lesser pods."""
+    """The victims on a node where only resources are short, and preemption can free enough."""
     below = snapshot.below(pod.priority)
     free = []
     for name, amount in pod.requests.items():
@@ -249,7 +250,7 @@ def _in_the_way(
     order: Sequence[PodInfo],
     going: Sequence[PodInfo],
 ) -> list[PodInfo] | None:
-    """Who has to go by the word of all filters; None when the node will not do without all lesser pods either."""
+    """The victims according to all filters; None if even preempting every lower-priority pod is not enough."""
     trial = _Whole(pod, snapshot, row, filters)
     try:
         for each in (*going, *order):
@@ -268,21 +269,21 @@ def _in_the_way(
 
 
 class _Whole:
-    """Tries out who can stay by asking every filter, in the snapshot itself."""
+    """Finds out which pods can stay by changing the snapshot and running every filter."""
 
     def __init__(self, pod: PodInfo, snapshot: Snapshot, row: int, filters: Sequence[FilterPlugin]) -> None:
         self._pod, self._snapshot, self._row, self._filters = pod, snapshot, row, filters
         self._out: dict[str, tuple[PodInfo, str]] = {}
 
     def take_out(self, pod: PodInfo) -> None:
-        """It goes."""
+        """Remove a pod from the snapshot."""
         node = self._snapshot.node_of(pod.uid)
         if node is not None:
             self._out[pod.uid] = pod, node
             self._snapshot.remove(pod.uid)
 
     def put_back(self, pod: PodInfo) -> None:
-        """It stays."""
+        """Return a removed pod to its node."""
         self._snapshot.place(*self._out.pop(pod.uid))
 
     def fits(self) -> bool:
@@ -291,7 +292,7 @@ class _Whole:
         return all(mask is None or bool(mask[self._row]) for mask in masks)
 
     def restore(self) -> None:
-        """Everybody is where they were."""
+        """Return all removed pods to their nodes."""
         for pod, node in self._out.values():
             self._snapshot.place(pod, node)
         self._out.clear()

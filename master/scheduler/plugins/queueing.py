@@ -1,15 +1,17 @@
-"""Plugins about who is looked at, when, and how pods are bound."""
+"""Plugins for queueing and binding."""
 
 from __future__ import annotations
 
 from typing import Any
 
+from typing_extensions import override
+
 from kybern.api import resources
-from master.scheduler.plugins.base import Handle
+from master.scheduler.plugins.base import BindPlugin, Handle, PreEnqueuePlugin, QueueSortPlugin
 from master.scheduler.pods import PodInfo
 
 
-class PrioritySort:
+class PrioritySort(QueueSortPlugin):
     """The most important pods come first."""
 
     name = "PrioritySort"
@@ -17,12 +19,12 @@ class PrioritySort:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def order(self, pod: PodInfo) -> tuple[Any, ...]:
-        """See QueueSortPlugin."""
         return (-pod.priority,)
 
 
-class SchedulingGates:
+class SchedulingGates(PreEnqueuePlugin):
     """Holds back pods that still have scheduling gates."""
 
     name = "SchedulingGates"
@@ -30,15 +32,15 @@ class SchedulingGates:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def hold(self, pod: PodInfo) -> tuple[str, str] | None:
-        """See PreEnqueuePlugin."""
         gates = pod.pod.spec.scheduling_gates
         if not gates:
             return None
         return "SchedulingGated", f"Scheduling is blocked due to non-empty scheduling gates: {[g.name for g in gates]}"
 
 
-class DynamicResources:
+class DynamicResources(PreEnqueuePlugin):
     """Holds back pods with ResourceClaims. Nodes cannot prepare such devices, so the pod would run without them."""
 
     name = "DynamicResources"
@@ -46,14 +48,14 @@ class DynamicResources:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def hold(self, pod: PodInfo) -> tuple[str, str] | None:
-        """See PreEnqueuePlugin."""
         if not pod.pod.spec.resource_claims:
             return None
         return "Unschedulable", "spec.resourceClaims: dynamic resource allocation is not supported"
 
 
-class DefaultBinder:
+class DefaultBinder(BindPlugin):
     """Binds through the API's own subresource."""
 
     name = "DefaultBinder"
@@ -61,8 +63,8 @@ class DefaultBinder:
     def __init__(self, handle: Handle) -> None:
         self._client = handle.client
 
+    @override
     async def bind(self, pod: PodInfo, node: str) -> bool:
-        """See BindPlugin."""
         if self._client is None:
             return False
         binding = {

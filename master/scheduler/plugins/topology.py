@@ -7,9 +7,10 @@ from collections import Counter
 from collections.abc import Iterable
 
 import numpy as np
+from typing_extensions import override
 
 from master.scheduler.counts import Counts
-from master.scheduler.plugins.base import Change, Handle, What
+from master.scheduler.plugins.base import Change, FilterPlugin, Handle, HintPlugin, ScorePlugin, What
 from master.scheduler.plugins.nodes import allowed, tolerable
 from master.scheduler.pods import Matcher, PodInfo, Spread, Term
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
@@ -17,8 +18,8 @@ from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 _ZONE = "topology.kubernetes.io/zone"
 
 
-class PodTopologySpread:
-    """Keeps pods spread over domains: as their constraints say, and pods of one owner over nodes and zones anyway."""
+class PodTopologySpread(FilterPlugin, HintPlugin, ScorePlugin):
+    """Spreads pods by their constraints, or by default spreads one owner's pods over nodes and zones."""
 
     name = "PodTopologySpread"
     concerns = frozenset((What.NODE, What.PLACED, What.GONE))
@@ -27,8 +28,8 @@ class PodTopologySpread:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         required = [s for s in pod.spreads if s.required]
         if not required:
             return None
@@ -65,22 +66,22 @@ class PodTopologySpread:
         result: Mask = (sums + itself - least <= spread.most)[topology.ids]
         return result
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         labelled = _labelled([s for s in pod.spreads if s.required], snapshot)
         text = "node(s) didn't match pod topology spread constraints"
         without = int(np.count_nonzero(~labelled[rows]))
         return +Counter({f"{text} (missing required label)": without, text: len(rows) - without})
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         if change.what in (What.PLACED, What.GONE):
-            # A pod that comes may raise the least of all domains, which allows more in the others.
+            # A new pod may raise the global minimum, which allows more pods in the other domains.
             return change.pod is None or any(_means(s.matcher, change.pod) for s in pod.spreads if s.required)
         return True
 
+    @override
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
-        """See ScorePlugin."""
         wished = [s for s in pod.spreads if not s.required]
         if not wished:
             return self._apart(pod, snapshot, rows)
@@ -106,14 +107,14 @@ class PodTopologySpread:
 
 
 def _fewest(crowd: Ints | Floats) -> Floats | None:
-    """Points for the places with the fewest; None when all are the same."""
+    """Scores that favour the lowest counts; None if all are equal."""
     most = crowd.max()
     least = crowd.min() if most else most
     return (most - crowd) * (100.0 / (most - least)) if most > least else None
 
 
 def _labelled(spreads: list[Spread], snapshot: Snapshot) -> Mask:
-    """The nodes that have every label that constraints go by."""
+    """The nodes that have all the constraints' topology keys."""
     result: Mask = np.ones(len(snapshot.nodes), np.bool_)
     for spread in spreads:
         topology = snapshot.topology(spread.topology)
@@ -125,7 +126,7 @@ def _means(matcher: Matcher, pod: PodInfo) -> bool:
     return matcher.matches(pod.namespace, pod.labels)
 
 
-class InterPodAffinity:
+class InterPodAffinity(FilterPlugin, HintPlugin, ScorePlugin):
     """Rules out nodes too far from pods that must be near, or too near to pods that must not; scores preferences."""
 
     name = "InterPodAffinity"
@@ -135,8 +136,8 @@ class InterPodAffinity:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         far = [(term, snapshot.count(term.matcher)) for term in pod.anti_affinity]
         apart = self._without(snapshot, (*far, *snapshot.repelling(pod).items()))
         near = self._near(pod, snapshot)
@@ -169,8 +170,8 @@ class InterPodAffinity:
                 counts.block(term.topology, snapshot.topology(term.topology), result)
         return result
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         reasons: Counter[str] = Counter()
         left = rows
         for mask, reason in (
@@ -183,8 +184,8 @@ class InterPodAffinity:
                 left = left[mask[left]]
         return +reasons
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         other = change.pod
         if change.what is What.PLACED:
             return other is None or any(_means(t.matcher, other) for t in pod.affinity)
@@ -196,8 +197,8 @@ class InterPodAffinity:
             )
         return True
 
+    @override
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
-        """See ScorePlugin."""
         pulling = snapshot.pulling(pod)
         if not pod.preferred and not pod.avoided and not pulling:
             return None

@@ -1,4 +1,4 @@
-"""Plugins about volumes: where those that pods need can be used, and who gets which.
+"""Plugins that match pods with nodes where their volumes are available.
 
 VolumeBinding writes: the claimRef of a PersistentVolume that it chose, or the annotation with the node at which a new
 volume is to be made. The volume controller and provisioners do the rest, which the pod waits for.
@@ -10,22 +10,33 @@ import asyncio
 from collections import Counter
 
 import numpy as np
+from typing_extensions import override
 
 from kybern.api import resources
 from kybern.api.resources import Resource
 from kybern.api.types import Node
-from master.scheduler.plugins.base import Change, Handle, Unfit, What
+from master.scheduler.plugins.base import (
+    Change,
+    FilterPlugin,
+    Handle,
+    HintPlugin,
+    PreBindPlugin,
+    PreFilterPlugin,
+    ReservePlugin,
+    Unfit,
+    What,
+)
 from master.scheduler.pods import PodInfo
 from master.scheduler.snapshot import Ints, Mask, Snapshot
 from master.scheduler.volumes import NOTHING, SELECTED_NODE, ClaimKey, Document, Need, Needs, assign
 
-# Seconds that a pod waits for its volumes before it is scheduled anew.
+# Seconds that a pod waits for its volumes before it is rescheduled.
 BIND_TIMEOUT = 600.0
 _LOOK = 1.0
 
 
 class _Known:
-    """What a pod's claims ask, worked out once per decision."""
+    """What a pod's claims require, computed once per decision."""
 
     def __init__(self) -> None:
         self._asked: tuple[PodInfo, int] | None = None
@@ -40,8 +51,8 @@ class _Known:
         return self._answer
 
 
-class VolumeBinding:
-    """Rules out nodes that a volume of the pod cannot be used from, or where none can be had; binds those that wait."""
+class VolumeBinding(PreFilterPlugin, FilterPlugin, HintPlugin, ReservePlugin, PreBindPlugin):
+    """Rules out nodes where a volume cannot be used or provisioned, and binds waiting claims."""
 
     name = "VolumeBinding"
     concerns = frozenset((What.NODE, What.VOLUME))
@@ -51,15 +62,15 @@ class VolumeBinding:
         self._client = handle.client
         self._clock = handle.clock
         self._known = _Known()
-        # What was chosen for pods that are on their way: a volume, or None for one to be made.
+        # The choices for pods being bound: a volume, or None if one must be provisioned.
         self._chosen: dict[str, dict[ClaimKey, Document | None]] = {}
 
+    @override
     def pre_filter(self, pod: PodInfo, snapshot: Snapshot) -> str:
-        """See PreFilterPlugin."""
         return self._known.of(pod, snapshot).trouble
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         needs = self._known.of(pod, snapshot)
         masks = [self._bound(needs, snapshot), self._waiting(needs, snapshot)]
         found = [m for m in masks if m is not None]
@@ -82,8 +93,8 @@ class VolumeBinding:
         key = "claims", snapshot.volumes.version, tuple((n.claim.namespace, n.claim.name) for n in needs.waiting)
         return snapshot.where(key, lambda node: assign(needs.waiting, node) is not None)
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         bound = self._bound(self._known.of(pod, snapshot), snapshot)
         conflicts = int(np.count_nonzero(~bound[rows])) if bound is not None else 0
         return +Counter(
@@ -93,12 +104,12 @@ class VolumeBinding:
             }
         )
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         return True
 
+    @override
     def reserve(self, pod: PodInfo, node: Node, snapshot: Snapshot) -> None:
-        """See ReservePlugin."""
         waiting: tuple[Need, ...] = self._known.of(pod, snapshot).waiting
         if not waiting:
             return
@@ -111,8 +122,8 @@ class VolumeBinding:
                 snapshot.volumes.promised[volume.name] = key
         snapshot.volumes.version += 1
 
+    @override
     def unreserve(self, pod: PodInfo, snapshot: Snapshot) -> None:
-        """See ReservePlugin."""
         chosen = self._chosen.pop(pod.uid, None)
         if chosen:
             for volume in chosen.values():
@@ -120,8 +131,8 @@ class VolumeBinding:
                     snapshot.volumes.promised.pop(volume.name, None)
             snapshot.volumes.version += 1
 
+    @override
     async def pre_bind(self, pod: PodInfo, node: str, snapshot: Snapshot) -> None:
-        """See PreBindPlugin."""
         chosen = self._chosen.get(pod.uid)
         if not chosen or self._client is None:
             return
@@ -161,8 +172,8 @@ def _resource(kind: str) -> Resource:
     return found
 
 
-class VolumeRestrictions:
-    """Keeps claims that one pod may use at a time (ReadWriteOncePod) to one."""
+class VolumeRestrictions(FilterPlugin, HintPlugin):
+    """Enforces the ReadWriteOncePod access mode."""
 
     name = "VolumeRestrictions"
     concerns = frozenset((What.GONE, What.VOLUME))
@@ -170,27 +181,27 @@ class VolumeRestrictions:
     def __init__(self, handle: Handle) -> None:
         self._known = _Known()
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         alone = self._known.of(pod, snapshot).alone
         if not any(key in used for key in alone for used in snapshot.claims.values()):
             return None
         return np.zeros(len(snapshot.valid), np.bool_)
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         text = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode"
         return Counter({text: len(rows)})
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         if change.what is What.GONE:
             return change.pod is None or bool(set(change.pod.claims) & set(pod.claims))
         return True
 
 
-class NodeVolumeLimits:
-    """Rules out nodes that can have no more volumes of a driver, as their CSINode says."""
+class NodeVolumeLimits(FilterPlugin, HintPlugin):
+    """Rules out nodes that have reached a driver's volume limit in their CSINode."""
 
     name = "NodeVolumeLimits"
     concerns = frozenset((What.NODE, What.GONE, What.VOLUME))
@@ -198,8 +209,8 @@ class NodeVolumeLimits:
     def __init__(self, handle: Handle) -> None:
         self._known = _Known()
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         drivers = self._known.of(pod, snapshot).drivers
         if not drivers or not snapshot.volumes.limits:
             return None
@@ -217,12 +228,12 @@ class NodeVolumeLimits:
         there = {key for key in snapshot.claims.get(row, ()) if snapshot.volumes.driver(key) == driver}
         return len(there | {(pod.namespace, name) for name in names}) <= most
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         return Counter({"node(s) exceed max volume count": len(rows)})
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         if change.what is What.GONE:
             return change.pod is None or bool(change.pod.claims)
         return True

@@ -19,11 +19,12 @@ from kybern.client.store import (
 from kybern.pb.etcd import kv_pb2, mvcc_pb2
 from kybern.pb.v1 import store_pipe_pb2
 
+# Each target's number, and the field and type of what it is compared with. The comparison is EQUAL, the default.
 _TARGETS = {
-    Target.VERSION: kv_pb2.Compare.VERSION,
-    Target.CREATE_REVISION: kv_pb2.Compare.CREATE,
-    Target.MOD_REVISION: kv_pb2.Compare.MOD,
-    Target.VALUE: kv_pb2.Compare.VALUE,
+    Target.VERSION: (kv_pb2.Compare.VERSION, "version", int),
+    Target.CREATE_REVISION: (kv_pb2.Compare.CREATE, "create_revision", int),
+    Target.MOD_REVISION: (kv_pb2.Compare.MOD, "mod_revision", int),
+    Target.VALUE: (kv_pb2.Compare.VALUE, "value", bytes),
 }
 
 
@@ -31,11 +32,15 @@ def txn_request(
     compares: Sequence[Compare], then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> kv_pb2.TxnRequest:
     """A transaction."""
-    return kv_pb2.TxnRequest(
-        compare=[_compare(compare) for compare in compares],
-        success=[_operation(operation) for operation in then],
-        failure=[_operation(operation) for operation in otherwise],
-    )
+    # Filled in place: a message that is passed to a constructor is copied, at every level.
+    request = kv_pb2.TxnRequest()
+    for compare in compares:
+        _fill_compare(request.compare.add(), compare)
+    for operation in then:
+        _fill_operation(request.success.add(), operation)
+    for operation in otherwise:
+        _fill_operation(request.failure.add(), operation)
+    return request
 
 
 def swap_of(
@@ -89,27 +94,19 @@ def key_value(kv: mvcc_pb2.KeyValue) -> KeyValue:
     return KeyValue(kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 
-def _compare(compare: Compare) -> kv_pb2.Compare:
-    message = kv_pb2.Compare(result=kv_pb2.Compare.EQUAL, target=_TARGETS[compare.target], key=compare.key)
-    match compare.target, compare.expected:
-        case Target.VALUE, bytes(value):
-            message.value = value
-        case Target.VERSION, int(number):
-            message.version = number
-        case Target.CREATE_REVISION, int(number):
-            message.create_revision = number
-        case Target.MOD_REVISION, int(number):
-            message.mod_revision = number
-        case target, expected:
-            raise TypeError(f"{target.value} cannot be compared with {type(expected).__name__}")
-    return message
+def _fill_compare(message: kv_pb2.Compare, compare: Compare) -> None:
+    message.key = compare.key
+    message.target, field, kind = _TARGETS[compare.target]
+    if not isinstance(compare.expected, kind):
+        raise TypeError(f"{compare.target.value} cannot be compared with {type(compare.expected).__name__}")
+    setattr(message, field, compare.expected)
 
 
-def _operation(operation: Operation) -> kv_pb2.RequestOp:
-    match operation:
-        case Put(key, value, lease):
-            return kv_pb2.RequestOp(request_put=kv_pb2.PutRequest(key=key, value=value, lease=lease))
-        case Delete(key):
-            return kv_pb2.RequestOp(request_delete_range=kv_pb2.DeleteRangeRequest(key=key))
-        case Get(key):
-            return kv_pb2.RequestOp(request_range=kv_pb2.RangeRequest(key=key))
+def _fill_operation(message: kv_pb2.RequestOp, operation: Operation) -> None:
+    if isinstance(operation, Put):
+        put = message.request_put
+        put.key, put.value, put.lease = operation.key, operation.value, operation.lease
+    elif isinstance(operation, Delete):
+        message.request_delete_range.key = operation.key
+    else:
+        message.request_range.key = operation.key

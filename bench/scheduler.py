@@ -8,6 +8,7 @@ Prints one JSON line per figure: `name`, `value`, `unit`, and `ratio` where ther
 - `api`: 10,000 pods are created through the API server's handlers and bound, per second on the clock: authorization,
   admission, watch cache, informers, queue, binding and events, with the store in memory
 - `store`: the same with three Raft members on this machine as the store
+- `masters`: the same, but the pods are created through a second master, in its own process
 
 Every pod is then checked by rules that know nothing of the scheduler's arrays.
 Run with `python -m bench.scheduler [NODES] [--only PART ...]`.
@@ -18,6 +19,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import multiprocessing
 import random
 import statistics
 import tempfile
@@ -26,6 +28,7 @@ import tracemalloc
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
+from multiprocessing.synchronize import Barrier
 from pathlib import Path
 from typing import Any
 
@@ -41,7 +44,7 @@ from kybern.client.etcd import EtcdClient
 from kybern.client.informer import Informers
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import StoreClient, prefix_end
-from kybern.config.models import Cluster
+from kybern.config.models import Cluster, Tls
 from kybern.daemon import tune_collector
 from master.apiserver.bootstrap import Bootstrap
 from master.apiserver.local_client import LocalClient
@@ -67,6 +70,8 @@ CREATORS = 128
 HOSTNAME = "kubernetes.io/hostname"
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 ADMIN = User("kubernetes-admin", ("system:masters",))
+CLUSTER = Cluster(pod_cidr="10.0.0.0/9", service_cidr="10.200.0.0/16", dns_address="10.200.0.10")
+PATIENCE = 600
 Document = dict[str, Any]
 
 
@@ -282,18 +287,34 @@ async def create_all(client: LocalClient, resource: resources.Resource, document
     await asyncio.gather(*(create() for _ in range(CREATORS)))
 
 
-async def through_the_api(name: str, store: StoreClient, count: int) -> None:
-    """Pods from a client's request to their binding in the store."""
-    cluster, nodes = (
-        Cluster(pod_cidr="10.0.0.0/9", service_cidr="10.200.0.0/16", dns_address="10.200.0.10"),
-        node_documents(count),
-    )
-    documents = pod_documents("web", min(CREATED, 100 * count))
+def new_pods(nodes: int) -> list[Document]:
+    """The pods that a client creates in a cluster of this size."""
+    documents = pod_documents("web", min(CREATED, 100 * nodes))
     for document in documents:
         del document["metadata"]["uid"]
-    async with ApiServer(store, cluster=cluster, rng=random.Random(1)) as server, asyncio.TaskGroup() as tasks:
+    return documents
+
+
+def second_master(address: str, tls: Tls, count: int, start: Barrier) -> None:
+    """A master that does not lead: its API server creates the pods, and follows the store until it is killed."""
+
+    async def serve() -> None:
+        documents = new_pods(count)
+        async with ApiServer(EtcdClient([address], tls), cluster=CLUSTER, rng=random.Random(2)) as server:
+            await asyncio.to_thread(start.wait, PATIENCE)
+            await create_all(LocalClient(server.handlers, ADMIN), resources.PODS, documents)
+            await asyncio.sleep(PATIENCE)
+
+    tune_collector()
+    uvloop.run(serve())
+
+
+async def through_the_api(name: str, store: StoreClient, count: int, start: Barrier | None = None) -> None:
+    """Pods from a client's request to their binding in the store; with `start`, another process creates them."""
+    nodes, documents = node_documents(count), new_pods(count)
+    async with ApiServer(store, cluster=CLUSTER, rng=random.Random(1)) as server, asyncio.TaskGroup() as tasks:
         admin = LocalClient(server.handlers, ADMIN)
-        await Bootstrap(admin, store, cluster).make()
+        await Bootstrap(admin, store, CLUSTER).make()
         await admin.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, "default")
         await create_all(admin, resources.NODES, nodes)
         informers = Informers(LocalClient(server.handlers, users.CONTROLLERS))
@@ -309,9 +330,12 @@ async def through_the_api(name: str, store: StoreClient, count: int) -> None:
                     done.set()
 
         informers.of(kinds.PODS).on_change(on_pod)
+        if start:
+            await asyncio.to_thread(start.wait, PATIENCE)
         began, used = time.monotonic(), time.process_time()
-        await create_all(admin, resources.PODS, documents)
-        await done.wait()
+        if not start:
+            await create_all(admin, resources.PODS, documents)
+        await asyncio.wait_for(done.wait(), PATIENCE)
         say(f"{name}/{count}-nodes", len(documents) / (time.monotonic() - began), "pods/s")
         say(f"{name}/master-cpu", 1e6 * (time.process_time() - used) / len(documents), "us/pod")
         for task in running:
@@ -339,7 +363,7 @@ async def in_memory(count: int) -> None:
     await store.close()
 
 
-async def with_the_store(count: int) -> None:
+async def with_the_store(count: int, *, two_masters: bool = False) -> None:
     """Through the API, with three members of the real store."""
     with tempfile.TemporaryDirectory() as folder:
         tls = _store_cluster.certificates(Path(folder))
@@ -347,9 +371,17 @@ async def with_the_store(count: int) -> None:
         async with AsyncExitStack() as stack:
             stack.callback(members.stop)
             await members.start()
-            store = EtcdClient([members.clients[await members.leader()]], tls["client"])
+            address = members.clients[await members.leader()]
+            store = EtcdClient([address], tls["client"])
             stack.push_async_callback(store.close)
-            await through_the_api("with-the-store", store, count)
+            start = None
+            if two_masters:
+                context = multiprocessing.get_context("spawn")
+                start = context.Barrier(2)
+                other = context.Process(target=second_master, args=(address, tls["client"], count, start))
+                other.start()
+                stack.callback(other.kill)
+            await through_the_api("two-masters" if two_masters else "with-the-store", store, count, start)
 
 
 def main() -> None:
@@ -360,6 +392,7 @@ def main() -> None:
         "preemption": preemption,
         "api": lambda count: uvloop.run(in_memory(count)),
         "store": lambda count: uvloop.run(with_the_store(count)),
+        "masters": lambda count: uvloop.run(with_the_store(count, two_masters=True)),
     }
     parser = argparse.ArgumentParser(description="How many pods a second the scheduler places.")
     parser.add_argument("nodes", type=int, nargs="?", default=5000)

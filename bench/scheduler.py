@@ -65,7 +65,7 @@ OWNERS = 3000
 OWNED = 10_000
 PREEMPTORS = 500
 CREATED = 10_000
-CREATORS = 128
+CREATORS = 512
 
 HOSTNAME = "kubernetes.io/hostname"
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"

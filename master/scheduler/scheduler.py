@@ -36,10 +36,10 @@ from master.scheduler.telling import Teller
 log = logging.getLogger(__name__)
 
 NAME = "default-scheduler"
-# Bindings in flight.
-BINDING = 128
+# Bindings in flight: enough to keep deciding while the store commits a full batch.
+BINDING = 512
 # Decisions made before yielding to the event loop.
-TURN = 16
+TURN = 64
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,8 @@ from kybern.key import Key
 from kybern.struct import Frozen
 
 
-class View(Frozen, rename="camel", omit_defaults=True):
-    """Base of every view: immutable, camelCase on the wire."""
+class View(Frozen, rename="camel", omit_defaults=True, gc=False):
+    """Base of every view: immutable, camelCase on the wire. Views form no cycles, so the collector skips them."""
 
 
 class OwnerReference(View):

@@ -25,17 +25,17 @@ from kybern import logs
 
 log = logging.getLogger(__name__)
 
-# gRPC writes to standard error by itself, in a format of its own, of each client whose handshake fails, and not even
-# which client it was. It reads the variable when it is loaded, so each daemon's main module loads this one before.
-# Whoever sets it (INFO) has those lines.
+# gRPC logs every failed handshake to standard error, in its own format and without naming the client. It reads this
+# variable on import, so each daemon's main module imports this module first.
+# Set it to INFO to get those lines.
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 
 # sysexits.h: EX_CONFIG. systemd units do not restart on it (RestartPreventExitStatus): nothing changes by trying again.
 EXIT_CONFIG = 78
 EXIT_FAILURE = 1
-# Seconds after which a daemon that waits for others lets whoever starts it go on.
+# Seconds after which a daemon that is waiting for its peers reports that it has started.
 _PATIENCE = 5.0
-# Errors of files that pass when somebody makes room, or by themselves.
+# File errors that are temporary, or go away once space is freed.
 _PASSING = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE})
 
 
@@ -78,7 +78,7 @@ class Daemon:
 
     @contextlib.asynccontextmanager
     async def waiting(self, what: str) -> AsyncIterator[None]:
-        """While this daemon waits for others before it can serve: after some seconds, say so and let systemd go on.
+        """Wait for peers; after a few seconds, log what is awaited and let systemd continue.
 
         `systemctl start` on the first of three masters would otherwise hang until a second one is started.
         """
@@ -96,7 +96,7 @@ class Daemon:
             await asyncio.gather(task, return_exceptions=True)
 
     def stop(self) -> None:
-        """Ask the daemon to end in order."""
+        """Ask the daemon to shut down gracefully."""
         self.stopping.set()
 
     async def run_until_stopped(self) -> None:
@@ -153,7 +153,7 @@ def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str,
 
 
 def _allow_files() -> None:
-    """Have as many files and connections as the system lets this process have, instead of 1,024.
+    """Raise the limit on open files from 1,024 to the hard limit.
 
     The soft limit is that low for the sake of programs that use select(2), as Go's runtime knows too. A store whose
     clients have taken all would find none for the next segment of its log.
@@ -180,7 +180,7 @@ def require_root(what: str) -> None:
 
 
 def hold(folder: Path, name: str = "lock") -> int:
-    """Lock a data directory, made when it is not there yet, for this process: until the descriptor is closed.
+    """Lock a data directory, creating it if needed, until the returned descriptor is closed.
 
     The lock is on the file `name` in it.
 

@@ -29,7 +29,7 @@ CLUSTER_IP = "clusterip"
 NODE_PORT = "nodeport"
 POD_CIDR = "podcidr"
 
-# So many random guesses before the range is searched from its beginning.
+# Random guesses before the range is searched in order.
 _GUESSES = 16
 # The first nodes get their pod ranges in order, which people find easier to read. That takes knowing every range in
 # use, and only one of the nodes that register together can win: in a large cluster, or a crowd, ranges are random.
@@ -216,7 +216,7 @@ def _check_families(document: Document, old: Document | None, allocator: Allocat
 
 
 def _is_free(spec: Mapping[str, Any]) -> bool:
-    """Headless without a selector: its endpoints are somebody's own, of whatever family."""
+    """Headless without a selector: its endpoints are managed by hand and may be of any family."""
     return spec.get("clusterIP") == "None" and not spec.get("selector")
 
 
@@ -257,7 +257,7 @@ def _give_service(document: Document, allocator: Allocator, taken: Taken) -> Non
 
 
 def _give_addresses(spec: dict[str, Any], allocator: Allocator, taken: Taken) -> None:
-    """One address of each family that it has; who wants two families gets the second one where there are two."""
+    """One address for each of its families; dual-stack Services get a second one if the cluster has two."""
     families = list(spec.get("ipFamilies") or (IPV4,))
     several = spec.get("ipFamilyPolicy") in ("PreferDualStack", "RequireDualStack")
     if several and len(families) == 1 and (len(allocator.services) > 1 or _is_free(spec)):

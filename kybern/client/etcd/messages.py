@@ -1,4 +1,4 @@
-"""The client's terms as etcd's messages, and back."""
+"""Converts between the client's types and etcd's messages."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def swap_of(
 
 
 def swap_result(reply: store_pipe_pb2.SwapReply, request: store_pipe_pb2.Swap) -> TxnResult:
-    """What it did, as the transaction would tell it."""
+    """A swap's reply as a transaction result."""
     reads: list[KeyValue | None] = []
     if request.read and not reply.succeeded:
         reads.append(key_value(reply.current) if reply.HasField("current") else None)

@@ -1,4 +1,4 @@
-"""kybern.v1.StorePipe from the client's side: calls are sent together, and again elsewhere when a member fails.
+"""The client of kybern.v1.StorePipe: batches calls, and resends them to another member when one fails.
 
 Every call has a number under which the store remembers a transaction's outcome, so sending it again is harmless. Calls
 that wait stay in one table; a connection sends what is in it, and the next connection sends it again.
@@ -37,10 +37,10 @@ class PipeUnsupported(Exception):  # noqa: N818
 @dataclass(slots=True, eq=False)
 class _Call:
     id: int
-    # A PipeRequest with this call alone: joined to others it makes a larger request.
+    # A PipeRequest with only this call; concatenating several gives a batch.
     encoded: bytes
     future: asyncio.Future[pb.PipeReply]
-    # Why the call has no answer yet, for the caller whose patience ends.
+    # Why the call has no answer yet, for the timeout message.
     trouble: str = "no member of the store answers"
 
 
@@ -69,7 +69,7 @@ class PipeClient:
         return (await self._call(pb.PipeCall(txn=request), timeout)).txn
 
     async def swap(self, request: pb.Swap, timeout: float) -> pb.SwapReply:
-        """Set a key if it is as it was, once; raises as `txn` does."""
+        """Compare and swap one key, exactly once; raises as `txn` does."""
         return (await self._call(pb.PipeCall(swap=request), timeout)).swap
 
     async def range(self, request: kv_pb2.RangeRequest, timeout: float) -> kv_pb2.RangeResponse:
@@ -140,7 +140,7 @@ class PipeClient:
                     self._fail_all(to_caller(error.code(), details(error)))
                 self._trouble(f"{endpoint.address}: {details(error)}")
             self._endpoints.next(endpoint)
-            # All that waits is sent again, in the order in which it was called.
+            # Resend all pending calls in their original order.
             self._unsent = deque(sorted(self._waiting.values(), key=lambda call: call.id))
             if self._unsent:
                 self._wake.set()
@@ -190,7 +190,7 @@ class PipeClient:
             try:
                 await stream.write(head.SerializeToString() + b"".join(parts))
             except asyncio.InvalidStateError:
-                # gRPC's word for a stream that has ended; `_receive` learns with what, and everything is sent again.
+                # The stream has ended; `_receive` finds out why, and everything is resent.
                 await asyncio.Event().wait()
 
     async def _receive(self, stream: Any, backoff: Backoff) -> None:

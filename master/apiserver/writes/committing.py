@@ -1,4 +1,4 @@
-"""Commits: what a write has made of an object becomes its next state, or the write starts over from what it is now."""
+"""Commits writes optimistically: after a conflict, a write starts over from the object's current state."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from master.storage.store import Change, LeaseEndedError, Outcome
 
 log = logging.getLogger(__name__)
 
-# So often a write starts over because somebody else was quicker.
+# Attempts before a write gives up on conflicts.
 _ATTEMPTS = 25
 
 Guards = list[tuple[bytes, int]]
@@ -124,7 +124,7 @@ class Committer:
             try:
                 following = await _transformed(resource, transform, before)
             except StatusError:
-                # What the cache says may be old; what it makes of the request is believed when it is not.
+                # The cache may be stale, so report the error only if the object is current.
                 if known or (current := await self._newer(target, current)) is None:
                     raise
                 known = True

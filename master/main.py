@@ -7,7 +7,7 @@ import asyncio
 import logging
 import sys
 from collections.abc import Coroutine, Iterable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -23,6 +23,7 @@ from kybern.config.loading import load
 from kybern.config.models import MasterConfig
 from kybern.daemon import StartupError
 from kybern.pki import KeyPair
+from master.apiserver.audit import AuditLog
 from master.apiserver.bootstrap import Bootstrap
 from master.apiserver.front_proxy import TrustedProxy
 from master.apiserver.grpc_server import grpc_server
@@ -113,11 +114,12 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     own = LocalClient(server.handlers, users.APISERVER)
     bootstrap = Bootstrap(own, store, config.cluster)
     joining = Joining(config, own, SystemClock())
-    rpc = grpc_server(server.handlers, config.grpc_address, config.tls, joining.services)
+    audit = stack.enter_context(closing(AuditLog(config.audit, SystemClock()))) if config.audit else None
+    rpc = grpc_server(server.handlers, config.grpc_address, config.tls, joining.services, audit)
     joining.serve_members(rpc)
     rest = RestServer(
         server.handlers, server.authenticator, config, server.ready,
-        ask_store=store.revision, lookup=server.lookup, client=own,
+        ask_store=store.revision, lookup=server.lookup, client=own, audit=audit,
     )  # fmt: skip
     server.webhooks.post = rest.webhooks.post
     await rpc.start()

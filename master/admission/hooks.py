@@ -12,12 +12,13 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import errors
+from kybern.api import errors, names
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.admission import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
 from kybern.api.kinds.kind import Registry, Resource
 from kybern.api.metadata import copy_json
 from kybern.api.patch.operations import apply_operations
+from master import audit_annotations
 from master.admission import matching, views
 from master.admission.request import Admission, Verb
 from master.auth.authorizer import Authorizer
@@ -49,7 +50,7 @@ class Hooks:
         found = []
         for entry in self._lookup.all(self._configurations):
             if entry.notes is None:
-                entry.notes = entry.document().get("webhooks") or []
+                entry.notes = [{**it, "configuration": entry.name} for it in entry.document().get("webhooks") or ()]
             found += entry.notes
         return [] if found and matching.exempt(request) else found
 
@@ -103,9 +104,21 @@ class Hooks:
             raise _failed(webhook, str(error)) from None
         texts = [str(w)[:256] for w in response.get("warnings") or ()]
         request.warnings += texts[:_MOST_WARNINGS]
+        _annotate(webhook["name"], response.get("auditAnnotations"))
         if not response.get("allowed"):
             raise _denied(webhook, response.get("status") or {})
         return response
+
+
+def _annotate(webhook: str, annotations: Any) -> None:
+    for key, value in annotations.items() if isinstance(annotations, dict) else ():
+        if isinstance(value, str) and not names.qualified(f"{webhook}/{key}"):
+            audit_annotations.add(f"{webhook}/{key}", value, replace=False)
+
+
+def _record(webhook: Mapping[str, Any], key: str, **facts: Any) -> None:
+    record = {"configuration": webhook["configuration"], "webhook": webhook["name"], **facts}
+    audit_annotations.add(key, msgspec.json.encode(record).decode())
 
 
 def _options(verb: Verb) -> Document | None:
@@ -134,30 +147,37 @@ class MutatingHooks:
 
     async def admit(self, request: Admission) -> None:
         """Ask them; those that want to are asked once more when a later one has changed something."""
-        asked: list[Mapping[str, Any]] = []
-        changed_after: list[Mapping[str, Any]] = []
-        for webhook in self._hooks.registered(request):
+        webhooks = self._hooks.registered(request)
+        asked: list[int] = []
+        changed_after: list[int] = []
+        for index, webhook in enumerate(webhooks):
             # Matched one by one: an earlier webhook may have set the label that this one selects.
             view = await self._hooks.view(webhook, request)
             if view is None:
                 continue
-            if await self._mutate(webhook, request, view):
+            if await self._mutate(webhook, request, view, f"round_0_index_{index}"):
                 changed_after = list(asked)
-            asked.append(webhook)
-        for webhook in changed_after:
+            asked.append(index)
+        for index in changed_after:
+            webhook = webhooks[index]
             if webhook.get("reinvocationPolicy") == "IfNeeded" and (view := await self._hooks.view(webhook, request)):
-                await self._mutate(webhook, request, view)
+                await self._mutate(webhook, request, view, f"round_1_index_{index}")
 
-    async def _mutate(self, webhook: Mapping[str, Any], request: Admission, view: Admission) -> bool:
+    async def _mutate(self, webhook: Mapping[str, Any], request: Admission, view: Admission, call: str) -> bool:
         response = await self._hooks.ask(webhook, view)
-        if not response.get("patch") or view.document is None or view.verb is Verb.CONNECT:
-            return False
-        try:
-            # Go encodes an empty list of operations as null.
-            patch = msgspec.json.decode(base64.b64decode(response["patch"])) or []
-            return await views.change(request, view, apply_operations(copy_json(view.document), patch))
-        except (StatusError, binascii.Error, msgspec.DecodeError, TypeError) as error:
-            raise _failed(webhook, f"its patch cannot be applied: {error}") from None
+        mutated = False
+        if not response:
+            audit_annotations.add(f"failed-open.mutation.webhook.admission.k8s.io/{call}", webhook["name"])
+        elif response.get("patch") and view.document is not None and view.verb is not Verb.CONNECT:
+            try:
+                # Go encodes an empty list of operations as null.
+                patch = msgspec.json.decode(base64.b64decode(response["patch"])) or []
+                _record(webhook, audit_annotations.WEBHOOK_PATCH + call, patch=patch, patchType="JSONPatch")
+                mutated = await views.change(request, view, apply_operations(copy_json(view.document), patch))
+            except (StatusError, binascii.Error, msgspec.DecodeError, TypeError) as error:
+                raise _failed(webhook, f"its patch cannot be applied: {error}") from None
+        _record(webhook, f"mutation.webhook.admission.k8s.io/{call}", mutated=mutated)
+        return mutated
 
 
 class ValidatingHooks:
@@ -172,6 +192,10 @@ class ValidatingHooks:
         if not relevant:
             return
         answers = await asyncio.gather(*(self._hooks.ask(w, view) for w, view in relevant), return_exceptions=True)
+        for index, (webhook, _) in enumerate(relevant):
+            if not answers[index]:
+                key = f"failed-open.validating.webhook.admission.k8s.io/round_0_index_{index}"
+                audit_annotations.add(key, webhook["name"])
         for answer in answers:
             if isinstance(answer, BaseException):
                 raise answer

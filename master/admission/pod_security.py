@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import Any
 
 from kybern.api import errors, resources
 from kybern.api.kinds import apps, batch, core_workloads
 from kybern.api.resources import Resource
-from master.admission.request import Admission, Verb
+from kybern.api.validation.field import Causes, invalid
+from master import audit_annotations
+from master.admission.request import Admission
 from master.storage.lookup import Lookup
 
 _LABEL = "pod-security.kubernetes.io/"
@@ -26,11 +30,23 @@ _SELINUX = frozenset({"", "container_t", "container_init_t", "container_kvm_t", 
 _VOLUMES = frozenset({
     "configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "persistentVolumeClaim", "projected", "secret",
 })  # fmt: skip
-# Workloads are warned about before their pods are refused.
-_TEMPLATES: frozenset[Resource] = frozenset({
-    apps.DEPLOYMENTS, apps.REPLICA_SETS, apps.STATEFUL_SETS, apps.DAEMON_SETS, batch.JOBS,
-    core_workloads.REPLICATION_CONTROLLERS,
-})  # fmt: skip
+_MODES = ("enforce", "warn", "audit")
+_LEVELS = ("privileged", "baseline", "restricted")
+_VERSION = re.compile(r"latest|v1\.(0|[1-9][0-9]*)")
+# Bounds the work and the warnings when a namespace's level changes.
+_MAX_PODS_CHECKED = 3000
+_MAX_PODS_NAMED = 10
+# Where each kind has its pod spec. Workloads only cause warnings; it is their pods that are rejected.
+_POD_SPECS: Mapping[Resource, tuple[str, ...]] = {
+    resources.PODS: ("spec",),
+    core_workloads.POD_TEMPLATES: ("template", "spec"),
+    batch.CRON_JOBS: ("spec", "jobTemplate", "spec", "template", "spec"),
+    **dict.fromkeys(
+        (apps.DEPLOYMENTS, apps.REPLICA_SETS, apps.STATEFUL_SETS, apps.DAEMON_SETS, batch.JOBS,
+         core_workloads.REPLICATION_CONTROLLERS),
+        ("spec", "template", "spec"),
+    ),
+}  # fmt: skip
 
 Json = Mapping[str, Any]
 
@@ -42,32 +58,68 @@ class PodSecurity:
         self._lookup = lookup
 
     async def admit(self, request: Admission) -> None:
-        """Look at new and changed pods, also when a container is added for debugging, and at templates of workloads."""
-        if (
-            request.subresource not in ("", "ephemeralcontainers")
-            or request.verb is Verb.DELETE
-            or not request.namespace
-        ):
+        """Check pods, the pod templates of workloads, and the labels of namespaces."""
+        if request.subresource not in ("", "ephemeralcontainers") or request.document is None:
             return
+        if request.resource == resources.NAMESPACES:
+            self._check_namespace(request, request.document)
+        elif (path := _POD_SPECS.get(request.resource)) is not None:
+            spec = request.document
+            for key in path:
+                spec = spec.get(key) or {}
+            self._check_pod(request, spec)
+
+    def _check_pod(self, request: Admission, spec: Json) -> None:
         pod = request.resource == resources.PODS
-        if not pod and request.resource not in _TEMPLATES:
+        # A pod that predates the level must still accept new labels and the removal of its finalizers.
+        if pod and request.old is not None and _images(spec) == _images(request.old["spec"]):
             return
         entry = self._lookup.cached(resources.NAMESPACES, "", request.namespace)
         labels = entry.labels if entry is not None else {}
-        levels = {mode: labels.get(_LABEL + mode, "privileged") for mode in ("enforce", "warn")}
-        if set(levels.values()) == {"privileged"}:
-            return
-        spec = (request.document or {}).get("spec") or {}
-        if not pod:
-            spec = (spec.get("template") or {}).get("spec") or {}
-        for mode, level in levels.items():
-            broken = violations(spec, level)
-            if not broken:
-                continue
-            text = f'violates PodSecurity "{level}:latest": {", ".join(broken)}'
-            if mode == "enforce" and pod:
-                raise errors.forbidden("pods", "", request.name, text)
-            request.warnings.append(f"would {text.replace('violates', 'violate', 1)}")
+        enforce, warn, audit = (labels.get(_LABEL + mode, "privileged") for mode in _MODES)
+        if text := _complaint(spec, audit):
+            audit_annotations.add(f"{_LABEL}audit-violations", f"would violate {text}")
+        if pod:
+            audit_annotations.add(f"{_LABEL}enforce-policy", f"{enforce}:latest")
+        enforced = _complaint(spec, enforce)
+        if pod and enforced:
+            raise errors.forbidden("pods", "", request.name, f"violates {enforced}")
+        if text := _complaint(spec, warn) or enforced:
+            request.warnings.append(f"would violate {text}")
+
+    def _check_namespace(self, request: Admission, namespace: Json) -> None:
+        before = (request.old["metadata"].get("labels") or {}) if request.old else {}
+        labels = namespace["metadata"].get("labels") or {}
+        changed = {k: v for k, v in labels.items() if k.startswith(_LABEL) and before.get(k) != v}
+        if causes := _label_errors(changed):
+            raise errors.invalid("Namespace", "", request.name, causes)
+        if level := changed.get(f"{_LABEL}enforce"):
+            pods = islice(self._lookup.all(resources.PODS, request.name), _MAX_PODS_CHECKED)
+            found = (f"{p.name}: {', '.join(v)}" for p in pods if (v := violations(p.document()["spec"], level)))
+            if lines := list(islice(found, _MAX_PODS_NAMED)):
+                subject = f'existing pods in namespace "{request.name}"'
+                request.warnings += [f'{subject} violate the new PodSecurity enforce level "{level}:latest"', *lines]
+
+
+def _label_errors(labels: Mapping[str, str]) -> Causes:
+    """A misspelt label would silently leave the namespace unprotected."""
+    causes = []
+    for key, value in labels.items():
+        mode, path = key.removeprefix(_LABEL), f"metadata.labels[{key}]"
+        if mode in _MODES and value not in _LEVELS:
+            causes.append(invalid(path, value, f"must be one of {', '.join(_LEVELS)}"))
+        elif mode.endswith("-version") and not _VERSION.fullmatch(value):
+            causes.append(invalid(path, value, 'must be "latest" or "v1.x"'))
+    return causes
+
+
+def _images(spec: Json) -> list[str]:
+    return [container.get("image", "") for container in _containers(spec)]
+
+
+def _complaint(spec: Json, level: str) -> str:
+    broken = violations(spec, level)
+    return f'PodSecurity "{level}:latest": {", ".join(broken)}' if broken else ""
 
 
 def violations(spec: Json, level: str) -> list[str]:

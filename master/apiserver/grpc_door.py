@@ -8,24 +8,24 @@ from contextlib import aclosing, asynccontextmanager
 from typing import Any, TypeVar
 
 import grpc.aio
+from typing_extensions import override
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.client.interface import EventType, Fence, PatchType, WatchEvent
 from kybern.pb.v1 import objects_pb2 as pb
 from kybern.pb.v1 import objects_pb2_grpc
-from kybern.rpc.credentials import peer_identity
 from kybern.rpc.errors import abort
 from kybern.rpc.objects import body_schema, from_object, to_object
+from master.apiserver.audit import AuditLog
+from master.apiserver.grpc_callers import Caller
 from master.apiserver.grpc_writes import WriteStream
 from master.apiserver.handlers import ApiHandlers
-from master.auth import users
 from master.interface import (
     Body,
     DeleteOptions,
     ListOptions,
     Target,
-    User,
     WatchOptions,
     WriteOptions,
 )
@@ -59,18 +59,21 @@ _EVENT_TYPES = {
 class ObjectsDoor(objects_pb2_grpc.ObjectsServicer):
     """Implements the service. Who asks is what the client's certificate says."""
 
-    def __init__(self, handlers: ApiHandlers) -> None:
+    def __init__(self, handlers: ApiHandlers, audit: AuditLog | None = None) -> None:
+        self._audit = audit
         self._handlers = handlers
 
-    async def Get(self, request: pb.GetRequest, context: Context) -> pb.Object:  # noqa: N802 - gRPC's names
-        """As objects.proto says."""
+    @override
+    async def Get(self, request: pb.GetRequest, context: Context) -> pb.Object:
         async with _answering(context):
             target = self._target(request.resource, request.namespace, request.name, request.subresource)
-            raw = await self._handlers.get(user_of(context), target, resource_version=request.resource_version)
+            caller = Caller(context, self._audit)
+            with caller.audited("get", target):
+                raw = await self._handlers.get(caller.user, target, resource_version=request.resource_version)
             return to_object(raw, request.encoding)
 
-    async def List(self, request: pb.ListRequest, context: Context) -> AsyncIterator[pb.ListResponse]:  # noqa: N802
-        """As objects.proto says."""
+    @override
+    async def List(self, request: pb.ListRequest, context: Context) -> AsyncIterator[pb.ListResponse]:
         async with _answering(context):
             options = ListOptions(
                 labels=request.label_selector,
@@ -81,7 +84,9 @@ class ObjectsDoor(objects_pb2_grpc.ObjectsServicer):
                 continue_token=getattr(request, "continue"),
             )
             target = self._target(request.resource, request.namespace)
-            listed = await self._handlers.list(user_of(context), target, options)
+            caller = Caller(context, self._audit)
+            with caller.audited("list", target):
+                listed = await self._handlers.list(caller.user, target, options)
             pages = list(_pages(listed.items, _PAGE_BYTES[request.encoding]))
             for number, page in enumerate(pages):
                 items = [to_object(raw, request.encoding) for raw in page]
@@ -91,26 +96,26 @@ class ObjectsDoor(objects_pb2_grpc.ObjectsServicer):
                     response.remaining_item_count = listed.remaining or 0
                 yield response
 
-    async def Create(self, request: pb.CreateRequest, context: Context) -> pb.Object:  # noqa: N802
-        """As objects.proto says."""
+    @override
+    async def Create(self, request: pb.CreateRequest, context: Context) -> pb.Object:
         return await self._unary(context, self.create, request)
 
-    async def Update(self, request: pb.UpdateRequest, context: Context) -> pb.Object:  # noqa: N802
-        """As objects.proto says."""
+    @override
+    async def Update(self, request: pb.UpdateRequest, context: Context) -> pb.Object:
         return await self._unary(context, self.update, request)
 
-    async def Patch(self, request: pb.PatchRequest, context: Context) -> pb.Object:  # noqa: N802
-        """As objects.proto says."""
+    @override
+    async def Patch(self, request: pb.PatchRequest, context: Context) -> pb.Object:
         return await self._unary(context, self.patch, request)
 
-    async def Delete(self, request: pb.DeleteRequest, context: Context) -> pb.DeleteResponse:  # noqa: N802
-        """As objects.proto says."""
+    @override
+    async def Delete(self, request: pb.DeleteRequest, context: Context) -> pb.DeleteResponse:
         return await self._unary(context, self.delete, request)
 
-    async def DeleteCollection(  # noqa: N802
+    @override
+    async def DeleteCollection(
         self, request: pb.DeleteCollectionRequest, context: Context
     ) -> pb.DeleteCollectionResponse:
-        """As objects.proto says."""
         async with _answering(context):
             target = self._target(request.resource, request.namespace)
             if target.resource.namespaced and not request.namespace:
@@ -121,11 +126,14 @@ class ObjectsDoor(objects_pb2_grpc.ObjectsServicer):
                 propagation=request.propagation_policy,
                 write=_write_options(request.options),
             )
-            deleted = await self._handlers.delete_collection(user_of(context), target, selection, options)
+            caller = Caller(context, self._audit)
+            with caller.audited("deletecollection", target):
+                deleted = await self._handlers.delete_collection(caller.user, target, selection, options)
             return pb.DeleteCollectionResponse(count=len(deleted))
 
-    async def Watch(self, request: pb.WatchRequest, context: Context) -> AsyncIterator[pb.WatchResponse]:  # noqa: N802
-        """As objects.proto says. The first message is empty: it tells that the watch has begun."""
+    @override
+    async def Watch(self, request: pb.WatchRequest, context: Context) -> AsyncIterator[pb.WatchResponse]:
+        """An empty first message signals that the watch has started."""
         async with _answering(context):
             options = WatchOptions(
                 labels=request.label_selector,
@@ -135,46 +143,51 @@ class ObjectsDoor(objects_pb2_grpc.ObjectsServicer):
                 send_initial_events=request.send_initial_events,
             )
             target = self._target(request.resource, request.namespace)
-            async with aclosing(self._handlers.watch(user_of(context), target, options)) as batches:
-                async for events in batches:
-                    for page in _event_pages(events, _PAGE_BYTES[request.encoding]):
-                        yield pb.WatchResponse(events=[_event(e, request.encoding) for e in page])
+            caller = Caller(context, self._audit)
+            with caller.audited("watch", target):
+                async with aclosing(self._handlers.watch(caller.user, target, options)) as batches:
+                    async for events in batches:
+                        for page in _event_pages(events, _PAGE_BYTES[request.encoding]):
+                            yield pb.WatchResponse(events=[_event(e, request.encoding) for e in page])
 
-    async def Write(  # noqa: N802
+    @override
+    async def Write(
         self, request_iterator: AsyncIterator[pb.WriteRequests], context: Context
     ) -> AsyncIterator[pb.WriteResponses]:
-        """As objects.proto says."""
-        async with aclosing(WriteStream(self, user_of(context)).run(request_iterator)) as responses:
+        async with aclosing(WriteStream(self, Caller(context, self._audit)).run(request_iterator)) as responses:
             async for response in responses:
                 yield response
 
     # --- single writes, for calls of their own and for the stream
 
-    async def create(self, user: User, request: pb.CreateRequest) -> pb.Object:
+    async def create(self, caller: Caller, request: pb.CreateRequest) -> pb.Object:
         """Create an object, or post to a subresource."""
         target = self._target(request.resource, request.namespace, request.name, request.subresource)
         body = Body(from_object(request.object, body_schema(target.resource, target.subresource)))
-        written = await self._handlers.create(user, target, body, _write_options(request.options))
+        with caller.audited("create", target, body.data):
+            written = await self._handlers.create(caller.user, target, body, _write_options(request.options))
         return to_object(written.document, request.encoding)
 
-    async def update(self, user: User, request: pb.UpdateRequest) -> pb.Object:
+    async def update(self, caller: Caller, request: pb.UpdateRequest) -> pb.Object:
         """Replace an object."""
         target = self._target(request.resource, request.namespace, request.name, request.subresource)
         body = Body(from_object(request.object, body_schema(target.resource, target.subresource)))
-        written = await self._handlers.update(user, target, body, _write_options(request.options))
+        with caller.audited("update", target, body.data):
+            written = await self._handlers.update(caller.user, target, body, _write_options(request.options))
         return to_object(written.document, request.encoding)
 
-    async def patch(self, user: User, request: pb.PatchRequest) -> pb.Object:
+    async def patch(self, caller: Caller, request: pb.PatchRequest) -> pb.Object:
         """Change an object."""
         target = self._target(request.resource, request.namespace, request.name, request.subresource)
         kind = _PATCH_TYPES.get(request.type)
         if kind is None:
             raise errors.bad_request(f"there is no patch type {request.type}")
         options = _write_options(request.options)
-        written = await self._handlers.patch(user, target, kind, request.patch, options, force=request.force)
+        with caller.audited("patch", target, request.patch):
+            written = await self._handlers.patch(caller.user, target, kind, request.patch, options, force=request.force)
         return to_object(written.document, request.encoding)
 
-    async def delete(self, user: User, request: pb.DeleteRequest) -> pb.DeleteResponse:
+    async def delete(self, caller: Caller, request: pb.DeleteRequest) -> pb.DeleteResponse:
         """Delete an object."""
         target = self._target(request.resource, request.namespace, request.name)
         options = DeleteOptions(
@@ -184,25 +197,21 @@ class ObjectsDoor(objects_pb2_grpc.ObjectsServicer):
             resource_version=request.preconditions.resource_version,
             write=_write_options(request.options),
         )
-        deleted = await self._handlers.delete(user, target, options)
+        with caller.audited("delete", target):
+            deleted = await self._handlers.delete(caller.user, target, options)
         return pb.DeleteResponse(object=to_object(deleted.document, request.encoding), gone=deleted.gone)
 
     async def _unary(
-        self, context: Context, call: Callable[[User, RequestT], Awaitable[AnswerT]], request: RequestT
+        self, context: Context, call: Callable[[Caller, RequestT], Awaitable[AnswerT]], request: RequestT
     ) -> AnswerT:
         async with _answering(context):
-            return await call(user_of(context), request)
+            return await call(Caller(context, self._audit), request)
 
     def _target(self, named: pb.Resource, namespace: str, name: str = "", subresource: str = "") -> Target:
         resource = self._handlers.registry.find(named.group, named.version or "v1", named.resource)
         if resource is None:
             raise errors.no_such_path()
         return Target(resource, namespace if resource.namespaced else "", name, subresource)
-
-
-def user_of(context: Context) -> User:
-    """Who makes a call."""
-    return users.of_identity(peer_identity(context))
 
 
 @asynccontextmanager

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from kybern.config.models import Tls
 from kybern.pb.v1 import objects_pb2_grpc
 from kybern.rpc.server import RpcServer
+from master.apiserver.audit import AuditLog
 from master.apiserver.grpc_door import SERVICE_NAME, ObjectsDoor
 from master.apiserver.handlers import ApiHandlers
 
@@ -14,11 +15,13 @@ from master.apiserver.handlers import ApiHandlers
 _MOST_BYTES = 8 * 1024 * 1024
 
 
-def grpc_server(handlers: ApiHandlers, address: str, tls: Tls, further: Sequence[str] = ()) -> RpcServer:
+def grpc_server(
+    handlers: ApiHandlers, address: str, tls: Tls, further: Sequence[str] = (), audit: AuditLog | None = None
+) -> RpcServer:
     """The server, not started yet; `start` raises StartupError when it cannot listen.
 
     `further` are names of services that the caller adds to it.
     """
     server = RpcServer(address, tls, [SERVICE_NAME, *further], max_message=_MOST_BYTES)
-    objects_pb2_grpc.add_ObjectsServicer_to_server(ObjectsDoor(handlers), server.services)
+    objects_pb2_grpc.add_ObjectsServicer_to_server(ObjectsDoor(handlers, audit), server.services)
     return server

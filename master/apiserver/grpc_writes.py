@@ -11,7 +11,7 @@ from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.pb.v1 import objects_pb2 as pb
 from kybern.rpc.errors import to_message
-from master.interface import User
+from master.apiserver.grpc_callers import Caller
 
 log = logging.getLogger(__name__)
 
@@ -24,19 +24,19 @@ _BATCH = 64
 class Writes(Protocol):
     """The four writes, as the door does them."""
 
-    async def create(self, user: User, request: pb.CreateRequest) -> pb.Object:
+    async def create(self, caller: Caller, request: pb.CreateRequest) -> pb.Object:
         """Create an object."""
         ...
 
-    async def update(self, user: User, request: pb.UpdateRequest) -> pb.Object:
+    async def update(self, caller: Caller, request: pb.UpdateRequest) -> pb.Object:
         """Replace an object."""
         ...
 
-    async def patch(self, user: User, request: pb.PatchRequest) -> pb.Object:
+    async def patch(self, caller: Caller, request: pb.PatchRequest) -> pb.Object:
         """Change an object."""
         ...
 
-    async def delete(self, user: User, request: pb.DeleteRequest) -> pb.DeleteResponse:
+    async def delete(self, caller: Caller, request: pb.DeleteRequest) -> pb.DeleteResponse:
         """Delete an object."""
         ...
 
@@ -44,9 +44,9 @@ class Writes(Protocol):
 class WriteStream:
     """Serves one stream of one user."""
 
-    def __init__(self, writes: Writes, user: User) -> None:
+    def __init__(self, writes: Writes, caller: Caller) -> None:
         self._writes = writes
-        self._user = user
+        self._caller = caller
         self._answers: asyncio.Queue[pb.WriteResponse | None] = asyncio.Queue()
 
     async def run(self, requests: AsyncIterator[pb.WriteRequests]) -> AsyncGenerator[pb.WriteResponses, None]:
@@ -97,12 +97,12 @@ class WriteStream:
     async def _write(self, request: pb.WriteRequest) -> pb.Object:
         match request.WhichOneof("operation"):
             case "create":
-                return await self._writes.create(self._user, request.create)
+                return await self._writes.create(self._caller, request.create)
             case "update":
-                return await self._writes.update(self._user, request.update)
+                return await self._writes.update(self._caller, request.update)
             case "patch":
-                return await self._writes.patch(self._user, request.patch)
+                return await self._writes.patch(self._caller, request.patch)
             case "delete":
-                return (await self._writes.delete(self._user, request.delete)).object
+                return (await self._writes.delete(self._caller, request.delete)).object
             case _:
-                raise errors.bad_request("the write says not what to do")
+                raise errors.bad_request("the write request has no operation")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kybern.pki import GROUP_ADMINS, GROUP_MASTERS
+from master import audit_annotations
 from master.auth import users
 from master.auth.nodes import NodeAuthorizer
 from master.auth.request import ALLOWED, NO_OPINION, Access, Verdict
@@ -49,6 +50,10 @@ class Authorizer:
             StatusError: 403 when it may not.
         """
         verdict = await self.decide(access)
+        # The server's own requests, such as webhook calls, happen in the middle of a client's.
+        if access.user is not users.APISERVER:
+            audit_annotations.add("authorization.k8s.io/decision", "allow" if verdict.allowed else "forbid")
+            audit_annotations.add("authorization.k8s.io/reason", verdict.reason)
         if not verdict.allowed:
             raise access.denied(verdict.reason)
 

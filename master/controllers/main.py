@@ -45,6 +45,7 @@ from master.controllers.nodes.health import Vitals
 from master.controllers.nodes.lifecycle import NodeLifecycleController
 from master.controllers.nodes.power_off import PowerOffController
 from master.controllers.pod_gc import PodGarbageCollector
+from master.controllers.policy_status import PolicyStatusController
 from master.controllers.protection import ClaimProtectionController, VolumeProtectionController
 from master.controllers.quotas import QuotaController
 from master.controllers.replicasets import ReplicaSetController, ReplicationControllerController
@@ -110,6 +111,7 @@ TABLE: Mapping[str, Maker] = {
         DefinitionController,
         ApiServiceController,
         FlowSchemaController,
+        PolicyStatusController,
         DisruptionController,
         VolumeController,
         EphemeralClaimController,

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 
 from kybern.api.kinds.flowcontrol import FLOW_SCHEMAS, PRIORITY_LEVELS
 from master.apiserver import flow_defaults
+from master.apiserver.seen import Seen
 from master.auth.users import account_of
 from master.interface import SYSTEM_MASTERS, User
-from master.rest.seen import Seen
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 

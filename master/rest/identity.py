@@ -5,6 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from kybern.api.errors import unauthorized
+from master.apiserver.seen import Seen
 from master.interface import ANONYMOUS, Authenticator, User
 from master.rest.upgrades import websocket_token
 
@@ -19,16 +20,17 @@ class Identifier:
         self._authenticator = authenticator
         self._known: dict[bytes, User] = {}
 
-    async def user(self, request: web.BaseRequest) -> User:
-        """Whom a request is made for: who makes it, or whom he acts as; ANONYMOUS when it shows nothing.
+    async def user(self, request: web.BaseRequest, seen: Seen) -> User:
+        """The effective user of a request, also recorded in `seen`; ANONYMOUS without credentials.
 
         Raises:
-            StatusError: 401 when what it shows is not valid; 403 when he may not act as that one.
+            StatusError: 401 for invalid credentials; 403 when the impersonation is not allowed.
         """
-        user = await self._shown(request)
-        if not any(name[: len(_ACTING)].lower() == _ACTING for name in request.headers):
-            return user
-        return await self._authenticator.impersonated(user, request.headers.items())
+        user = seen.user = await self._shown(request)
+        if any(name[: len(_ACTING)].lower() == _ACTING for name in request.headers):
+            seen.user = await self._authenticator.impersonated(user, request.headers.items())
+            seen.impersonator = user
+        return seen.user
 
     def published(self, path: str) -> bytes | None:
         """The token issuer's discovery document or key set at `path`; None for any other path."""

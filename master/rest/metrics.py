@@ -9,8 +9,8 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from kybern.api.schema.definitions import VERSION
+from master.apiserver.seen import Seen
 from master.rest.queues import Queues
-from master.rest.seen import Seen
 
 # Kubernetes' own: rules for alerts name them.
 _BUCKETS = (0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1, 1.25, 1.5, 2, 3, 4, 5, 6, 8, 10, 15, 20, 30, 45, 60)

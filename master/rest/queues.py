@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kybern.api.errors import StatusError, too_many_requests
+from master.apiserver.seen import Seen
 from master.rest.flows import Flows
-from master.rest.seen import Seen
 
 # Requests that are served at once, over all levels. Most of the time one waits for the store, or for a webhook that may
 # ask this server in its turn; so there are more of these than a core could work on.

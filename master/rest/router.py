@@ -13,11 +13,14 @@ from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.resources import PODS, Resource
 from kybern.clock import Clock
+from master import audit_annotations
+from master.apiserver.audit import AuditLog
+from master.apiserver.seen import Seen
 from master.interface import ANONYMOUS, Handlers, Target, UsageQuestion, User
 from master.rest import options, paths
 from master.rest.aggregation.passing import Passing
 from master.rest.answers import respond, respond_error, warn
-from master.rest.audit import AuditLog
+from master.rest.audit import exchange_of
 from master.rest.documents import ApiDocuments
 from master.rest.finishing import finish
 from master.rest.flows import Flows
@@ -28,7 +31,6 @@ from master.rest.objects import Call, Objects
 from master.rest.pages import Pages
 from master.rest.proxies import Proxies
 from master.rest.queues import Queues
-from master.rest.seen import Seen
 from master.rest.stories import TIMELINE, WHY, Stories
 from master.rest.watches import Watches
 
@@ -86,10 +88,11 @@ class Router:
         seen = Seen(request.method)
         response: web.StreamResponse | None = None
         try:
-            response = await self._answer(request, seen)
+            with audit_annotations.collected(seen.annotations):
+                response = await self._answer(request, seen)
         finally:
             if self._audit is not None:
-                await self._audit.write(request, seen, response, since)
+                self._audit.write(seen, await exchange_of(request, seen, response, since))
         response = await finish(request, response)
         self._metrics.observe(seen, response.status, self._clock.monotonic() - started)
         return response
@@ -115,7 +118,7 @@ class Router:
     async def _dispatch(self, request: web.BaseRequest, seen: Seen) -> web.StreamResponse:
         path = paths.parse(request.rel_url.raw_path)
         # First, also where everybody may read: who shows something false is told so.
-        user = seen.user = await self._identifier.user(request)
+        user = await self._identifier.user(request, seen)
         extension = self._passing.extension(request.rel_url.raw_path) if self._passing is not None else None
         if self._passing is not None and extension is not None:
             if user is ANONYMOUS:

@@ -14,11 +14,11 @@ from kybern.config.models import MasterConfig
 from kybern.daemon import StartupError
 from kybern.rpc.server import check_address
 from kybern.tls import server_context
+from master.apiserver.audit import AuditLog
 from master.interface import Authenticator, Handlers
 from master.rest.aggregation.extensions import Extensions
 from master.rest.aggregation.passing import Passing
 from master.rest.aggregation.reaching import Way
-from master.rest.audit import AuditLog
 from master.rest.connection import HttpServer, Sessions
 from master.rest.documents import ApiDocuments
 from master.rest.flows import Flows
@@ -65,13 +65,13 @@ class RestServer:
         ask_store: Callable[[], Awaitable[object]] | None = None,
         lookup: Lookup | None = None,
         client: Client | None = None,
+        audit: AuditLog | None = None,
     ) -> None:
         self.address = config.rest_address
         self._config = config
         self._sessions = Sessions()
         clock = clock or SystemClock()
         self.nodes = NodeAgents(config.client_tls)
-        self._audit = AuditLog(config.audit, clock) if config.audit else None
         shells = Shells(handlers, self.nodes, self._sessions)
         streams = {
             "log": Logs(handlers, self.nodes, self._sessions, clock).log,
@@ -98,7 +98,7 @@ class RestServer:
             proxies,
             Health(ready, lambda: self._sessions.stopping, ask_store, clock),
             Stories(handlers, self.nodes, clock),
-            self._audit,
+            audit,
             clock,
             passing,
             Flows(lookup),
@@ -142,7 +142,5 @@ class RestServer:
         if self._http is not None:
             await self._http.stop(grace)
         await self.nodes.close()
-        if self._audit is not None:
-            self._audit.close()
         if self._listener is not None:
             await self._listener.wait_closed()

@@ -168,7 +168,9 @@ class Comparison:
             for t in await self.ask("GET", f"{path}/{one}", headers=TABLE)
         ]
         self.differ(f"{resource.kind} table", *tables)
-        for change, document in variants(schema.load(resource), {**base, **made(resource, two)}, SKIPPED):
+        missing = {**base, **made(resource, two)}
+        self._judge(resource, "create by PUT", *await self.ask("PUT", f"{path}/{two}{DRY}", missing))
+        for change, document in variants(schema.load(resource), missing, SKIPPED):
             if change.startswith((".kind=", ".apiVersion=")):
                 continue
             if self._judge(resource, f"create {change}", *await self.ask("POST", path + DRY, document)):

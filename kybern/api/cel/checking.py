@@ -201,6 +201,8 @@ class _Messages:
 
     def __init__(self, used: frozenset[str]) -> None:
         self._used = used
+        # Values of the same schema must have the same type to be comparable.
+        self._names: dict[Declared, str] = {}
         self._file = descriptor_pb2.FileDescriptorProto(name="declared.proto", package=_PACKAGE, syntax="proto2")
         self._file.dependency.extend(module.DESCRIPTOR.name for module in _WELL_KNOWN)
 
@@ -227,12 +229,15 @@ class _Messages:
         return types[declared.kind]
 
     def _message(self, declared: Declared) -> str:
+        if declared in self._names:
+            return self._names[declared]
         message = self._file.message_type.add(name=f"Object{len(self._file.message_type)}")
-        name = str(message.name)
-        for number, (field, child) in enumerate(declared.fields.items(), start=1):
-            known = escaped(field)
-            if known is not None and known in self._used:
-                self._field(message, known, number, child)
+        name = self._names[declared] = str(message.name)
+        for field, child in declared.fields.items():
+            # A reserved word such as `namespace` may be written with or without escaping.
+            for spelling in self._used & {escaped(field) or "", field}:
+                if spelling.isidentifier() and spelling.isascii():
+                    self._field(message, spelling, len(message.field) + 1, child)
         return name
 
     def _field(self, message: Any, name: str, number: int, declared: Declared) -> None:

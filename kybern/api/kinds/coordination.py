@@ -8,7 +8,7 @@ from kybern.api.validation import cluster
 
 LEASES = Resource(
     "coordination.k8s.io", "v1", "Lease", "leases",
-    definition=Kind(validate=cluster.lease, printer=printers.coordination.LEASES),
+    definition=Kind(validate=cluster.lease, create_on_update=True, printer=printers.coordination.LEASES),
 )  # fmt: skip
 
 SERVED: tuple[Resource, ...] = (LEASES,)

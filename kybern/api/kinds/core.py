@@ -109,13 +109,14 @@ SERVICES = Resource(
         name=names.label_1035, default=network_defaults.service, validate=network.service,
         validate_change=network.service_update, carry_over=network_defaults.carry_over,
         first_status=lambda _: {"loadBalancer": {}}, fields={"spec.clusterIP": _cluster_ip},
-        printer=printers.core.SERVICES,
+        create_on_update=True, printer=printers.core.SERVICES,
     ),
 )  # fmt: skip
 ENDPOINTS = Resource(
     "", "v1", "Endpoints", "endpoints", singular="endpoints", short_names=("ep",),
     definition=Kind(
-        default=network_defaults.endpoints, validate=endpoints.endpoints, printer=printers.core.ENDPOINTS
+        default=network_defaults.endpoints, validate=endpoints.endpoints, create_on_update=True,
+        printer=printers.core.ENDPOINTS,
     ),
 )  # fmt: skip
 CONFIG_MAPS = Resource(
@@ -154,7 +155,7 @@ EVENTS = Resource(
         "reason", "reportingComponent", "source", "type",
     ),
     definition=Kind(
-        default=cluster_defaults.event, validate=cluster.event, fields={"source": _event_source},
+        default=cluster_defaults.event, validate=cluster.event, fields={"source": _event_source}, create_on_update=True,
         printer=printers.events.EVENTS,
     ),
 )  # fmt: skip

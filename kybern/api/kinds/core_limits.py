@@ -110,7 +110,7 @@ def _order(item: Mapping[str, Any], path: str, out: Causes) -> None:
 LIMIT_RANGES = Resource(
     "", "v1", "LimitRange", "limitranges", short_names=("limits",),
     definition=Kind(
-        default=_default_limits, validate=_limit_range,
+        default=_default_limits, validate=_limit_range, create_on_update=True,
         printer=table((NAME, Column("Created At")), lambda it, _: (it["metadata"].get("creationTimestamp", ""),)),
     ),
 )  # fmt: skip

@@ -93,6 +93,8 @@ class Kind:
     begin_deletion: Callable[[Document], None] = _change_nothing
     # Whether a deleted object without finalizers still has something to wait for.
     held: Callable[[Mapping[str, Any]], bool] = lambda _: False
+    # Whether an update (PUT) of a missing object creates it.
+    create_on_update: bool = False
     # What names of objects must be.
     name: Callable[[str], tuple[str, ...]] = names.subdomain
     # How field selectors read a field whose value does not stand under its own path.

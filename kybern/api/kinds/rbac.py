@@ -9,24 +9,26 @@ from kybern.api.validation import rbac
 
 ROLES = Resource(
     defaults.GROUP, "v1", "Role", "roles",
-    definition=Kind(name=names.path_segment, validate=rbac.role, printer=printers.rbac.ROLES),
+    definition=Kind(name=names.path_segment, validate=rbac.role, create_on_update=True, printer=printers.rbac.ROLES),
 )  # fmt: skip
 CLUSTER_ROLES = Resource(
     defaults.GROUP, "v1", "ClusterRole", "clusterroles", namespaced=False,
-    definition=Kind(name=names.path_segment, validate=rbac.cluster_role, printer=printers.rbac.ROLES),
+    definition=Kind(
+        name=names.path_segment, validate=rbac.cluster_role, create_on_update=True, printer=printers.rbac.ROLES
+    ),
 )  # fmt: skip
 ROLE_BINDINGS = Resource(
     defaults.GROUP, "v1", "RoleBinding", "rolebindings",
     definition=Kind(
         name=names.path_segment, default=defaults.binding, validate=rbac.role_binding,
-        validate_change=rbac.binding_update, printer=printers.rbac.BINDINGS,
+        validate_change=rbac.binding_update, create_on_update=True, printer=printers.rbac.BINDINGS,
     ),
 )  # fmt: skip
 CLUSTER_ROLE_BINDINGS = Resource(
     defaults.GROUP, "v1", "ClusterRoleBinding", "clusterrolebindings", namespaced=False,
     definition=Kind(
         name=names.path_segment, default=defaults.binding, validate=rbac.cluster_role_binding,
-        validate_change=rbac.binding_update, printer=printers.rbac.BINDINGS,
+        validate_change=rbac.binding_update, create_on_update=True, printer=printers.rbac.BINDINGS,
     ),
 )  # fmt: skip
 

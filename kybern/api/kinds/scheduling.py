@@ -70,7 +70,7 @@ def _runtime_class(document: Mapping[str, Any], out: Causes) -> None:
 RUNTIME_CLASSES = Resource(
     "node.k8s.io", "v1", "RuntimeClass", "runtimeclasses", namespaced=False,
     definition=Kind(
-        validate=_runtime_class, validate_change=_same("handler"),
+        validate=_runtime_class, validate_change=_same("handler"), create_on_update=True,
         printer=table((NAME, Column("Handler"), AGE), lambda it, _: (it.get("handler", ""),)),
     ),
 )  # fmt: skip

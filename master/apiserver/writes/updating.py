@@ -40,7 +40,7 @@ _STATUSES = frozenset({"status", "approval"})
 
 
 class Updater:
-    """Changes objects that exist; server-side apply creates those that do not."""
+    """Changes existing objects. Server-side apply creates missing ones, and so does PUT for some kinds."""
 
     def __init__(self, machinery: Machinery, committer: Committer, creator: Creator) -> None:
         self._machinery = machinery
@@ -53,6 +53,10 @@ class Updater:
         warnings = bodies.conform(target.resource, load(target.resource), document, options, complaints)
         bodies.check_name(target, document)
         document, inner = await versions.to_working(target.resource, document), versions.working(target)
+        if _may_create(inner, document) and not await self._exists(inner):
+            created = await self._created(user, inner, document, options, track=True)
+            if created is not None:
+                return Written(created, created=True, warnings=(*warnings, *options.warnings))
 
         async def transform(old: Document) -> Next:
             return await self._next(user, inner, copy_json(document), old, options)
@@ -122,25 +126,28 @@ class Updater:
             return await self._next(user, inner, await merged(old), old, options, track=False)
 
         if not target.subresource and not await self._exists(inner):
-            created = await self._created(user, inner, await merged(None), options)
+            created = await self._created(user, inner, await merged(None), options, track=False)
             if created is not None:
                 return Written(created, created=True, warnings=(*warnings, *options.warnings))
         committed = await self._committer.change(inner, transform, options)
         return Written(committed.document, warnings=(*warnings, *options.warnings))
 
     async def _exists(self, target: Target) -> bool:
-        return await self._machinery.lookup.get(target.resource, target.namespace, target.name) is not None
+        # The cache may still hold an object that was just deleted.
+        return await self._machinery.storage.read(target.resource, target.namespace, target.name) is not None
 
-    async def _created(self, user: User, target: Target, document: Document, options: WriteOptions) -> bytes | None:
-        """Apply of an object that does not exist; None when it has come into being meanwhile."""
+    async def _created(
+        self, user: User, target: Target, document: Document, options: WriteOptions, *, track: bool
+    ) -> bytes | None:
+        """Create the missing object of an apply or a PUT; None if another client created it first."""
         metadata = document.setdefault("metadata", {})
         if metadata.get("uid"):
             raise _uid_conflict(target, str(metadata["uid"]), "")
-        # A creation by PATCH is authorized as what it is.
+        # The right to patch or update does not include the right to create.
         await self._machinery.authorize(user, "create", target)
         metadata.setdefault("name", target.name)
         try:
-            return await self._creator.store(user, target, document, options, track=False)
+            return await self._creator.store(user, target, document, options, track=track)
         except errors.StatusError as error:
             if error.reason != errors.Reason.ALREADY_EXISTS:
                 raise
@@ -215,6 +222,13 @@ class Updater:
             causes = causes or check_ranges(resource, new, old, self._machinery.allocator)
         if causes:
             raise errors.invalid(resource.kind, resource.group, target.name, causes)
+
+
+def _may_create(target: Target, document: Document) -> bool:
+    """Whether a PUT may create its object. A client that names a uid or version means an object that it has read."""
+    metadata = document.get("metadata") or {}
+    conditional = metadata.get("uid") or metadata.get("resourceVersion")
+    return target.resource.definition.create_on_update and not target.subresource and not conditional
 
 
 def _complete(resource: Resource, document: Document, live: Document) -> None:

@@ -9,12 +9,12 @@ from aiohttp import web
 
 from kybern.api import errors
 from kybern.api.resources import Resource
+from master.apiserver.seen import Seen
 from master.interface import Handlers, Target, User
 from master.rest import options
 from master.rest.aggregation.extensions import Extension, Extensions
 from master.rest.aggregation.reaching import Way
 from master.rest.paths import ResourcePath, elsewhere
-from master.rest.seen import Seen
 
 _VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 

@@ -19,6 +19,7 @@ from kybern.api.kinds.admission import (
     VALIDATING_POLICIES,
     VALIDATING_WEBHOOKS,
 )
+from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.kinds.core_limits import LIMIT_RANGES, RESOURCE_QUOTAS
 from kybern.api.kinds.core_volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.scheduling import PRIORITY_CLASSES
@@ -90,6 +91,28 @@ async def test_security_levels(api: Api) -> None:
         "seccompProfile": {"type": "RuntimeDefault"},
     }  # fmt: skip
     await api.create(resources.PODS, pod("a", {"securityContext": security}))
+
+
+async def test_raising_a_security_level(api: Api) -> None:
+    async def enforce(level: str) -> None:
+        labels = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}}
+        await api.patch(resources.NAMESPACES, "default", labels, warnings=warnings)
+        await api.server.cacher.fresh()
+
+    warnings: list[str] = []
+    await configured(api, resources.PODS, pod("old", hostPID=True))
+    with pytest.raises(StatusError, match="must be one of privileged, baseline, restricted"):
+        await enforce("baselin")
+    await enforce("baseline")
+    assert warnings[1:] == ["old: host namespaces (hostPID=true)"]
+    old = await api.patch(resources.PODS, "old", {"metadata": {"labels": {"still": "writable"}}})
+    old["spec"]["containers"][0]["image"] = "other"
+    with pytest.raises(StatusError, match="violates PodSecurity"):
+        await api.update(resources.PODS, old)
+    job = {"spec": {"template": pod("a", hostIPC=True, restartPolicy="Never")}}
+    nightly = {"metadata": {"name": "a"}, "spec": {"schedule": "@daily", "jobTemplate": job}}
+    await api.create(CRON_JOBS, nightly, warnings=warnings)
+    assert warnings[2:] == ['would violate PodSecurity "baseline:latest": host namespaces (hostIPC=true)']
 
 
 def webhook(name: str, **more: Any) -> dict[str, Any]:

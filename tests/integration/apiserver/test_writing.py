@@ -10,9 +10,11 @@ import pytest
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds import core_workloads, events
+from kybern.api.kinds.rbac import ROLE_BINDINGS, ROLES
 from kybern.api.managed_fields.last_applied import ANNOTATION
 from kybern.client import kinds
 from kybern.client.interface import PatchType
+from master.interface import User
 from tests.integration.apiserver.api import Api, config_map, deployment, namespace, pod
 
 
@@ -284,3 +286,25 @@ async def test_nothing_is_stored_that_controllers_cannot_read(api: Api) -> None:
         await api.patch(resources.DEPLOYMENTS, "web", {"status": {"readyReplicas": -1}}, sub="status")
     odd = await api.patch(resources.DEPLOYMENTS, "web", {"status": {"conditions": [{"reason": "R"}]}}, sub="status")
     assert kinds.DEPLOYMENTS.read(json.dumps(odd).encode()).status.conditions[0].reason == "R"
+
+
+async def test_an_update_creates_objects_of_some_kinds(api: Api) -> None:
+    lease = {"metadata": {"name": "a"}}
+    first = await api.update(resources.LEASES, lease)
+    assert await api.update(resources.LEASES, lease) == first
+    await api.server.cacher.fresh()
+    await api.delete(resources.LEASES, "a")
+    assert (await api.update(resources.LEASES, lease))["metadata"]["uid"] != first["metadata"]["uid"]
+    await api.delete(resources.LEASES, "a")
+    for resource, document in ((resources.LEASES, first), (resources.CONFIG_MAPS, lease)):
+        with pytest.raises(StatusError, match="not found"):
+            await api.update(resource, document)
+
+
+async def test_creating_by_update_needs_the_right_to_create(api: Api) -> None:
+    named = {"metadata": {"name": "a"}}
+    await api.update(ROLES, {**named, "rules": [{"apiGroups": ["*"], "resources": ["leases"], "verbs": ["update"]}]})
+    role = {"apiGroup": ROLES.group, "kind": "Role", "name": "a"}
+    await api.update(ROLE_BINDINGS, {**named, "roleRef": role, "subjects": [{"kind": "User", "name": "ann"}]})
+    with pytest.raises(StatusError, match="cannot create"):
+        await api.as_user(User("ann")).update(resources.LEASES, named)

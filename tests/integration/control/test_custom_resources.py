@@ -11,6 +11,7 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.kinds.admission import VALIDATING_POLICIES
 from kybern.api.kinds.flowcontrol import FLOW_SCHEMAS
 from kybern.api.kinds.registration import API_SERVICES
 from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS, NAMESPACES, Resource
@@ -96,6 +97,29 @@ def test_objects_are_completed_checked_and_scaled():
             await client.patch(CRON, "a", patch, "default", subresource="status")
             found = await stored(world)
             assert (found["spec"]["replicas"], found["status"]) == (3, {"replicas": 2})
+
+    run_virtual(scenario())
+
+
+def test_a_policy_is_type_checked_against_a_kind_that_is_defined_later():
+    async def scenario() -> None:
+        async with serving(nodes=0) as world, world.reign("m1"):
+
+            def status() -> Any:
+                return (world.client.read(VALIDATING_POLICIES, "p") or {}).get("status")
+
+            rule = {"apiGroups": [GROUP], "apiVersions": ["v1"], "resources": ["crontabs"], "operations": ["CREATE"]}
+            good, bad = {"expression": "object.spec.cron in object.metadata.labels"}, {"expression": "object.spec.crn"}
+            spec = {"matchConstraints": {"resourceRules": [rule]}, "validations": [good, bad]}
+            await world.client.create(VALIDATING_POLICIES, {"metadata": {"name": "p"}, "spec": spec})
+            await world.until(lambda: status() == {"observedGeneration": 1, "typeChecking": {}})
+            await world.client.create(CUSTOM_RESOURCE_DEFINITIONS, definition())
+            await world.until(lambda: status()["typeChecking"])
+            (found,) = status()["typeChecking"]["expressionWarnings"]
+            assert found["fieldRef"] == "spec.validations[1].expression"
+            assert "undefined field 'crn'" in found["warning"]
+            await world.client.patch(VALIDATING_POLICIES, "p", {"spec": {"validations": [good]}})
+            await world.until(lambda: status() == {"observedGeneration": 2, "typeChecking": {}})
 
     run_virtual(scenario())
 

@@ -16,6 +16,7 @@ import yaml
 
 from kybern.config.models import MasterConfig, Tls
 from kybern.pki import Identity, issue, new_authority, utc_now
+from master.apiserver.audit import AuditLog
 from master.interface import Authenticator, Handlers
 from master.rest.server import RestServer
 from tests.ports import free_port
@@ -116,10 +117,12 @@ class Served:
 
 
 @asynccontextmanager
-async def serve(handlers: Handlers, authenticator: Authenticator, folder: Path) -> AsyncIterator[Served]:
+async def serve(
+    handlers: Handlers, authenticator: Authenticator, folder: Path, audit: AuditLog | None = None
+) -> AsyncIterator[Served]:
     """A started server, stopped at the end."""
     config = make_config(folder)
-    server = RestServer(handlers, authenticator, config)
+    server = RestServer(handlers, authenticator, config, audit=audit)
     await server.start()
     try:
         yield Served(server, config, folder)

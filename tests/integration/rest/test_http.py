@@ -11,14 +11,15 @@ import ssl
 from typing import Any
 
 import aiohttp
-import msgspec
 import pytest
 import yaml
 
 from kybern.api.errors import expired, unavailable
 from kybern.api.resources import CONFIG_MAPS, DEPLOYMENTS, NAMESPACES, PODS
+from kybern.clock import SystemClock
 from kybern.config.models import Audit
 from kybern.daemon import StartupError
+from master.apiserver.audit import AuditLog
 from master.interface import WriteOptions
 from master.rest.server import RestServer
 from tests.integration.rest.double import DoubleAuthenticator, DoubleHandlers
@@ -461,15 +462,16 @@ async def test_the_audit_log_says_who_did_what(handlers: DoubleHandlers, served:
     policy.write_text(
         "rules: [{level: None, nonResourceURLs: [/version]}, {level: Request, verbs: [create]}, {level: Metadata}]"
     )
-    config = msgspec.structs.replace(served.config, audit=Audit(policy=policy, log=log))  # type: ignore[type-var]
+    audit = AuditLog(Audit(policy=policy, log=log), SystemClock())
     await served.server.stop()
-    server = RestServer(handlers, DoubleAuthenticator(), config)
+    server = RestServer(handlers, DoubleAuthenticator(), served.config, audit=audit)
     await server.start()
     async with served.session() as session:
         for method, path in (("GET", "/version"), ("POST", MAPS), ("GET", f"{MAPS}/none")):
             async with session.request(method, path, json=config_map("a") if method == "POST" else None) as response:
                 await response.read()
     await server.stop()
+    audit.close()
     created, missed = (json.loads(line) for line in log.read_text().splitlines())
     assert created["user"]["username"] == "kubernetes-admin"
     assert created["objectRef"] == {"resource": "configmaps", "namespace": "default", "apiVersion": "v1"}

@@ -55,6 +55,11 @@ def test_the_plan_does_not_depend_on_the_order_of_the_cache(owned: list[Pod], wa
     assert plan(wanted, owned, {"n1": 2}, NOW) == plan(wanted, shuffled, {"n1": 2}, NOW)
 
 
-@given(wanted=st.integers(0, 10_000))
-def test_one_step_is_bounded(wanted: int) -> None:
-    assert plan(wanted, [], {}, NOW).create == min(wanted, BURST)
+@given(wanted=st.integers(0, 3 * BURST))
+def test_a_large_set_grows_in_bounded_steps_without_overshooting(wanted: int) -> None:
+    owned: list[Pod] = []
+    while created := plan(wanted, owned, {}, NOW).create:
+        assert created <= BURST
+        owned += [Pod(metadata=ObjectMeta(name="p"))] * created
+        assert len(owned) <= wanted
+    assert len(owned) == wanted

@@ -13,12 +13,12 @@ from kybern.api.resources import NODES, PODS
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import run_virtual
 from master.apiserver.local_client import LocalClient
+from master.apiserver.seen import Seen
 from master.apiserver.server import ApiServer
 from master.auth.users import APISERVER
 from master.interface import User
 from master.rest.flows import Flow, Flows
 from master.rest.queues import SEATS, Level, Queues, levels_of
-from master.rest.seen import Seen
 
 JANE = User("jane", ("system:authenticated",))
 NODE = User("system:node:n1", ("system:nodes", "system:authenticated"))

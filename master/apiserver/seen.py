@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kybern.api.resources import Resource
 from master.interface import ANONYMOUS, User
@@ -23,6 +23,14 @@ class Seen:
     dry_run: str = ""
     # Whether it lasts as long as its client wants.
     lasting: bool = False
+    # The authenticated user, if `user` is being impersonated.
+    impersonator: User | None = None
+    annotations: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def authenticated(self) -> User:
+        """The user whose credentials came with the request."""
+        return self.impersonator or self.user
 
     @property
     def kind(self) -> str:

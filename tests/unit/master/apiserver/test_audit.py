@@ -8,9 +8,9 @@ import pytest
 
 from kybern.api.resources import CONFIG_MAPS, DEPLOYMENTS, PODS
 from kybern.daemon import StartupError
+from master.apiserver.audit import read_policy
+from master.apiserver.seen import Seen
 from master.interface import User
-from master.rest.audit import read_policy
-from master.rest.seen import Seen
 
 POLICY = """
 apiVersion: audit.k8s.io/v1

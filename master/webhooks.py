@@ -1,4 +1,4 @@
-"""Asks webhooks. They lie behind Services, whose pods the doors reach, so a door says how they are called."""
+"""Calls admission and conversion webhooks. The REST server supplies the transport, since it can reach pods."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from kybern.api.errors import StatusError
 
 Document = dict[str, Any]
 
-# Posts a document to the webhook that a `clientConfig` names, and gives the answer; it has so many seconds. Raises
-# StatusError when there is none, or none that is an object.
+# Posts a document to the webhook of a `clientConfig`, with a timeout in seconds, and returns the response. Raises
+# StatusError if there is no response or it is not an object.
 Post = Callable[[Mapping[str, Any], Document, float], Awaitable[Document]]
 
 _CONVERSION_SECONDS = 30.0
-# What a conversion may change of an object's metadata.
+# The metadata that a conversion may change.
 _CHANGEABLE = ("labels", "annotations")
 
 
@@ -33,7 +33,7 @@ class Webhooks:
             StatusError: when there is none.
         """
         if self.post is None:
-            raise errors.unavailable("this API server has no way to webhooks")
+            raise errors.unavailable("this API server cannot call webhooks")
         return await self.post(config, body, seconds)
 
     async def convert(self, how: Mapping[str, Any], api_version: str, documents: list[Document]) -> list[Document]:
@@ -64,24 +64,24 @@ class Webhooks:
 
 
 class _UnusableError(Exception):
-    """A webhook's answer is not what it must be; the text says why."""
+    """A webhook's response is invalid; the message says why."""
 
 
 def _converted(request: Document, response: Any) -> list[Document]:
     """The converted objects of an answer, in the order of the request's."""
     if not isinstance(response, dict) or response.get("uid") != request["uid"]:
-        raise _UnusableError("the answer is about another request")
+        raise _UnusableError("the response has a missing or wrong uid")
     result = response.get("result") or {}
     if result.get("status") != "Success":
         raise _UnusableError(str(result.get("message") or "it gives no reason"))
     found = response.get("convertedObjects")
     if not isinstance(found, list) or len(found) != len(request["objects"]):
-        raise _UnusableError(f"{len(request['objects'])} objects were sent, and not as many came back")
+        raise _UnusableError(f"{len(request['objects'])} objects were sent, but a different number came back")
     return [_same(old, new, request["desiredAPIVersion"]) for old, new in zip(request["objects"], found, strict=True)]
 
 
 def _same(old: Document, new: Any, api_version: str) -> Document:
-    """The converted object, if it still is that object."""
+    """The converted object, after checking that its identity is unchanged."""
     if not isinstance(new, dict) or not isinstance(new.get("metadata"), dict):
         raise _UnusableError("a converted object has no metadata")
     before, after = old.get("metadata") or {}, new["metadata"]

@@ -31,7 +31,7 @@ def decode_json(body: bytes) -> tuple[dict[str, Any], list[str]]:
     try:
         return document, _duplicates(body, document)
     except RecursionError:
-        raise bad_request("the body of the request is nested too deep") from None
+        raise bad_request("the body of the request is nested too deeply") from None
 
 
 def decode_json_value(body: bytes) -> Any:
@@ -86,7 +86,7 @@ def _json_type(value: Any) -> str:
 def _duplicates(body: bytes, document: dict[str, Any]) -> list[str]:
     if msgspec.json.format(body, indent=-1) == msgspec.json.encode(document):
         return []
-    # Escapes and numbers may be written in other ways than ours, so this says nothing yet.
+    # Escapes and numbers have several spellings, so a mismatch proves nothing yet.
     found = _PairReader()
     tree = json.loads(body, object_pairs_hook=found.read)
     return list(_paths(tree, "")) if found.any else []

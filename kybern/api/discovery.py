@@ -29,7 +29,7 @@ def versions(registry: Registry, group: str) -> list[str]:
 
 
 def version_order(version: str) -> tuple[int, int, int, str]:
-    """What versions are sorted by: the highest is preferred."""
+    """The sort key of a version; the highest is preferred."""
     match = _VERSION.fullmatch(version)
     if match is None:
         return (-1, 0, 0, version)

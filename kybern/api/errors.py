@@ -1,7 +1,7 @@
 """The errors of the API: a Kubernetes `Status`, as an exception.
 
-Every door turns a `StatusError` into its own form (REST: the Status object; gRPC: a status code with a kybern.v1.Status
-in the details); clients turn it back. Whether to try again is a property of the error.
+REST sends a `StatusError` as a Status object, and gRPC as a status code with a kybern.v1.Status in the details; clients
+convert it back. The error itself says whether a retry may help.
 """
 
 from __future__ import annotations
@@ -140,12 +140,12 @@ def bad_request(message: str) -> StatusError:
 
 
 def unauthorized(message: str = "Unauthorized") -> StatusError:
-    """401: who asks is not known."""
+    """401: the client is not authenticated."""
     return StatusError(401, Reason.UNAUTHORIZED, message)
 
 
 def forbidden(resource: str, group: str, name: str, message: str) -> StatusError:
-    """403: who asks may not do that; `message` says who, what and where."""
+    """403: the client is not authorized; `message` names the user, verb and resource."""
     subject = f'{_qualified(resource, group)} "{name}"' if name else _qualified(resource, group)
     return StatusError(403, Reason.FORBIDDEN, f"{subject} is forbidden: {message}", name, group, resource)
 
@@ -163,19 +163,19 @@ def no_such_path() -> StatusError:
 
 
 def method_not_allowed(verb: str, resource: str, group: str = "") -> StatusError:
-    """405: the resource exists but cannot do that."""
+    """405: the resource does not support the verb."""
     message = f'{verb} is not supported on resources of kind "{_qualified(resource, group)}"'
     return StatusError(405, Reason.METHOD_NOT_ALLOWED, message, "", group, resource)
 
 
 def already_exists(resource: str, group: str, name: str) -> StatusError:
-    """409: an object of that name is there."""
+    """409: an object with that name already exists."""
     message = f'{_qualified(resource, group)} "{name}" already exists'
     return StatusError(409, Reason.ALREADY_EXISTS, message, name, group, resource)
 
 
 def conflict(resource: str, group: str, name: str, message: str, causes: Sequence[Cause] = ()) -> StatusError:
-    """409: the object is not in the state that the request takes for granted."""
+    """409: the object is not in the state that the request assumes."""
     text = f'Operation cannot be fulfilled on {_qualified(resource, group)} "{name}": {message}'
     return StatusError(409, Reason.CONFLICT, text, name, group, resource, causes=causes)
 
@@ -235,15 +235,15 @@ def too_many_requests(message: str, retry_after: int = 1) -> StatusError:
 
 
 def internal(message: str) -> StatusError:
-    """500: a fault of the server; `message` holds nothing secret."""
+    """500: a server error; `message` must contain no secrets."""
     return StatusError(500, Reason.INTERNAL, f"Internal error occurred: {message}")
 
 
 def unavailable(message: str, retry_after: int = 1) -> StatusError:
-    """503: the server, or something that it needs, is not there now."""
+    """503: the server or one of its dependencies is unavailable."""
     return StatusError(503, Reason.SERVICE_UNAVAILABLE, message, retry_after=retry_after)
 
 
 def timeout(message: str) -> StatusError:
-    """504: the request was not done in time; it may have had its effect."""
+    """504: the request timed out, but may still have taken effect."""
     return StatusError(504, Reason.TIMEOUT, f"Timeout: {message}")

@@ -1,4 +1,4 @@
-"""The named forms that texts may be held to: `format: ipv4`. Names that are not known hold nobody to anything."""
+"""String formats, such as `format: ipv4`. An unknown format accepts any string."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def duration(text: str) -> timedelta:
     """A duration as Go writes it: `1h30m`, `1.5s`, `300ms`.
 
     Raises:
-        ValueError: when it is none.
+        ValueError: when it is malformed.
     """
     rest = text[1:] if text[:1] in ("+", "-") else text
     parts = _GO_PART.findall(rest)
@@ -37,7 +37,7 @@ def moment(text: str) -> datetime:
     """A time as RFC 3339 writes it.
 
     Raises:
-        ValueError: when it is none.
+        ValueError: when it is malformed.
     """
     if _TIME.fullmatch(text) is None:
         raise ValueError(f"invalid time {text!r}")
@@ -49,7 +49,7 @@ def day(text: str) -> date:
     """A date, `2026-01-31`.
 
     Raises:
-        ValueError: when it is none.
+        ValueError: when it is malformed.
     """
     if _DAY.fullmatch(text) is None:
         raise ValueError(f"invalid date {text!r}")
@@ -57,7 +57,7 @@ def day(text: str) -> date:
 
 
 def decoded(text: str) -> bytes:
-    """What a text says in base64.
+    """Decode a base64 string.
 
     Raises:
         ValueError: when it is no base64.

@@ -48,10 +48,10 @@ def generate_name(base: str, rng: Random) -> str:
 def prepare_create(
     document: dict[str, Any], *, resource: Resource, namespace: str, uid: str, now: datetime, rng: Random
 ) -> None:
-    """Make a client's document the first state of a new object, in place.
+    """Turn a client's document into the initial state of a new object, in place.
 
-    Sets apiVersion and kind, the namespace, a name from generateName when there is no name, uid, creationTimestamp and
-    generation; forgets what only servers set; gives kinds with an isolated status their first one.
+    Sets apiVersion, kind, namespace, uid, creationTimestamp, generation and, if needed, a generated name. Drops
+    server-owned fields and resets an isolated status.
 
     Raises:
         StatusError: 400 when apiVersion, kind, namespace or resourceVersion contradict the request; 422 when the
@@ -80,7 +80,7 @@ def set_type(document: dict[str, Any], resource: Resource) -> None:
     """Set apiVersion and kind; clients may leave them out.
 
     Raises:
-        StatusError: 400 when they are there and name another kind.
+        StatusError: 400 when they are set to another kind.
     """
     api_version = document.get("apiVersion") or resource.api_version
     kind = document.get("kind") or resource.kind
@@ -152,8 +152,8 @@ def _counts(value: Any) -> bool:
 def prepare_update(new: dict[str, Any], old: Mapping[str, Any], *, resource: Resource) -> None:
     """Make a client's whole document the next state of an object, in place.
 
-    What only servers set comes from the old state, and so does an isolated status. The generation counts up when the
-    desired state has changed. A resourceVersion in the document is left alone: it is the caller's precondition.
+    Server-owned fields and an isolated status come from the old state. The generation is incremented if the desired
+    state has changed. A resourceVersion is kept, since it is the caller's precondition.
 
     Raises:
         StatusError: 400 when apiVersion or kind contradict the resource.
@@ -170,7 +170,7 @@ def prepare_update(new: dict[str, Any], old: Mapping[str, Any], *, resource: Res
 
 
 def prepare_status_update(new: Mapping[str, Any], old: Mapping[str, Any], *, resource: Resource) -> dict[str, Any]:
-    """The next state of an object of which a client writes the status alone: all but that is as it was.
+    """The next state of an object after a status update; everything else stays unchanged.
 
     Field managers and a resourceVersion, the caller's precondition, come from the client's document, and annotations
     for most kinds.
@@ -192,7 +192,7 @@ def prepare_status_update(new: Mapping[str, Any], old: Mapping[str, Any], *, res
 
 
 def prepare_part_update(new: Mapping[str, Any], old: Mapping[str, Any], part: Part) -> dict[str, Any]:
-    """The next state of an object of which a client writes one part of what is wanted: all but that is as it was.
+    """The next state of an object after an update of one `Part`; everything else stays unchanged.
 
     Field managers and a resourceVersion come from the client's document.
     """
@@ -216,7 +216,7 @@ def _carry_over(metadata: dict[str, Any], before: Mapping[str, Any]) -> None:
 
 
 def bump_generation(new: dict[str, Any], old: Mapping[str, Any], resource: Resource) -> None:
-    """Count the generation up when anything but metadata and status has changed; in place."""
+    """Increment the generation, in place, if anything other than metadata and status has changed."""
     if not resource.has_generation:
         return
     before = int(old["metadata"].get("generation") or 0)
@@ -238,7 +238,7 @@ def encode(document: Mapping[str, Any]) -> bytes:
     if "resourceVersion" in metadata:
         metadata = {k: v for k, v in metadata.items() if k != "resourceVersion"}
     ordered = {"apiVersion": document.get("apiVersion", ""), "kind": document.get("kind", ""), "metadata": metadata}
-    # Keys that are there keep their place in the union.
+    # Existing keys keep their position in the union.
     return _encoder.encode({**ordered, **{k: v for k, v in document.items() if k not in ordered}})
 
 

@@ -30,14 +30,14 @@ _port_name_re = re.compile(r"[-a-z0-9]+")
 
 LABEL_LENGTH = 63
 SUBDOMAIN_LENGTH = 253
-# Longer texts are no names, and must not fill the caches.
+# Longer strings are never valid names and must not fill the caches.
 _MOST_CACHED = 512
 
 Rule = Callable[[str], tuple[str, ...]]
 
 
 def _cached(size: int) -> Callable[[Rule], Rule]:
-    """Remember the answers for as many texts of ordinary length."""
+    """Cache the results for strings of ordinary length."""
 
     def decorate(rule: Rule) -> Rule:
         remembered = lru_cache(size)(rule)
@@ -122,7 +122,7 @@ def _checked(value: str, expression: re.Pattern[str], limit: int, rule: str) -> 
 
 @_cached(1024)
 def path_segment(value: str) -> tuple[str, ...]:
-    """What can stand between two slashes of a URL: names of roles, which may hold colons."""
+    """A URL path segment, as used for role names, which may contain colons."""
     if value in (".", ".."):
         return (f"may not be '{value}'",)
     return tuple(f"may not contain '{c}'" for c in "/%" if c in value)
@@ -198,7 +198,7 @@ def ip_address(value: str) -> tuple[str, ...]:
         ipaddress.ip_address(value)
     except ValueError:
         return ("must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",)
-    # A zone is of one host alone.
+    # A zone only has meaning on one host.
     return ("must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",) if "%" in value else ()
 
 

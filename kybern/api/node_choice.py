@@ -1,4 +1,4 @@
-"""Which nodes a pod may run on, as its template says it: node selector, required node affinity, tolerations."""
+"""Which nodes a pod may run on, by node selector, required node affinity and tolerations."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kybern.api.types import Node, Pod
 
 
 def chosen(pod: Pod, node: Node) -> bool:
-    """Whether the pod's node selector and required affinity take a node."""
+    """Whether a node matches the pod's node selector and required affinity."""
     labels = node.metadata.labels
     if not pod.spec.node_selector.items() <= labels.items():
         return False
@@ -22,7 +22,7 @@ def chosen(pod: Pod, node: Node) -> bool:
 
 
 def _fits(term: Mapping[str, Any], node: Node) -> bool:
-    """A term without any condition takes no node."""
+    """An empty term matches no node."""
     by_label, by_field = term.get("matchExpressions") or (), term.get("matchFields") or ()
     return (
         bool(by_label or by_field)

@@ -93,7 +93,7 @@ def describe(resources: tuple[Resource, ...], known: Container[str] = ()) -> Jso
 
 
 def _schemas(roots: Iterable[str], own: Json, known: Container[str]) -> Json:
-    """The definitions that are reachable from some, in OpenAPI's form; those of custom resources are given."""
+    """All definitions reachable from the given ones, in OpenAPI form. Custom schemas are passed in."""
     result: Json = dict(own)
     waiting = sorted(roots)
     while waiting:
@@ -144,13 +144,13 @@ _GROUP_VERSION_KIND = "x-kubernetes-group-version-kind"
 
 
 def _whole(schema: Json, metadata: str) -> Json:
-    """A schema with what all objects have."""
+    """Add apiVersion, kind and metadata to a schema."""
     properties = {
         "apiVersion": {"type": "string", "description": "The version of the API that the object is written in."},
-        "kind": {"type": "string", "description": "What the object is."},
+        "kind": {"type": "string", "description": "The kind of the object."},
         "metadata": {
             "allOf": [{"$ref": f"{_REFERENCE}{_META}{metadata}"}],
-            "description": "Name, labels and the like.",
+            "description": "Standard object metadata.",
         },
     }
     return {**schema, "properties": {**(schema.get("properties") or {}), **properties}}

@@ -1,4 +1,4 @@
-"""Regular expressions that users bring: RE2's, as Kubernetes reads them.
+"""User-supplied regular expressions, in RE2 syntax as in Kubernetes.
 
 Python's own take exponential time for some expressions; these take linear time for all of them.
 """
@@ -10,7 +10,7 @@ from typing import Any
 
 import re2
 
-# As many bytes as one compiled expression may take.
+# The memory limit for one compiled expression, in bytes.
 _MEMORY = 8 << 20
 
 
@@ -19,7 +19,7 @@ def compiled(expression: str) -> Any:
     """The expression, with the methods of Python's `re.Pattern`.
 
     Raises:
-        ValueError: when it is none; the text says why.
+        ValueError: when it is malformed; the message says why.
     """
     options = re2.Options()
     options.log_errors = False

@@ -61,7 +61,7 @@ def message_name(api_version: str, kind: str) -> str | None:
 
 
 class _DamagedError(Exception):
-    """The bytes are not what they should be; the text says how."""
+    """Malformed wire data; the message has the details."""
 
 
 # Field numbers of the envelope, runtime.Unknown.
@@ -157,7 +157,7 @@ _Message = tuple[dict[int, _Slot], tuple[tuple[str, int | bool], ...]]
 
 @cache
 def _message(name: str) -> _Message:
-    """The slots of a message by field number, and the fields that are there even when they are zero, with the zero."""
+    """A message's slots by field number, and the zero values of fields that are always present."""
     fields = fields_of(name)
     slots = {field.number: _slot(json_name, field) for json_name, field in fields.items()}
     always = tuple((n, False if field.type == "bool" else 0) for n, field in fields.items() if field.mark == "always")
@@ -261,7 +261,7 @@ def _fields(data: bytes) -> list[tuple[int, int, Any]]:
 
 def _decode(message: _Message, data: bytes, depth: int) -> dict[str, Any]:
     if depth > _MOST_DEPTH:
-        raise _DamagedError("messages are nested too deep")
+        raise _DamagedError("messages are nested too deeply")
     slots, always = message
     result: dict[str, Any] = {}
     for number, wire, raw in _fields(data):
@@ -291,7 +291,7 @@ def _decode(message: _Message, data: bytes, depth: int) -> dict[str, Any]:
 def _packed(slot: _Slot, wire: int, raw: Any, result: dict[str, Any]) -> None:
     """Repeated integers may come as one field that holds all of them."""
     if not (slot.repeated and slot.wire == 0 and wire == 2):
-        raise _DamagedError(f"field {slot.name!r} is of a wrong type")
+        raise _DamagedError(f"field {slot.name!r} has the wrong type")
     values = result.setdefault(slot.name, [])
     at = 0
     while at < len(raw):
@@ -306,7 +306,7 @@ def _text(data: Any, _: int) -> str:
     try:
         return str(data, "utf-8")
     except (UnicodeDecodeError, TypeError) as error:
-        raise _DamagedError(f"a text is not UTF-8: {error}") from None
+        raise _DamagedError(f"a string is not UTF-8: {error}") from None
 
 
 def _bytes(data: bytes, _: int) -> str:
@@ -342,7 +342,7 @@ def _int_or_string(data: bytes, depth: int) -> int | str:
     if values.get(1, 0) == 0:
         number = values.get(2, 0)
         if not isinstance(number, int):
-            raise _DamagedError("an integer or string holds neither")
+            raise _DamagedError("an IntOrString has an unknown type")
         return _int32(number, depth)
     return _text(values.get(3, b""), depth)
 
@@ -403,7 +403,7 @@ def _embedded(data: bytes, depth: int) -> dict[str, Any] | None:
         return None
     if raw[:4] == _MAGIC:
         if depth > _MOST_DEPTH:
-            raise _DamagedError("messages are nested too deep")
+            raise _DamagedError("messages are nested too deeply")
         return _envelope(raw, depth + 1)
     return _json_object(raw)
 

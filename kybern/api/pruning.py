@@ -1,7 +1,7 @@
-"""Brings documents into the form that is stored: known fields, right types, nothing empty, canonical scalars.
+"""Normalizes documents for storage: known fields, correct types, no empty values, canonical scalars.
 
-`conform` does it all in one pass; `prune` and `check` are its halves. Documents that are in order already, which most
-are, cost one conversion in C (`kybern.api.schema.strict`).
+`conform` does everything in one pass; `prune` and `check` each return half of its result. Most documents are already
+normalized, and cost only one conversion in C (`kybern.api.schema.strict`).
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ class Conformance:
 def conform(schema: Schema, document: dict[str, Any], *, partial: bool = False) -> Conformance:
     """Drop what is unknown or empty, bring scalars into canonical form, and report what remains wrong; in place.
 
-    Empty are nulls, and the lists, maps and zeros that Kubernetes does not tell from their absence
-    (`Schema.omit_zero`): a manifest with `env: []` or `hostNetwork: false` is the same as one without.
+    Empty means null, or a list, map or zero that Kubernetes treats as absent (`Schema.omit_zero`): a manifest with
+    `env: []` or `hostNetwork: false` equals one without.
 
-    With `partial` the document need not be complete (a configuration that is applied): nothing is required of it,
-    nothing is filled in, and empty values stay, since they say that nothing is to be there.
+    `partial` is for apply configurations: nothing is required or filled in, and empty values are kept because they
+    clear a field.
 
     Scalars: quantities as Kubernetes writes them, times in UTC (`Time` with whole seconds, `MicroTime` with six
     digits), base64 without line breaks. Below `status` absent required scalars get their zero value, as they do when a
@@ -72,7 +72,7 @@ def strict_error(resource: Resource, complaints: Sequence[str]) -> StatusError:
 
 
 def refused(resource: Resource, document: Mapping[str, Any], causes: Sequence[Cause]) -> StatusError:
-    """What a client gets whose document does not fit the schema.
+    """The error for a document that does not match its schema.
 
     400 for values of a wrong type: the message names the first field, the details all of them. 422 when nothing is
     wrong but that required fields are missing.
@@ -134,7 +134,7 @@ class _Walk:
             value = parent[key] = _zero(child)
         faults = len(self._found.causes)
         value = self._value(child, value, path)
-        # An empty list where a string belongs stays, for its fault to be found however often one looks.
+        # An empty value of the wrong type is kept, so that a second pass reports it too.
         if child.omit_zero and not value and not self._partial and len(self._found.causes) == faults:
             del parent[key]
         else:

@@ -17,7 +17,7 @@ _SUFFIXES: dict[str, Decimal] = {
 _FORM = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(?:([eE][+-]?\d+)|(Ki|Mi|Gi|Ti|Pi|Ei|[numkMGTPE]?))", re.ASCII)
 
 
-# What a quantity holds at most; Kubernetes cuts larger ones down to it.
+# The largest quantity; Kubernetes clamps larger ones to it.
 _LARGEST = Decimal(2**63 - 1)
 # The precision of arithmetic: enough for the largest number in the smallest unit.
 _EXACT = Context(prec=40)
@@ -29,7 +29,7 @@ _MOST_CACHED = 64
 
 
 def parse(text: str) -> Decimal:
-    """The number that a quantity stands for; beyond 2^63 - 1 it is that.
+    """The numeric value of a quantity, capped at 2^63 - 1.
 
     Raises:
         ValueError: when the text is not a quantity.

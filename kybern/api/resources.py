@@ -1,4 +1,4 @@
-"""The built-in kinds, for those who name one, and the classes that describe kinds.
+"""Re-exports the common built-in kinds and the classes that describe kinds.
 
 Each kind is defined in `kybern.api.kinds`, in the module of its API group.
 """

@@ -50,7 +50,7 @@ def canonical(schema: Schema, value: Any) -> Any:
 
 
 def integer(value: Any, form: str = "") -> int:
-    """A whole number; `2.0` is one, as in JSON.
+    """An integer; as in JSON, `2.0` counts as one.
 
     Raises:
         WrongTypeError: when it is something else.

@@ -52,7 +52,7 @@ def _parsed(schedule: str, after: datetime) -> Iterable[datetime]:
 
 
 def due(schedule: str, zone: str | None, after: datetime, origin: datetime | None = None) -> Iterator[datetime]:
-    """The moments after a moment at which a schedule is due, in UTC; without a zone it is meant in UTC.
+    """The due times after `after`, in UTC. A schedule without a time zone is read as UTC.
 
     `@every` counts its intervals from `origin`, or from `after` without one.
 

@@ -12,7 +12,7 @@ from kybern.api import names
 
 
 class Operator(StrEnum):
-    """What a requirement asks of a value."""
+    """The operator of a requirement."""
 
     IN = "in"
     NOT_IN = "notin"

@@ -1,4 +1,4 @@
-"""Numbers of documents that came as a google.protobuf.Struct, which knows nothing but doubles."""
+"""Restores integers in documents sent as a google.protobuf.Struct, which only has doubles."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ def tolerates(toleration: Toleration, taint: Taint) -> bool:
 
 
 def _compares(toleration: Toleration, taint: Taint) -> bool:
-    """Whether the taint's number is beyond the toleration's; what is no number is tolerated by no number."""
+    """Compare the taint's value with the toleration's numerically; a non-numeric value never matches."""
     there, bound = whole_number(taint.value), whole_number(toleration.value)
     if there is None or bound is None:
         return False

@@ -1,4 +1,4 @@
-"""What objects use of a namespace's quotas."""
+"""Computes how much of a namespace's quotas an object uses."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _PLAIN = frozenset({
 
 
 def usage_of(resource: Resource, document: Mapping[str, Any]) -> Usage:
-    """What an object uses, by the names that quotas have for it."""
+    """An object's usage, by quota resource name."""
     if resource == PODS and (document.get("status") or {}).get("phase") in ("Succeeded", "Failed"):
         # Only its object is left.
         return {"count/pods": _ONE}
@@ -105,7 +105,7 @@ def shown(amount: Decimal, limit: object) -> str:
 
 
 def counted(quota: Mapping[str, Any], resource: Resource, document: Mapping[str, Any]) -> bool:
-    """Whether the scopes of a quota's spec take an object; scopes are about pods alone."""
+    """Whether an object matches a quota's scopes, which only apply to pods."""
     scopes = [{"scopeName": s, "operator": "Exists"} for s in quota.get("scopes") or ()]
     scopes += (quota.get("scopeSelector") or {}).get("matchExpressions") or ()
     if not scopes:

@@ -1,7 +1,7 @@
 """The variable `authorizer` of policies and match conditions.
 
-Expressions cannot wait, and the authorizer may have to. So an expression that asks something new is given up, and
-evaluated again once the answer is known.
+Expressions are synchronous and the authorizer is not. So an expression that makes a new check is aborted, and evaluated
+again once the decision is known.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class _UnansweredError(Exception):
 
 
 class Answers:
-    """What expressions about one write have asked."""
+    """Caches the authorization decisions for the expressions of one request."""
 
     def __init__(self, authorizer: Authorizer, request: Admission) -> None:
         self._authorizer = authorizer
@@ -56,10 +56,10 @@ class Answers:
         return known
 
     async def evaluated(self, call: Callable[[int], Result]) -> Result:
-        """As `cel.evaluated`, for expressions that may ask.
+        """Like `cel.evaluated`, for expressions that may use `authorizer`.
 
         Raises:
-            BudgetError: when they cost more than they may, or ask too much.
+            BudgetError: when they cost too much or make too many checks.
         """
         for _ in range(_MOST_QUESTIONS):
             try:
@@ -67,7 +67,7 @@ class Answers:
             except _UnansweredError as unanswered:
                 verdict = await self._authorizer.decide(self._access(unanswered.question))
                 self._known[unanswered.question] = Decision(verdict.allowed, verdict.reason)
-        raise BudgetError(f"the expressions ask the authorizer more than {_MOST_QUESTIONS} questions")
+        raise BudgetError(f"the expressions make more than {_MOST_QUESTIONS} authorization checks")
 
     def _access(self, asked: Question) -> Access:
         user = users.of_account(*asked.account, "") if asked.account is not None else self._request.user
@@ -78,6 +78,6 @@ class Answers:
 
 
 async def evaluated(seen: dict[str, Any], call: Callable[[int], Result]) -> Result:
-    """What a function comes to that evaluates expressions on the variables of a write."""
+    """Call a function that evaluates expressions on the variables of a request."""
     answers: Answers = seen["answers"]
     return await answers.evaluated(call)

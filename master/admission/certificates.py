@@ -1,4 +1,4 @@
-"""Certificate requests say truly who asks; only who may approve or sign for their signer does so."""
+"""Records who made a certificate request, and checks the right to approve or sign for its signer."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ class CertificateRequests:
             if GROUP_ADMINS in identity.groups or GROUP_MASTERS in identity.groups:
                 raise _forbidden(request, f"use of {_CLIENT} signer with system:masters group is not allowed")
             if identity.name.startswith(MASTER_USER_PREFIX):
-                # Extension servers believe a master, by its name alone, who a request is from.
+                # Extension servers trust the identity headers of any client with a master's name.
                 raise _forbidden(request, f"use of {_CLIENT} signer with a master's name is not allowed")
 
     async def _decided(self, request: Admission, document: Document, old: Document) -> None:
-        """`approval` changes decisions alone, `status` all the rest."""
+        """`approval` changes only the decision, and `status` everything else."""
         status, before = document.setdefault("status", {}), old.get("status") or {}
         conditions, known = status.get("conditions") or [], before.get("conditions") or []
         approval = request.subresource == "approval"

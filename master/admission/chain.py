@@ -1,4 +1,4 @@
-"""The admission chain: every write passes plugins that may change the object, then, validated, those that may not."""
+"""The admission chain: every write passes the mutating plugins, then validation, then the validating plugins."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Plugin(Protocol):
 
 
 class Chain:
-    """Two rows of plugins: those that complete the object, and those that say yes or no to what came of it."""
+    """The mutating and validating plugins, in order."""
 
     def __init__(
         self, mutating: Sequence[Plugin], validating: Sequence[Plugin] = (), hooks: Sequence[Plugin] = ()
@@ -49,7 +49,7 @@ class Chain:
         self._asked = [*hooks, *(p for p in validating if isinstance(p, (Policies, ValidatingHooks)))]
 
     async def admit(self, request: Admission) -> None:
-        """Let the object be completed: by our own plugins, by policies and webhooks, and then perhaps by ours again.
+        """Run the built-in mutating plugins, then policies and webhooks, then the former again if needed.
 
         Raises:
             StatusError: a plugin refuses the write.
@@ -72,7 +72,7 @@ class Chain:
             await plugin.admit(request)
 
     async def validate(self, request: Admission) -> None:
-        """Ask for a yes or no to the object as it will be stored; nothing is changed any more.
+        """Run the validating plugins on the final object.
 
         Raises:
             StatusError: a plugin refuses the write.

@@ -1,4 +1,4 @@
-"""Objects that name a class get what the class says, and those that name none the default one."""
+"""Applies priority, runtime, storage and ingress classes, and their defaults."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Document = dict[str, Any]
 
 _DEFAULT_INGRESS = "ingressclass.kubernetes.io/is-default-class"
 _OLD_CLASS = "volume.beta.kubernetes.io/storage-class"
-# Present in every cluster, also before their objects are.
+# Known in every cluster, even before their objects are created.
 _SYSTEM = {"system-cluster-critical": 2_000_000_000, "system-node-critical": 2_000_001_000}
 
 
@@ -31,7 +31,7 @@ class Priorities:
         self._lookup = lookup
 
     async def admit(self, request: Admission) -> None:
-        """Set priority and preemption policy; refuse an unknown class, and a priority of one's own."""
+        """Set priority and preemption policy; reject an unknown class or a conflicting priority."""
         if request.verb is not Verb.CREATE or request.resource != resources.PODS or request.subresource:
             return
         spec = (request.document or {}).setdefault("spec", {})
@@ -60,14 +60,14 @@ class Priorities:
         return min(marked, key=lambda d: int(d.get("value", 0)), default={})
 
 
-# Every new pod asks, and an entry never changes.
+# Cached on the immutable entry, since every new pod needs it.
 @lru_cache(maxsize=256)
 def _is_global_default(entry: Entry) -> bool:
     return bool(entry.document().get("globalDefault"))
 
 
 class Runtimes:
-    """Adds what a new pod's runtime class costs, and where it can run."""
+    """Adds the overhead and scheduling constraints of a new pod's runtime class."""
 
     def __init__(self, lookup: Lookup) -> None:
         self._lookup = lookup

@@ -1,4 +1,4 @@
-"""Nobody gives rights that he has not: neither by a role nor by binding one."""
+"""Prevents privilege escalation: users can only grant permissions that they hold."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class NoEscalation:
             return
         if await self._may(request, "escalate", request.resource, request.name):
             return
-        # A role that gathers others may come to hold anything.
+        # An aggregated role could end up with any permission.
         wanted = EVERYTHING if role.aggregation_rule else role.rules
         await self._check(request, wanted)
 

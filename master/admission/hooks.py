@@ -55,10 +55,10 @@ class Hooks:
         return [] if found and matching.exempt(request) else found
 
     async def view(self, webhook: Mapping[str, Any], request: Admission) -> Admission | None:
-        """The write as a webhook is to see it; None when it is not asked.
+        """The request in the version that a webhook expects; None if the webhook does not match.
 
         Raises:
-            StatusError: 500 when a match condition fails and its webhook may not be left out.
+            StatusError: 500 when a match condition fails and the failure policy is Fail.
         """
         version = matching.by_rule(webhook.get("rules") or (), webhook.get("matchPolicy"), request, self._registry)
         if version is None or not matching.by_labels(webhook, request, self._lookup):
@@ -75,7 +75,7 @@ class Hooks:
             raise _failed(webhook, str(error)) from None
 
     async def ask(self, webhook: Mapping[str, Any], request: Admission) -> Document:
-        """The response of a webhook that allows a write; an empty one when it does not answer and may be left out.
+        """Call a webhook and return its response; empty if the call failed and the failure policy is Ignore.
 
         Raises:
             StatusError: when it refuses, or does not answer.
@@ -96,10 +96,10 @@ class Hooks:
             answer = await self._webhooks.call(webhook["clientConfig"], body, webhook.get("timeoutSeconds") or 10)
             response = answer.get("response")
             if not isinstance(response, dict) or response.get("uid") != uid:
-                raise errors.internal("its answer is about another request")
+                raise errors.internal("the response has a missing or wrong uid")
         except StatusError as error:
             if webhook.get("failurePolicy") == "Ignore":
-                log.warning("admission webhook %s is left out: %s", webhook["name"], error)
+                log.warning("ignoring failed admission webhook %s: %s", webhook["name"], error)
                 return {}
             raise _failed(webhook, str(error)) from None
         texts = [str(w)[:256] for w in response.get("warnings") or ()]
@@ -146,7 +146,7 @@ class MutatingHooks:
         self._hooks = Hooks(lookup, webhooks, authorizer, registry, MUTATING_WEBHOOKS)
 
     async def admit(self, request: Admission) -> None:
-        """Ask them; those that want to are asked once more when a later one has changed something."""
+        """Call each webhook, and reinvoke those that ask for it if a later one changed the object."""
         webhooks = self._hooks.registered(request)
         asked: list[int] = []
         changed_after: list[int] = []
@@ -181,7 +181,7 @@ class MutatingHooks:
 
 
 class ValidatingHooks:
-    """Webhooks that say yes or no: all at once, and one no is enough."""
+    """Calls validating webhooks in parallel; any one can deny the request."""
 
     def __init__(self, lookup: Lookup, webhooks: Webhooks, authorizer: Authorizer, registry: Registry) -> None:
         self._hooks = Hooks(lookup, webhooks, authorizer, registry, VALIDATING_WEBHOOKS)

@@ -1,4 +1,4 @@
-"""LimitRanges: what a namespace's containers, pods and claims get when they say nothing, and may ask for at most."""
+"""LimitRanges: default and permitted resource amounts for a namespace's containers, pods and claims."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def _complete(container: Document, item: Mapping[str, Any]) -> None:
     for name, amount in (item.get("default") or {}).items():
         limits.setdefault(name, amount)
     for name, amount in (item.get("defaultRequest") or {}).items():
-        # What is limited and not requested requests its limit.
+        # A missing request defaults to the limit.
         own = (stated.get("limits") or {}).get(name)
         requests.setdefault(name, own if own is not None else amount)
     if limits or requests:
@@ -53,7 +53,7 @@ class Limits:
         self._lookup = lookup
 
     async def admit(self, request: Admission) -> None:
-        """Compare with every range of the namespace; what exists is compared again when it is resized."""
+        """Check new and resized objects against every LimitRange in the namespace."""
         document = request.document
         new = request.verb is Verb.CREATE and not request.subresource
         if document is None or not (new or request.subresource == "resize"):
@@ -97,7 +97,7 @@ def _sum(parts: list[Document]) -> Document:
         for part in parts:
             for name, amount in (part.get(field) or {}).items():
                 total[name] += quantity.of(amount)
-        # An amount that a part does not state is unknown for the whole.
+        # The total is unknown if any container omits the amount.
         result[field] = {n: str(v) for n, v in total.items() if all(n in (p.get(field) or {}) for p in parts)}
     return result
 

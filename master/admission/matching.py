@@ -1,4 +1,4 @@
-"""Which writes webhooks and policies are asked about: by rule, by labels of namespace and object, by conditions."""
+"""Matches requests to webhooks and policies by rules, label selectors and conditions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from master.storage.lookup import Lookup
 
 Document = dict[str, Any]
 
-# Who could refuse these could not be taken away any more.
+# A webhook or policy that could deny these could prevent its own removal.
 _NEVER_ASKED = frozenset(r.qualified for r in admission.SERVED)
 _OPERATIONS = {Verb.CREATE: "CREATE", Verb.UPDATE: "UPDATE", Verb.DELETE: "DELETE", Verb.CONNECT: "CONNECT"}
 
@@ -36,7 +36,7 @@ def exempt(request: Admission) -> bool:
 def by_rule(
     rules: Iterable[Mapping[str, Any]], policy: str | None, request: Admission, registry: Registry
 ) -> Resource | None:
-    """The version in which rules are about a write; None when they are not.
+    """The version in which the rules match a request; None if they do not match.
 
     That is the client's own if a rule names it. Unless the match policy is `Exact`, any other version of the same
     objects will do, so that nobody gets past a rule by choosing a version.
@@ -90,7 +90,7 @@ def _resource(pattern: str, request: Admission) -> bool:
 
 
 def by_labels(what: Mapping[str, Any], request: Admission, lookup: Lookup) -> bool:
-    """Whether the selectors of a webhook or policy take the write's namespace, and its object before or after."""
+    """Whether the selectors match the request's namespace, and its old or new object."""
     chosen = selectors.from_label_selector(what.get("namespaceSelector"))
     if chosen is not None and not chosen.empty:
         labels = _namespace_labels(request, lookup)
@@ -104,7 +104,7 @@ def by_labels(what: Mapping[str, Any], request: Admission, lookup: Lookup) -> bo
 
 
 def _namespace_labels(request: Admission, lookup: Lookup) -> Mapping[str, str] | None:
-    """None for what lies in no namespace: it is always meant."""
+    """None for cluster-scoped objects, which always match."""
     if request.resource == resources.NAMESPACES:
         return ((request.document or request.old or {}).get("metadata") or {}).get("labels") or {}
     if not request.namespace:
@@ -144,7 +144,7 @@ def request_document(request: Admission, uid: str = "") -> Document:
 
 
 def variables(request: Admission, lookup: Lookup, authorizer: Authorizer) -> Document:
-    """What expressions read. Evaluate them with `asking.evaluated`: they may ask the authorizer."""
+    """The variables for expressions. Use `asking.evaluated`, since they may call the authorizer."""
     answers = Answers(authorizer, request)
     namespace = lookup.cached(resources.NAMESPACES, "", request.namespace) if request.namespace else None
     return {
@@ -164,7 +164,7 @@ class ConditionError(Exception):
 
 
 async def by_conditions(conditions: Iterable[Mapping[str, str]], seen: Document) -> bool:
-    """Whether all match conditions hold; one that is false counts more than one that fails.
+    """Whether all match conditions hold. A false condition takes precedence over an error.
 
     Raises:
         ConditionError: when one fails and none is false.

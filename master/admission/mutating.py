@@ -1,6 +1,6 @@
-"""MutatingAdmissionPolicies: changes in CEL that are made to objects before they are stored, put in force by bindings.
+"""MutatingAdmissionPolicies: CEL expressions that modify objects before they are stored.
 
-They come before the mutating webhooks. Those that want to are evaluated once more when something changed after them.
+They run before the mutating webhooks, and can ask to be reinvoked if the object changes after them.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ class Mutations:
         self._hooks = hooks
 
     async def admit(self, request: Admission) -> None:
-        """Change the object as policies and webhooks want it.
+        """Apply the mutations of policies and webhooks.
 
         Raises:
-            StatusError: when one of them cannot be asked, or refuses, and may not be left out.
+            StatusError: when one denies the request, or fails with the failure policy Fail.
         """
         changes = 0
-        # With what had been changed before it was evaluated last.
+        # Each with the change count at its last evaluation.
         again: list[tuple[_Applied, int]] = []
         for applied in self._in_force(request):
             changes += await self._apply(applied, request)
@@ -126,7 +126,7 @@ def merged(schema: Schema, document: Document, wanted: Any) -> Document:
     """The document with an apply configuration merged in, as server-side apply does it.
 
     Raises:
-        EvaluationError: when it is none, or would replace a list or map that is only known as a whole.
+        EvaluationError: when it is malformed, or would replace an atomic list or map.
     """
     if not isinstance(wanted, dict):
         raise EvaluationError("an apply configuration must be an Object")

@@ -1,4 +1,4 @@
-"""Objects are created in namespaces that exist and stay; the namespaces of the system are never deleted."""
+"""Only allows creating objects in active namespaces, and protects the system namespaces from deletion."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class NamespaceLifecycle:
         self._lookup = lookup
 
     async def admit(self, request: Admission) -> None:
-        """Refuse what would outlive or precede its namespace."""
+        """Reject creation in a missing or terminating namespace."""
         if request.verb is Verb.DELETE:
             if request.resource == resources.NAMESPACES and request.name in IMMORTAL:
                 raise errors.forbidden("namespaces", "", request.name, "this namespace may not be deleted")
@@ -50,7 +50,7 @@ class NamespaceLifecycle:
         return error
 
 
-# Every create asks, and an entry never changes.
+# Cached on the immutable entry, since every create needs it.
 @lru_cache(maxsize=256)
 def _terminating(namespace: Entry) -> bool:
     document = namespace.document()

@@ -1,4 +1,4 @@
-"""Nodes write themselves and their own Lease alone, whatever the document says that they send."""
+"""Restricts each node to writing its own objects."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from master.admission.request import Admission, Verb
 from master.auth.nodes import references_of
 from master.auth.users import node_name
 
-# Labels in Kubernetes' domains say where pods may run and what a node is; a node that has been broken into must not
-# draw others' pods to itself. These are what an agent reports of its host.
+# Labels in Kubernetes' domains affect scheduling, and a compromised node must not attract other pods. These are the
+# ones that an agent reports about its host.
 _KUBERNETES = ("kubernetes.io", "k8s.io")
 _REPORTED = frozenset(
     {
@@ -38,7 +38,7 @@ def _within(domain: str, parents: tuple[str, ...]) -> bool:
 
 
 class NodeRestriction:
-    """Looks at the writes of nodes alone."""
+    """Checks the writes that nodes make."""
 
     async def admit(self, request: Admission) -> None:
         """Refuse a node's write that is about another node."""
@@ -70,16 +70,16 @@ class NodeRestriction:
 
 
 def _volume(request: Admission, node: str) -> None:
-    """A node lets a volume go whose directory it has removed."""
+    """A node releases a volume after removing its directory."""
     new, old = request.document or {}, request.old or {}
     after, before = ((it.get("metadata") or {}).get("finalizers") or [] for it in (new, old))
     left = [f for f in before if f != LOCAL_FINALIZER]
     if "deletionTimestamp" not in (old.get("metadata") or {}) or new.get("spec") != old.get("spec") or after != left:
-        raise _forbidden(request, f'node "{node}" can only take its finalizer from a volume that is deleted')
+        raise _forbidden(request, f'node "{node}" can only remove its finalizer from a deleted volume')
 
 
 def _mirror(request: Admission, node: str) -> None:
-    """What a node makes shows the pods of its own files, which refer to nothing that it may not read."""
+    """A node may only create mirror pods, and they must not refer to objects that it cannot read."""
     document = request.document or {}
     metadata, spec = document.get("metadata") or {}, document.get("spec") or {}
     if MIRROR not in (metadata.get("annotations") or {}):

@@ -1,4 +1,4 @@
-"""Only who speaks for a signer publishes its trust bundles and answers pods' requests; nodes ask for their own pods."""
+"""Only a signer may publish its trust bundles and issue certificates; nodes may only request them for their pods."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class PodCertificates:
         self._authorizer = authorizer
 
     async def admit(self, request: Admission) -> None:
-        """Refuse a write in the name of a signer or a pod that the user does not stand for."""
+        """Reject a write on behalf of a signer or pod that the user does not represent."""
         new, old = request.document, request.old or {}
         if new is None or request.resource.group != TRUST_BUNDLES.group:
             return
@@ -50,7 +50,7 @@ class PodCertificates:
         if not node == spec["nodeName"] == pod.get("nodeName"):
             return f'node "{node}" can only request certificates for its own pods'
         if MIRROR in (found["pod"]["metadata"].get("annotations") or {}):
-            return "mirror pods get no certificates"
+            return "mirror pods cannot request certificates"
         if spec["serviceAccountName"] != pod.get("serviceAccountName"):
             return "spec.serviceAccountName is not that of the pod"
         sources = (s for v in pod.get("volumes") or () for s in (v.get("projected") or {}).get("sources") or ())

@@ -1,4 +1,4 @@
-"""ValidatingAdmissionPolicies: rules in CEL about writes, put in force by bindings."""
+"""ValidatingAdmissionPolicies: CEL rules for writes, enabled by bindings."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ class Policies:
 def meant(
     spec: Mapping[str, Any], bound: Mapping[str, Any], request: Admission, lookup: Lookup, registry: Registry
 ) -> Resource | None:
-    """The version in which a policy reads a write; None when it or its binding is not about the write."""
+    """The version in which a policy sees a request; None if it or its binding does not match."""
     if _matched(bound.get("matchResources") or {}, request, lookup, registry) is None:
         return None
     return _matched(spec.get("matchConstraints") or {}, request, lookup, registry)
@@ -168,7 +168,7 @@ def parameters(
 
 
 def with_variables(spec: Mapping[str, Any], seen: Document) -> Document:
-    """What expressions read, with the policy's own variables, which are worked out when they are read."""
+    """Add the policy's own variables, which are computed on first use."""
     named: Document = {}
     seen = {**seen, "variables": named}
     for variable in spec.get("variables") or ():

@@ -1,7 +1,7 @@
 """ResourceQuotas: what a namespace may hold. A write that adds something is charged before it is stored.
 
-Charging is a compare-and-swap on the quota's status, so masters that write at once cannot both take the last place.
-What a write that failed afterwards was charged, the quota controller gives back.
+Charging is a compare-and-swap on the quota's status, so concurrent masters cannot exceed the limit. If the write then
+fails, the quota controller refunds the charge.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class Quotas:
             if outcome.done:
                 return
             current = await self._lookup.fresh(RESOURCE_QUOTAS, request.namespace, current.name)
-        raise errors.conflict("resourcequotas", "", entry.name, "it changes all the time")
+        raise errors.conflict("resourcequotas", "", entry.name, "too many concurrent updates")
 
 
 def _check_stated(request: Admission, name: str, hard: Mapping[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""What admission sees of a write."""
+"""The request that admission plugins receive."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Document = dict[str, Any]
 class Verb(StrEnum):
     """The kinds of writes, as admission tells them apart: a patch is an update, or a create.
 
-    A connection (exec, attach, port-forward, proxy) has what it asks for as its document.
+    For a connection (exec, attach, port-forward, proxy), the document holds its options.
     """
 
     CREATE = "create"
@@ -44,7 +44,7 @@ class Admission:
     dry_run: bool = False
     # Whether a policy or a webhook has changed the document.
     changed: bool = False
-    # What the client is told beside the answer; the list of the write's options.
+    # Warnings for the client; the same list as in the write's options.
     warnings: list[str] = field(default_factory=list)
     # The version that the client named, where `resource` is another.
     requested: Resource | None = None

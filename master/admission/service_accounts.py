@@ -16,7 +16,7 @@ from master.storage.lookup import Lookup
 MOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 ROOT_CA = "kube-root-ca.crt"
 _VOLUME_PREFIX = "kube-api-access-"
-# An hour and a few seconds: tells tokens of this volume from those that somebody asked for.
+# The odd seconds distinguish this volume's tokens from explicitly requested ones.
 _TOKEN_SECONDS = 3607
 # A namespace's default account follows the namespace by a moment; pods made meanwhile wait for it.
 _ATTEMPTS = 10
@@ -36,7 +36,7 @@ class ServiceAccounts:
             return
         assert request.document is not None  # noqa: S101 - creates have one
         if MIRROR in (request.document["metadata"].get("annotations") or {}):
-            # It shows what runs already.
+            # A mirror pod only reflects a pod that is already running.
             return
         spec = request.document.setdefault("spec", {})
         name = spec.get("serviceAccountName") or spec.get("serviceAccount") or "default"

@@ -1,4 +1,4 @@
-"""New pods stay bound to a node that is lost for a while, unless they say for how long themselves."""
+"""Default tolerations, which keep pods on a failed node for a while."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ _USUAL = {NOT_READY: 60, UNREACHABLE: 0}
 
 
 class DefaultTolerations:
-    """Adds tolerations of `seconds` for nodes that are not ready or unreachable; None for what suits each."""
+    """Tolerates not-ready and unreachable nodes for `seconds`; None uses a separate default for each."""
 
     def __init__(self, seconds: int | None) -> None:
         self._seconds = {key: usual if seconds is None else seconds for key, usual in _USUAL.items()}
 
     async def admit(self, request: Admission) -> None:
-        """Give a new pod what it does not say itself."""
+        """Add the tolerations that a new pod lacks."""
         if request.verb is not Verb.CREATE or request.resource != resources.PODS or request.subresource:
             return
         assert request.document is not None  # noqa: S101 - creates have one

@@ -35,7 +35,7 @@ def schema_of(view: Admission) -> Schema:
 
 
 async def change(request: Admission, view: Admission, after: Any) -> bool:
-    """Give a write the document that was made of its view; whether that differs.
+    """Apply the mutated document of a view to its request; returns whether anything changed.
 
     Raises:
         StatusError: when it does not fit the schema, or is another object.

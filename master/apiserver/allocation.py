@@ -1,8 +1,8 @@
 """Shared values: the addresses and node ports of Services, the pod ranges of Nodes.
 
-Each value that an object uses is claimed by a key of its own in the transaction that stores the object, and released
-in the one that takes it away; so three API servers allocate at once, and nothing leaks. This module chooses values;
-whether they are free the transaction finds out. A chooser that has lost a race learns what is taken and chooses again.
+Each value is claimed with its own key in the transaction that stores the object, and released in the one that drops it.
+So API servers can allocate concurrently and nothing leaks. This module only picks values; the transaction checks that
+they are free. After a lost race, the caller reads the taken values and picks again.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Allocator:
         self._rng = rng
 
     def cluster_ip(self, taken: Taken, family: str = IPV4) -> str:
-        """A free Service address; the lower band of the range is left to those who ask for an address."""
+        """A free Service address. The lower band of the range is kept for explicit requests."""
         services = self.services[family]
         count = services.num_addresses - 2
         band = min(max(16, count // 16), 256)
@@ -156,7 +156,7 @@ _CLAIMS: Mapping[tuple[str, str], Callable[[Mapping[str, Any]], Iterator[tuple[C
 
 
 def allocate(resource: Resource, document: Document, allocator: Allocator, taken: Taken) -> frozenset[Claim]:
-    """Fill in what the object does not ask for itself; returns the claims that were chosen here, not asked for.
+    """Allocate the values that the object does not specify, and return their claims.
 
     Raises:
         StatusError: 422 when a value that is asked for lies outside of its range; 500 when a range is full.
@@ -175,7 +175,7 @@ def allocate(resource: Resource, document: Document, allocator: Allocator, taken
 
 
 def check_ranges(resource: Resource, document: Document, old: Document | None, allocator: Allocator) -> list[Cause]:
-    """What is wrong with the values that an object asks for and did not have before."""
+    """Validate the values that an object newly requests."""
     if (resource.group, resource.kind) != ("", "Service"):
         return []
     known, causes = claims_of(resource, old), _check_families(document, old, allocator)
@@ -198,7 +198,7 @@ def check_ranges(resource: Resource, document: Document, old: Document | None, a
 
 
 def _check_families(document: Document, old: Document | None, allocator: Allocator) -> list[Cause]:
-    """What a Service asks for and the cluster does not have."""
+    """Report IP families that the cluster does not have."""
     spec, before = document.get("spec") or {}, (old or {}).get("spec") or {}
     same = all(spec.get(key) == before.get(key) for key in ("type", "ipFamilyPolicy", "ipFamilies"))
     if same or spec.get("type") == "ExternalName" or _is_free(spec):

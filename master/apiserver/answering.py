@@ -1,6 +1,6 @@
-"""Objects that are questions: created, answered with a status, and never stored.
+"""Reviews: objects that are created, answered in their status, and never stored.
 
-A kind of this sort serves `create` alone; who answers it is a row in `Answers`.
+Such a kind only supports `create`, and has a handler in `Answers`.
 """
 
 from __future__ import annotations
@@ -19,32 +19,32 @@ from master.auth.reviews import Reviewer
 from master.interface import Body, Target, User, WriteOptions, Written
 
 Document = dict[str, Any]
-# Gets who asks and the question, which is valid; the result is its status.
+# Takes the user and a valid review, and returns its status.
 Answer = Callable[[User, Document], Awaitable[Document]]
 
 
 class Answers:
-    """Reads questions, has them answered, and shows both."""
+    """Decodes a review and returns it with its status."""
 
     def __init__(self, table: Mapping[Resource, Answer]) -> None:
         self._table = table
 
     def of(self, resource: Resource) -> Answer | None:
-        """Who answers objects of a kind; None for kinds that are stored."""
+        """The handler for a review kind; None for stored kinds."""
         return self._table.get(resource)
 
     async def create(self, answer: Answer, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
         """The question with its answer.
 
         Raises:
-            StatusError: 400 or 422 when it is none.
+            StatusError: 400 or 422 when it is malformed.
         """
         resource = target.resource
         document, complaints = bodies.read(body)
         document.pop("status", None)
         schema = load(resource)
         if "spec" in schema.properties:
-            # Rules and answers find one, and say what it lacks.
+            # With an empty spec, validation can name the missing fields.
             document.setdefault("spec", {})
         warnings = bodies.conform(resource, schema, document, options, complaints, partial=True)
         set_type(document, resource)
@@ -59,7 +59,7 @@ class Answers:
 
 
 def answers(reviewer: Reviewer) -> Answers:
-    """Who answers which kind."""
+    """The handlers by kind."""
     return Answers(
         {
             authorization.SUBJECT_ACCESS_REVIEWS: reviewer.access,

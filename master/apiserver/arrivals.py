@@ -1,6 +1,6 @@
-"""When the requests came that changed workloads: how long it took to admit and store them.
+"""Records when workload changes arrived, so that timelines can show how long admission and storage took.
 
-Kept in memory by the master that answered, for the latest changes alone.
+Each master keeps only its own most recent requests, in memory.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from kybern.clock import Clock
 from master.interface import Target
 from master.storage.cache.watcher import CacheEvent
 
-# Requests for these come from people; what controllers write by the thousand is not noted.
+# People write these kinds; the bulk writes of controllers are not recorded.
 _FOLLOWED = frozenset({"deployments", "statefulsets", "daemonsets"})
 _MOST = 2000
 
@@ -30,7 +30,7 @@ class Arrivals:
         return self._clock.now().timestamp()
 
     def note(self, target: Target, document: bytes, asked: float) -> None:
-        """A request that came at a moment has become a document."""
+        """Record the arrival time of the request that produced a document."""
         if target.subresource not in ("", "scale") or target.resource.plural not in _FOLLOWED:
             return
         # The first one counts: a later request that changed nothing has the same revision.
@@ -39,7 +39,7 @@ class Arrivals:
             self._by_revision.popitem(last=False)
 
     def told(self, events: Iterable[CacheEvent]) -> list[Past]:
-        """Changes as they are told to those who ask for them."""
+        """The changes with their arrival times."""
         return [
             Past(e.new.raw if e.new else e.gone(), e.revision, e.seen, e.new is None, self._by_revision.get(e.revision))
             for e in events

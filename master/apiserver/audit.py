@@ -1,8 +1,7 @@
-"""The audit log: who asked for what, when, and what came of it, as far as a policy says so.
+"""The audit log of REST and gRPC requests.
 
-Policy and events are those of Kubernetes (audit.k8s.io/v1): the first rule that fits a request decides how much of it
-is written. Events are lines of JSON in a file that is exchanged when it is full. Bodies of secrets, tokens and config
-maps are written only when the policy asks for them by a rule: write such a rule with care.
+Policy and events follow audit.k8s.io/v1: the first matching rule sets the level of detail. Events are JSON lines in a
+rotated file. Take care with rules that log bodies, which may contain secrets and tokens.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from master.interface import User
 
 Level = Literal["None", "Metadata", "Request", "RequestResponse"]
 _API_VERSION = "audit.k8s.io/v1"
-# The one stage that is written; a policy that omits others means nothing by it.
+# The only stage that is logged; omitting other stages has no effect.
 _COMPLETE = "ResponseComplete"
 _MOST_AGENT = 1024
 
@@ -55,7 +54,7 @@ class Resources(msgspec.Struct, rename="camel", frozen=True, forbid_unknown_fiel
 
 
 class Rule(msgspec.Struct, rename="camel", frozen=True, forbid_unknown_fields=True):
-    """How much is written of the requests that fit all that it names."""
+    """The level for requests that match all of the rule's criteria."""
 
     level: Level
     users: tuple[str, ...] = ()
@@ -104,7 +103,7 @@ def _url_fits(url: str, path: str) -> bool:
 
 
 def verb_of(seen: Seen) -> str:
-    """The verb of a request; that of HTTP when it is not about objects."""
+    """The API verb, or the HTTP method for a non-resource request."""
     return seen.verb or seen.method.lower()
 
 
@@ -137,7 +136,7 @@ class Exchange:
 
 
 class AuditLog:
-    """Writes events. The disk is waited for by a thread of its own."""
+    """Writes events from a background thread."""
 
     def __init__(self, config: Audit, clock: Clock) -> None:
         self._policy = read_policy(config.policy)
@@ -154,7 +153,7 @@ class AuditLog:
         self._file = handler
 
     def close(self) -> None:
-        """Write what is left."""
+        """Flush pending events and close the file."""
         self._listener.stop()
         self._file.close()
 
@@ -176,7 +175,7 @@ class AuditLog:
         self._lines.emit(logging.LogRecord("audit", logging.INFO, "", 0, line, None, None))
 
     def _shown(self, rule: Rule, body: bytes) -> Any:
-        """A body as a document; what is no JSON is left out."""
+        """A decoded body; None unless it is JSON."""
         try:
             document = msgspec.json.decode(body) if body else None
         except (msgspec.DecodeError, UnicodeDecodeError):

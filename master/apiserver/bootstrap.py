@@ -1,4 +1,4 @@
-"""The objects that a cluster has from the start, and the endpoints of its own API. Every master keeps them alike.
+"""Creates a cluster's initial objects and maintains the API's endpoints. Runs on every master.
 
 Writes the namespaces `default`, `kube-system`, `kube-public`, `kube-node-lease`, the default roles and bindings, the
 Services `default/kubernetes` and `kube-system/kube-dns`, and the Endpoints and EndpointSlices of the former.
@@ -39,7 +39,7 @@ _INTERVAL = 2.0
 _PARALLEL = 16
 _API = "kubernetes"
 _SERVICE_LABEL = "kubernetes.io/service-name"
-# How an object is known to be another's work in the meantime.
+# Errors that mean another master got there first.
 _LOST_RACES = (Reason.ALREADY_EXISTS, Reason.CONFLICT)
 
 
@@ -50,11 +50,11 @@ class Bootstrap:
         self._client = client
         self._store = store
         self._cluster = cluster
-        # Set once the roles are there that the cluster's own parts need.
+        # Set once the roles for the cluster's own components exist.
         self.authorized = asyncio.Event()
 
     async def run(self) -> None:
-        """Make what is missing, then keep the endpoints, until cancelled."""
+        """Create missing objects, then maintain the endpoints until cancelled."""
         backoff = Backoff(base=0.2, cap=5.0)
         made = False
         while True:
@@ -72,7 +72,7 @@ class Bootstrap:
                 await asyncio.sleep(_INTERVAL)
 
     async def make(self) -> None:
-        """Make the namespaces, roles and Services that are missing; roles of an older version get what they lack.
+        """Create missing namespaces, roles and Services, and upgrade the roles of an older version.
 
         Raises:
             StatusError: when the API or the store fails.
@@ -122,14 +122,14 @@ class Bootstrap:
                     await self._client.create(resource, wanted, namespace, options=_OPTIONS)
                 elif (better := mended(there, wanted)) is not None:
                     await self._client.update(resource, _name(wanted), better, namespace, options=_OPTIONS)
-                    log.info("%s %s has what it lacked", resource, _name(wanted))
+                    log.info("reconciled %s %s", resource, _name(wanted))
             except StatusError as error:
                 # Another master does the same.
                 if error.reason not in _LOST_RACES:
                     raise
 
     async def reconcile(self) -> None:
-        """Bring the endpoints of the API in step with the masters that live.
+        """Update the API's endpoints to list the live masters.
 
         Raises:
             StatusError: when the API fails.
@@ -165,7 +165,7 @@ class Bootstrap:
             for name in present.keys() - names:
                 await self._client.delete(resource, name, "default", options=_OPTIONS)
         except StatusError as error:
-            # Another master was quicker, with what is the same to within a moment.
+            # Another master has just written the same thing.
             if error.reason not in (*_LOST_RACES, Reason.NOT_FOUND):
                 raise
 
@@ -175,7 +175,7 @@ def _name(document: Document) -> str:
 
 
 def _covers(there: Any, wanted: Any) -> bool:
-    """Whether everything that is wanted is there; lists must be the same."""
+    """Whether the object has all desired fields; lists must be equal."""
     if isinstance(wanted, dict):
         return isinstance(there, dict) and all(_covers(there.get(k), v) for k, v in wanted.items())
     if isinstance(wanted, list):

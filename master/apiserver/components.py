@@ -1,4 +1,4 @@
-"""ComponentStatuses: whether store, scheduler and controllers are alive, worked out when somebody asks."""
+"""ComponentStatuses: the health of the store, scheduler and controllers, computed on request."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ class Definitions:
         self._registry = registry
         self._cacher = cacher
         self._converter = converter
-        # By name of the definition: what it was made from, and what it made.
+        # The source and the resources of each definition, by name.
         self._served: dict[str, tuple[str, Made]] = {}
         self._complete = asyncio.Event()
 
@@ -50,7 +50,7 @@ class Definitions:
             except StatusError as error:
                 # The watch has ended, or the store does not answer: look at all definitions again.
                 wait = backoff.next()
-                log.info("definitions of custom resources: %s; looking again in %.1f s", error, wait)
+                log.info("definitions of custom resources: %s; retrying in %.1f s", error, wait)
                 await asyncio.sleep(wait)
 
     async def _follow(self, backoff: Backoff) -> None:
@@ -70,7 +70,7 @@ class Definitions:
             cache.unwatch(watcher)
 
     async def _take(self, entry: Entry) -> None:
-        """Serve what a definition says now."""
+        """Serve the current state of a definition."""
         known = self._served.get(entry.name)
         if entry.notes is None:
             document = entry.document()

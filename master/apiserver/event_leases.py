@@ -1,4 +1,4 @@
-"""Store leases that Events live by: one per slot of time, shared by all events of the slot."""
+"""Store leases that expire Events. All events of one time slot share a lease."""
 
 from __future__ import annotations
 

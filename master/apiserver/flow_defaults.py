@@ -1,6 +1,6 @@
-"""Who waits for whom when too much is asked at once: the FlowSchemas and PriorityLevelConfigurations of every cluster.
+"""The default FlowSchemas and PriorityLevelConfigurations.
 
-They are Kubernetes' own. Whoever changes one keeps what they changed.
+They match Kubernetes' defaults. Changes by users are preserved.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from kybern.api.resources import Resource
 
 Document = dict[str, Any]
 
-# Shares of the places, percent of them that others may use while they are free, queues, hand, length of a queue.
+# Concurrency shares, lendable percent, queues, hand size and queue length.
 _LEVELS: Mapping[str, tuple[int, int, int, int, int]] = {
     "leader-election": (10, 0, 16, 4, 50),
     "node-high": (40, 25, 64, 6, 50),
@@ -34,7 +34,7 @@ _ELECTION = ("get", "create", "update")
 def levels() -> Iterator[Document]:
     """The priority levels."""
     yield {"metadata": {"name": "exempt"}, "spec": {"type": "Exempt"}}
-    # Nobody gets there who is known to any other flow.
+    # Only matches requests that no other schema does.
     refusing = {"nominalConcurrencyShares": 5, "lendablePercent": 0, "limitResponse": {"type": "Reject"}}
     yield {"metadata": {"name": "catch-all"}, "spec": {"type": "Limited", "limited": refusing}}
     for name, (shares, lendable, queues, hand, length) in _LEVELS.items():

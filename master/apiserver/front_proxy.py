@@ -1,4 +1,4 @@
-"""Tells extension servers whom to believe: the ConfigMap `kube-system/extension-apiserver-authentication`.
+"""Tells extension servers which clients to trust, in `kube-system/extension-apiserver-authentication`.
 
 They take a request's user from its headers when it comes with the certificate of a master. Each master writes its own
 name and authorities into the ConfigMap and leaves those of the others.
@@ -65,7 +65,7 @@ class TrustedProxy:
                 await self.write()
             except (StatusError, StartupError) as error:
                 wait = backoff.next()
-                log.debug("%s is not written (%s), again in %.1f s", NAME, error, wait)
+                log.debug("cannot write %s (%s), retrying in %.1f s", NAME, error, wait)
                 await asyncio.sleep(wait)
             else:
                 backoff.reset()
@@ -75,7 +75,7 @@ class TrustedProxy:
         """Write what is missing.
 
         Raises:
-            StatusError: when the API fails, or somebody else was quicker.
+            StatusError: when the API fails, or on a conflict.
             StartupError: when the certificate cannot be read.
         """
         name = identity_of(load_certificates(self._tls.cert)[0]).name

@@ -1,4 +1,4 @@
-"""The gRPC door: kybern.v1.Objects onto the handlers."""
+"""Serves kybern.v1.Objects by calling the handlers."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ _EVENT_TYPES = {
 
 
 class ObjectsDoor(objects_pb2_grpc.ObjectsServicer):
-    """Implements the service. Who asks is what the client's certificate says."""
+    """Implements the service. Clients are identified by their certificates."""
 
     def __init__(self, handlers: ApiHandlers, audit: AuditLog | None = None) -> None:
         self._audit = audit
@@ -181,7 +181,7 @@ class ObjectsDoor(objects_pb2_grpc.ObjectsServicer):
         target = self._target(request.resource, request.namespace, request.name, request.subresource)
         kind = _PATCH_TYPES.get(request.type)
         if kind is None:
-            raise errors.bad_request(f"there is no patch type {request.type}")
+            raise errors.bad_request(f"unknown patch type {request.type}")
         options = _write_options(request.options)
         with caller.audited("patch", target, request.patch):
             written = await self._handlers.patch(caller.user, target, kind, request.patch, options, force=request.force)
@@ -224,7 +224,7 @@ async def _answering(context: Context) -> AsyncIterator[None]:
     except (grpc.aio.AbortError, GeneratorExit):
         raise
     except Exception:
-        log.exception("a call failed for a reason that the API server does not know")
+        log.exception("a call failed unexpectedly")
         await abort(context, errors.internal("see the log of this API server"))
 
 

@@ -15,7 +15,7 @@ from master.apiserver.grpc_callers import Caller
 
 log = logging.getLogger(__name__)
 
-# Writes of one stream that are under way at once; the rest waits in the client's flow control.
+# The maximum number of concurrent writes per stream; flow control holds back the rest.
 _PARALLEL = 256
 # Answers per message: bounded by count, since an answer is as large as its object.
 _BATCH = 64
@@ -88,7 +88,7 @@ class WriteStream:
         except StatusError as error:
             response.error.CopyFrom(to_message(error))
         except Exception:
-            log.exception("a write failed for a reason that the API server does not know")
+            log.exception("a write failed unexpectedly")
             response.error.CopyFrom(to_message(errors.internal("see the log of this API server")))
         finally:
             limit.release()

@@ -1,4 +1,4 @@
-"""Implements `Handlers`: authorizes each request and hands it to the part that knows its subject."""
+"""Implements `Handlers`: authorizes each request and dispatches it."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class ApiHandlers(Handlers):
     @property
     @override
     def registry(self) -> Registry:
-        """What is served now."""
+        """The resources currently served."""
         return self._machinery.registry
 
     # --- reading
@@ -116,7 +116,7 @@ class ApiHandlers(Handlers):
     async def watch(
         self, user: User, target: Target, options: WatchOptions
     ) -> AsyncGenerator[Sequence[WatchEvent], None]:
-        """As `Handlers.watch`; the first batch is empty and tells that the watch has begun."""
+        """An empty first batch signals that the watch has started."""
         selection = _select(target, options.labels, options.fields)
         await self._machinery.authorize(user, "watch", target, selection)
         check_watch(options)
@@ -141,7 +141,7 @@ class ApiHandlers(Handlers):
     @override
     async def reach(self, user: User, target: Target, *, verb: str) -> Backend:
         await self._machinery.authorize(user, verb, target)
-        # What the API server does for itself, as calling webhooks, is no connection of a client.
+        # The server's own connections, such as webhook calls, skip admission.
         if user is not APISERVER:
             await self._connect(user, target, {"kind": f"{target.resource.kind}ProxyOptions"})
         return await self._reacher.reach(target)
@@ -193,7 +193,7 @@ class ApiHandlers(Handlers):
         return await self._post(user, target, body, options)
 
     async def _bind(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
-        """A Binding that names its pod itself, and is its own answer."""
+        """Handle a top-level Binding, which names its pod and is echoed in the response."""
         binding, _ = bodies.read(body)
         bodies.conform(BINDINGS, load(BINDINGS), binding, options)
         name = (binding.get("metadata") or {}).get("name")
@@ -212,7 +212,7 @@ class ApiHandlers(Handlers):
         return replace(posted, warnings=(*posted.warnings, *options.warnings))
 
     async def _admitted(self, user: User, target: Target, body: Body, options: WriteOptions) -> Body:
-        """A Binding, Eviction or TokenRequest as webhooks and policies let it pass."""
+        """Run a Binding, Eviction or TokenRequest through webhooks and policies."""
         document, _ = bodies.read(body)
         request = Admission(
             user, Verb.CREATE, target.resource, target.namespace, target.name, target.subresource, document=document,
@@ -279,7 +279,7 @@ class ApiHandlers(Handlers):
 
 
 def _select(target: Target, labels: str, fields: str) -> Selection:
-    """What a request selects, of the stored objects."""
+    """The selection of stored objects for a request."""
     fields = target.resource.definition.stored_fields(_fields(target, fields))
     return select(versions.stored(target).resource, target.namespace, labels, fields)
 

@@ -1,4 +1,4 @@
-"""How objects end: grace, finalizers, propagation. Pure decisions on documents."""
+"""Pure decisions about deletion: grace periods, finalizers and propagation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def removable(resource: Resource, document: Mapping[str, Any]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """What a deletion makes of an object: its next document, whether it is gone, whether anything changes."""
+    """The effect of a deletion: the next document, whether the object is removed, and whether it changed."""
 
     document: Document
     gone: bool
@@ -70,7 +70,7 @@ def _grace(resource: Resource, document: Mapping[str, Any], asked: int | None) -
     if not resource.graceful:
         return 0
     spec, status = document.get("spec") or {}, document.get("status") or {}
-    # Nobody has to stop what does not run.
+    # A pod that is not running needs no grace period.
     if not spec.get("nodeName") or status.get("phase") in ("Succeeded", "Failed"):
         return 0
     seconds = int(spec.get("terminationGracePeriodSeconds", DEFAULT_GRACE) if asked is None else asked)

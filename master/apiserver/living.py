@@ -1,4 +1,4 @@
-"""The masters that live: each keeps a key with a store lease under /kybern/masters/, which goes when it does."""
+"""Tracks live masters. Each holds a key under /kybern/masters/ that expires with its store lease."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from master.storage import keys
 
 log = logging.getLogger(__name__)
 
-# Seconds after which a master that does not renew is taken for dead, and between renewals.
+# The lease duration and the renewal interval, in seconds.
 TTL = 6
 RENEWAL = 2.0
 
@@ -60,7 +60,7 @@ class Registration:
                 async with asyncio.timeout(1.0):
                     await self._store.lease_revoke(self._lease)
             except (StoreUnavailable, StoreRefused, TimeoutError) as error:
-                log.info("this master's registration ends with its lease: %s", error)
+                log.info("cannot deregister this master; its lease will expire: %s", error)
 
 
 def _reachable(host: str) -> bool:

@@ -1,4 +1,4 @@
-"""The client of components that run in the API server's own process: its handlers, without a network between."""
+"""An in-process client that calls the API server's handlers directly."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class LocalClient(Client):
         self._user = user
 
     def _target(self, resource: Resource, namespace: str, name: str = "", subresource: str = "") -> Target:
-        """What a call is about: the resource as it is served now, whose definition may have changed."""
+        """The target of a call, with the resource's current definition."""
         served = self._handlers.registry.find(resource.group, resource.version, resource.plural)
         if served is None:
             raise errors.no_such_path()

@@ -37,7 +37,7 @@ class Locator:
         node = await self._machinery.lookup.get(resources.NODES, "", name)
         if node is None:
             raise errors.not_found("nodes", "", name)
-        # What runs of a pod out of a node's file has a uid of its own.
+        # A static pod has a different uid than its mirror pod.
         uid = (pod["metadata"].get("annotations") or {}).get(MIRROR) or pod["metadata"]["uid"]
         return PodLocation(name, agent_address(node.document()), uid, chosen)
 
@@ -46,7 +46,7 @@ def choose_container(pod: Mapping[str, Any], asked: str) -> str:
     """The container that is asked for, or the pod's default, or its only one.
 
     Raises:
-        StatusError: 400 when there is no such one, or nobody can tell which is meant.
+        StatusError: 400 when the container does not exist or the choice is ambiguous.
     """
     spec, name = pod.get("spec") or {}, pod["metadata"]["name"]
     known = {f: [c["name"] for c in spec.get(f) or ()] for f in ("containers", "initContainers", "ephemeralContainers")}
@@ -70,7 +70,7 @@ def agent_address(node: Mapping[str, Any]) -> str:
     """`host:port` of a node's agent.
 
     Raises:
-        StatusError: 503 when the node has not said where it is.
+        StatusError: 503 when the node has not reported an address.
     """
     status = node.get("status") or {}
     port = ((status.get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}).get("Port") or _DEFAULT_PORT

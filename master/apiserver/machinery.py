@@ -44,7 +44,7 @@ class Machinery:
     rng: Random
 
     async def authorize(self, user: User, verb: str, target: Target, selection: Selection | None = None) -> None:
-        """Check that the resource can do that, and that the user may.
+        """Check that the user is authorized and that the resource supports the verb.
 
         Raises:
             StatusError: 403, 404 (no such subresource) or 405.

@@ -1,4 +1,4 @@
-"""The kinds of `metrics.k8s.io`, and use over time: what the meter knows of the nodes and pods that there are."""
+"""Serves `metrics.k8s.io` and usage history from the meter's data."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from master.usage.rates import Span
 
 Document = dict[str, Any]
 
-# Whose use each kind tells.
+# The resource that each metrics kind describes.
 _MEASURED = {NODE_METRICS: resources.NODES, POD_METRICS: resources.PODS}
 _KINDS = {"nodes": NODE_METRICS, "pods": POD_METRICS}
 # Series in one answer: a day of them has 1 MB.
@@ -34,7 +34,7 @@ MOST_SERIES = 500
 
 
 def agents(lookup: Lookup) -> dict[str, PodLocation]:
-    """Where the agents of the cluster's nodes are; those that have not said so are left out."""
+    """The agent addresses of all nodes that have reported one."""
     found = {}
     for entry in lookup.all(resources.NODES):
         try:
@@ -45,7 +45,7 @@ def agents(lookup: Lookup) -> dict[str, PodLocation]:
 
 
 def about(question: UsageQuestion) -> Target:
-    """What must be allowed to whoever asks.
+    """The target to authorize a usage query against.
 
     Raises:
         StatusError: 400 when the question cannot be read.
@@ -57,14 +57,14 @@ def about(question: UsageQuestion) -> Target:
         text = f"window: Unsupported value: {question.window[:100]!r}: must be {', '.join(TIERS)}"
         raise errors.bad_request(text)
     if question.kind == "nodes" and question.namespace:
-        raise errors.bad_request("namespace: Forbidden: nodes have none")
+        raise errors.bad_request("namespace: Forbidden: nodes are not namespaced")
     if question.name and question.kind == "pods" and not question.namespace:
-        raise errors.bad_request("namespace: Required value: a pod is named within its namespace")
+        raise errors.bad_request("namespace: Required value: needed when a pod is named")
     return Target(resource, question.namespace)
 
 
 class Metering:
-    """Answers; those who may ask have been found out before."""
+    """Answers metrics requests that are already authorized."""
 
     def __init__(self, machinery: Machinery) -> None:
         self._machinery = machinery
@@ -142,7 +142,7 @@ class Metering:
         )
 
     def _subjects(self, question: UsageQuestion) -> Iterator[Subject]:
-        """What is remembered of what is asked for. Labels are known of those alone that still are there."""
+        """The recorded series that match. Labels are only known for objects that still exist."""
         resource = _MEASURED[_KINDS[question.kind]]
         selection = select(resource, question.namespace, question.labels, "")
         for subject in self._meter.history.subjects():
@@ -158,7 +158,7 @@ class Metering:
 
 
 def _usage(cores: float, memory: float) -> dict[str, str]:
-    """As metrics-server writes it: processors in nanocores, memory in KiB."""
+    """In metrics-server's units: nanocores and KiB."""
     return {"cpu": canonical(f"{round(cores * 1e9)}n"), "memory": canonical(f"{int(memory) // 1024}Ki")}
 
 

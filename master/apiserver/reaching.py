@@ -155,7 +155,7 @@ def choose(endpoints: Mapping[str, Any], port: str, rng: Random) -> Choice | Non
 
 
 def proxyable(host: str) -> str:
-    """An address that may be proxied to: nobody reaches what listens for this host alone.
+    """Check that an address may be proxied to; host-local addresses may not.
 
     Raises:
         StatusError: 400 when it may not.

@@ -23,7 +23,7 @@ from master.storage.cache.selection import Selection
 from master.storage.entry import Entry, from_store
 
 INITIAL_EVENTS_END = "k8s.io/initial-events-end"
-# Objects per batch at the beginning of a watch, and keys per question to the store.
+# The batch size for a watch's initial events and for range reads from the store.
 _BATCH = 500
 _EXACT, _NOT_OLDER = "Exact", "NotOlderThan"
 
@@ -154,7 +154,7 @@ class Reader:
     # --- watches
 
     async def watch(self, selection: Selection, options: WatchOptions) -> AsyncGenerator[Sequence[WatchEvent], None]:
-        """Changes, in batches. The first batch is empty: it tells that the watch has begun."""
+        """Batches of changes. An empty first batch signals that the watch has started."""
         cacher = self._machinery.cacher
         since = parse_revision(options.resource_version)
         begin = not since or options.send_initial_events
@@ -208,7 +208,7 @@ def parse_revision(text: str) -> int:
     """A resourceVersion as a number; 0 when there is none.
 
     Raises:
-        StatusError: 400 when it is not one.
+        StatusError: 400 when it is malformed.
     """
     if not text:
         return 0
@@ -222,7 +222,7 @@ def parse_revision(text: str) -> int:
 
 @dataclass(frozen=True, slots=True)
 class _Token:
-    """Where a list goes on: behind which key (without the prefix), as of which revision (-1: any)."""
+    """Where a list continues: after which key (without the prefix), and at which revision (-1 for any)."""
 
     rv: int
     start: str

@@ -1,4 +1,4 @@
-"""What a request was found to be about, for figures, the audit log and the queues."""
+"""The attributes of a request, for metrics, the audit log and the queues."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Seen:
     subresource: str = ""
     # `All` for a dry run.
     dry_run: str = ""
-    # Whether it lasts as long as its client wants.
+    # Whether it is long-running, like a watch.
     lasting: bool = False
     # The authenticated user, if `user` is being impersonated.
     impersonator: User | None = None

@@ -1,4 +1,4 @@
-"""An API server without its doors: cache, handlers, authentication, and the objects that it keeps itself."""
+"""An API server without its listeners: cache, handlers, authentication, and the objects that it maintains."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ from master.webhooks import Webhooks
 class ApiServer:
     """Use it as an asynchronous context: inside, its cache is being filled and followed.
 
-    `handlers` and `authenticator` are what the doors need; `meter` has figures while somebody runs it. Several servers
-    may share one store.
+    The REST and gRPC servers use `handlers` and `authenticator`; `meter` only has data while it is running. Several
+    servers may share one store.
     """
 
     def __init__(
@@ -87,7 +87,7 @@ class ApiServer:
 
     @property
     def registry(self) -> Registry:
-        """What is served now."""
+        """The resources currently served."""
         return self.handlers.registry
 
     def ready(self) -> bool:

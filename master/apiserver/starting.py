@@ -1,4 +1,4 @@
-"""Classes that every cluster has from the start. Whoever changes one keeps what they changed."""
+"""The classes that every new cluster has. Changes by users are preserved."""
 
 from __future__ import annotations
 

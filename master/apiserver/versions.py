@@ -32,7 +32,7 @@ def working(target: Target) -> Target:
 
 
 async def to_working(resource: Resource, document: Document) -> Document:
-    """A client's document in that version; as `incoming` otherwise."""
+    """Convert a client's document to the working version; it may be changed in place."""
     return document if resource.defined_by else await incoming(resource, document)
 
 
@@ -66,7 +66,7 @@ async def shown(resource: Resource, documents: Sequence[bytes]) -> Sequence[byte
 
 
 async def shown_one(resource: Resource, document: bytes) -> bytes:
-    """As `shown`, for one document."""
+    """Convert one stored document to the version of `resource`."""
     return (await shown(resource, [document]))[0]
 
 
@@ -74,7 +74,7 @@ async def shown_events(resource: Resource, events: Sequence[WatchEvent]) -> Sequ
     """Changes of stored documents as `resource` shows them."""
     if resource.conversion is None or not events:
         return events
-    # A bookmark is no object: conversion webhooks refuse it, and defaults do not belong in it.
+    # A bookmark is not a real object: conversion webhooks reject it, and it needs no defaults.
     documents = iter(await shown(resource, [e.object for e in events if e.type is not EventType.BOOKMARK]))
     return [
         WatchEvent(e.type, _bookmark(resource, e) if e.type is EventType.BOOKMARK else next(documents), e.revision)

@@ -1,4 +1,4 @@
-"""Who a client is: by its certificate, or by a token of a service account, of a host that joins, or of an issuer."""
+"""Authenticates clients by certificate, service account token, bootstrap token or OIDC token."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ class TokenAuthenticator(Authenticator):
         try:
             return await self._issuers.user(issuer, token)
         except RefusedError as error:
-            log.info("a token of %s is refused: %s", issuer, error)
+            log.info("rejected a token from %s: %s", issuer, error)
             raise errors.unauthorized() from error
 
     async def _bootstrap(self, token: str, name: str) -> User:
@@ -112,7 +112,7 @@ class TokenAuthenticator(Authenticator):
 
     @override
     def published(self, path: str) -> bytes | None:
-        """As `Authenticator.published`: OpenID Connect's discovery document, and the keys that it points to."""
+        """The OpenID Connect discovery document, or the keys that it points to."""
         if path == KEYS_PATH:
             return msgspec.json.encode(self._signer.keys())
         if path != "/.well-known/openid-configuration":

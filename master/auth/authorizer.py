@@ -1,4 +1,4 @@
-"""Who may do what: administrators and masters everything, everybody what roles say, nodes also what their pods need."""
+"""Authorizes requests: administrators and masters may do anything; others go through RBAC and the node authorizer."""
 
 from __future__ import annotations
 
@@ -59,5 +59,5 @@ class Authorizer:
 
 
 def privileged(user: User) -> bool:
-    """Whether a user may do everything, whatever roles there are: they could not be mended otherwise."""
+    """Whether a user bypasses RBAC. Somebody must be able to repair broken roles."""
     return GROUP_ADMINS in user.groups or GROUP_MASTERS in user.groups

@@ -1,4 +1,4 @@
-"""Whom bootstrap tokens speak for: `system:bootstrap:ID`. Pure."""
+"""Maps bootstrap tokens to their users, `system:bootstrap:ID`. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _GROUPS = re.compile(r"system:bootstrappers:[a-z0-9:-]{0,255}[a-z0-9]")
 
 
 def secret_name(token: str) -> str:
-    """The name of the Secret that a bootstrap token would lie in; empty when the text is none."""
+    """The name of a bootstrap token's Secret; empty if the token is malformed."""
     try:
         identifier, _ = tokens.split(token)
     except ValueError:
@@ -27,7 +27,7 @@ def secret_name(token: str) -> str:
 
 
 def user_of(token: str, document: Mapping[str, Any], now: datetime) -> User | None:
-    """Whom a token speaks for by its Secret; None when the Secret is of another token, or allows no authentication."""
+    """The user of a token; None if the Secret does not match it or does not allow authentication."""
     found = tokens.from_secret(document)
     if found is None or found.expired(now) or document["metadata"].get("deletionTimestamp"):
         return None

@@ -1,4 +1,4 @@
-"""The roles and bindings that every cluster has, made from `data/roles.toml`, and how stored ones are mended. Pure."""
+"""Builds the default roles and bindings from `data/roles.toml`, and reconciles stored ones. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _VERBS = {"read": "get list watch", "write": "create update patch delete deletec
 _REPORTING = {"create update patch": "events events.events.k8s.io"}
 _CONTROLLER = "system:controller:"
 _AGGREGATE = f"{_GROUP}/aggregate-to-"
-# Who sets it to `false` keeps an object as it is.
+# Setting this to `false` turns reconciliation off for an object.
 _KEPT = "rbac.authorization.kubernetes.io/autoupdate"
 # Keys of an entry that are no verbs.
 _WORDS = frozenset({"binding", "bound", "label", "gathers", "events"})
@@ -96,7 +96,7 @@ def _rules(verbs: str, on: str) -> Iterator[Document]:
 
 
 def mended(there: Document, wanted: Document) -> Document | None:
-    """A stored default object with what it lacks; None when it lacks nothing, or is to be left alone.
+    """A stored default object with its missing parts added; None if it is complete or has opted out.
 
     What people have added stays: rules and subjects are only ever added.
     """

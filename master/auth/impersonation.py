@@ -20,7 +20,7 @@ _EXTRAS = Resource("authentication.k8s.io", "v1", "", "userextras")
 
 
 async def impersonated(authorizer: Authorizer, user: User, headers: Iterable[tuple[str, str]]) -> User:
-    """Whom a request is made for: the user himself, unless its headers name another whom he may act as.
+    """The effective user of a request, after checking and applying any impersonation headers.
 
     Raises:
         StatusError: 400 when the headers name nobody; 403 when the user may not.
@@ -45,7 +45,7 @@ async def impersonated(authorizer: Authorizer, user: User, headers: Iterable[tup
 
 
 def _asked(user: User, wanted: User) -> Iterator[Access]:
-    """Everything that one must be allowed to be that user."""
+    """The permissions needed to impersonate that user."""
     account = users.account_of(wanted)
     if account is not None:
         yield Access(user, "impersonate", resources.SERVICE_ACCOUNTS, *account)

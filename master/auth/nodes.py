@@ -46,9 +46,9 @@ _OPEN: Mapping[str, frozenset[str]] = {
     "csidrivers.storage.k8s.io": _READ,
     "clustertrustbundles.certificates.k8s.io": _READ,
     "certificatesigningrequests.certificates.k8s.io": _READ | _CREATE,
-    # Admission holds a request to the node's own pods.
+    # Admission restricts requests to the node's own pods.
     POD_CERTIFICATE_REQUESTS.qualified: _CREATE,
-    # An agent asks these about whoever asks it; nothing is changed.
+    # Agents use these read-only reviews to check their own clients.
     "tokenreviews.authentication.k8s.io": _CREATE,
     "subjectaccessreviews.authorization.k8s.io": _CREATE,
     "localsubjectaccessreviews.authorization.k8s.io": _CREATE,
@@ -96,7 +96,7 @@ class NodeAuthorizer:
 
     async def _pods(self, access: Access, node: str) -> Verdict:
         if access.verb == "create" and not access.subresource:
-            # Admission lets mirror pods through alone.
+            # Admission only allows mirror pods.
             return ALLOWED
         if access.verb in ("list", "watch") and not access.subresource:
             if access.selected_node != node and not await self._has_policies():

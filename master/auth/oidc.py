@@ -1,6 +1,6 @@
-"""Users of OpenID Connect: tokens that an issuer of the configuration has signed name them.
+"""Authenticates OpenID Connect tokens from the configured issuers.
 
-Its keys come from its discovery document, and are asked for again when a token was signed with one that is not known.
+An issuer's keys come from its discovery document, and are fetched again when a token uses an unknown key.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 _ALGORITHMS = [f"{family}{bits}" for family in ("RS", "ES", "PS") for bits in (256, 384, 512)]
 _PATIENCE = aiohttp.ClientTimeout(total=10.0)
 _MOST_BYTES = 1 << 20
-# How old keys may become, and how soon they are asked for again when a token's is not among them.
+# The maximum age of cached keys, and the minimum interval between fetches for an unknown key.
 _LONGEST, _SHORTEST = 3600.0, 5.0
 # How far the issuer's clock may be off, in seconds.
 _LEEWAY = 10.0
@@ -36,7 +36,7 @@ Claims = Mapping[str, Any]
 
 
 class RefusedError(Exception):
-    """A token does not name a user; the text says why, for the log."""
+    """A token was rejected; the message gives the reason for the log."""
 
 
 class Issuers:
@@ -47,7 +47,7 @@ class Issuers:
         self._clock = clock
 
     def issued(self, token: str) -> str:
-        """Which of them says to have signed a token; empty for none."""
+        """The configured issuer that a token claims to come from; empty if none."""
         if not self._issuers:
             return ""
         try:
@@ -98,7 +98,7 @@ class _Keys:
         self._issuer = configured.issuer
         self._clock = clock
         self._known: dict[str, jwt.PyJWK] = {}
-        # When they were asked for last, and when they came.
+        # The times of the last fetch attempt and the last successful one.
         self._asked = self._came = float("-inf")
         self._one = asyncio.Lock()
 
@@ -116,9 +116,7 @@ class _Keys:
                 try:
                     self._known, self._came = await self._fetch(), now
                 except (aiohttp.ClientError, OSError, ValueError, KeyError, TypeError, TimeoutError) as error:
-                    log.warning(
-                        "the keys of %s cannot be had: %s", self._issuer.url, str(error) or type(error).__name__
-                    )
+                    log.warning("cannot fetch the keys of %s: %s", self._issuer.url, str(error) or type(error).__name__)
         found = self._found(name)
         if found is None:
             raise RefusedError(f"{self._issuer.url} has no key {name}")
@@ -137,9 +135,9 @@ class _Keys:
         ) as session:
             document = await _document(session, where)
             if document.get("issuer") != self._issuer.url:
-                raise ValueError(f"{where} is about the issuer {document.get('issuer')!r}")
+                raise ValueError(f"{where} describes the issuer {document.get('issuer')!r}")
             if not str(document["jwks_uri"]).startswith("https://"):
-                raise ValueError(f"{where} names keys that are not behind https")
+                raise ValueError(f"{where} has a jwks_uri that is not https")
             listed = await _document(session, document["jwks_uri"])
         found = {}
         for key in listed["keys"]:
@@ -147,7 +145,7 @@ class _Keys:
                 if key.get("use", "sig") == "sig":
                     found[str(key.get("kid", ""))] = jwt.PyJWK(key)
             except jwt.PyJWTError:
-                # Of a kind that nobody signs tokens with here.
+                # An unsupported key type.
                 continue
         return found
 
@@ -159,7 +157,7 @@ async def _document(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
             raise ValueError(f"{url} is too long")
         found = await answer.json(content_type=None)
     if not isinstance(found, dict):
-        raise TypeError(f"{url} is no object")
+        raise TypeError(f"{url} did not return a JSON object")
     return found
 
 
@@ -188,7 +186,7 @@ def user_of(one: JwtAuthenticator, claims: Claims, budget: Budget) -> User:
     if len(names) != 1 or not names[0]:
         raise RefusedError("the claims name no user")
     if mappings.username.claim == "email" and claims.get("email_verified", True) is not True:
-        raise RefusedError("the user's address is not verified")
+        raise RefusedError("the user's email address is not verified")
     uid = "".join(_texts(mappings.uid, claims, budget, "uid")[:1])
     groups = tuple(g for g in _texts(mappings.groups, claims, budget, "groups") if g)
     extra = tuple(
@@ -205,7 +203,7 @@ def user_of(one: JwtAuthenticator, claims: Claims, budget: Budget) -> User:
 
 
 def _texts(mapped: Mapped, claims: Claims, budget: Budget, what: str) -> tuple[str, ...]:
-    """What a mapping gives: a text, or a list of them."""
+    """The value of a claim mapping: a string or a list of strings."""
     if mapped.expression:
         found = _program(mapped.expression, "claims").evaluate({"claims": claims}, budget)
     elif mapped.claim:
@@ -214,5 +212,5 @@ def _texts(mapped: Mapped, claims: Claims, budget: Budget, what: str) -> tuple[s
         found = None
     listed = found if isinstance(found, list) else [] if found is None else [found]
     if not all(isinstance(value, str) for value in listed):
-        raise RefusedError(f"the claims do not give a text for {what}")
+        raise RefusedError(f"the claims contain no string for {what}")
     return tuple(f"{mapped.prefix or ''}{value}" for value in listed)

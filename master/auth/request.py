@@ -1,4 +1,4 @@
-"""What is asked when a request is authorized, what the answer is, and how a refusal is worded."""
+"""Authorization requests, decisions and denial messages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kybern.api.errors import StatusError
 from kybern.api.resources import Resource
 from master.interface import User
 
-# What a request for a path is about that names no resource (`/metrics`).
+# The placeholder resource for non-resource URLs such as `/metrics`.
 NO_RESOURCE = Resource("", "", "", "")
 
 
@@ -18,7 +18,7 @@ NO_RESOURCE = Resource("", "", "", "")
 class Access:
     """One request: who wants to do what with which object, or with which path when `path` is set.
 
-    Of the selector the name and the node matter.
+    Only the name and the node are taken from the selector.
     """
 
     user: User
@@ -45,7 +45,7 @@ class Access:
 
 
 class Decision(StrEnum):
-    """What an authorizer says. Without an opinion of any the request is refused."""
+    """An authorizer's decision. A request is denied if no authorizer has an opinion."""
 
     ALLOWED = "allowed"
     DENIED = "denied"
@@ -70,5 +70,5 @@ NO_OPINION = Verdict(Decision.NO_OPINION)
 
 
 def no_opinion(reason: str) -> Verdict:
-    """Somebody else may allow it; if nobody does, this is why."""
+    """Another authorizer may still allow the request; otherwise this is the reason given."""
     return Verdict(Decision.NO_OPINION, reason)

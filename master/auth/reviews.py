@@ -1,4 +1,4 @@
-"""Answers questions about access: what the real request would get, from the authorizer that would decide it."""
+"""Answers access reviews with the same authorizer that decides real requests."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Reviewer:
         self._registry = registry
 
     async def own_access(self, user: User, review: Document) -> Document:
-        """Whether the one who asks may do something."""
+        """Whether the caller may perform an action."""
         return await self._decide(user, review["spec"])
 
     async def access(self, _: User, review: Document) -> Document:
@@ -67,7 +67,7 @@ class Reviewer:
         return next(found, None) or Resource(group, version, "", plural)
 
     async def rules(self, user: User, review: Document) -> Document:
-        """All that the one who asks may do in a namespace."""
+        """Everything that the caller may do in a namespace."""
         await self._authorizer.catch_up()
         rules = self._authorizer.roles.rules(user, review["spec"]["namespace"])
         if privileged(user):
@@ -83,11 +83,11 @@ class Reviewer:
         return status
 
     async def oneself(self, user: User, _: Document) -> Document:
-        """Who asks."""
+        """The caller's identity."""
         return {"userInfo": user_info(user)}
 
     async def token(self, _: User, review: Document) -> Document:
-        """Whom a bearer token speaks for, and for which of the audiences that are asked about."""
+        """The user of a bearer token, and which of the requested audiences it is valid for."""
         spec = review["spec"]
         audiences = tuple(spec.get("audiences") or ())
         try:

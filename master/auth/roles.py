@@ -23,13 +23,13 @@ from master.storage.lookup import Lookup
 
 _REMEMBERED = 16_384
 
-# Where a role lies: its namespace (empty for ClusterRoles) and its name.
+# A role's namespace (empty for ClusterRoles) and name.
 RoleKey = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True)
 class _Binding:
-    """A binding for one of its subjects. `reason` is told to those who ask why something is allowed."""
+    """A binding for one of its subjects. `reason` explains the decisions that it allows."""
 
     role: RoleKey
     reason: str
@@ -37,7 +37,7 @@ class _Binding:
 
 @dataclass(frozen=True, slots=True)
 class _Grant:
-    """That something is allowed: for objects of some names, or for all when there are none."""
+    """A permission for the named objects, or for all objects if there are no names."""
 
     names: tuple[str, ...]
     verdict: Verdict
@@ -55,7 +55,7 @@ class RoleAuthorizer:
         # Bindings by their namespace; those of the whole cluster under "".
         self._bindings: dict[str, _Subjects] = {}
         self._known: dict[tuple[object, ...], tuple[_Grant, ...]] = {}
-        # Counts changes, so that whoever waited for some knows whether there were any.
+        # Counts changes, so that a caller can tell whether any arrived while it waited.
         self.changes = 0
         for resource in (rbac.ROLES, rbac.CLUSTER_ROLES):
             lookup.follow(resource, self._role_changed)
@@ -148,7 +148,7 @@ def _rules(entry: Entry) -> tuple[PolicyRule, ...]:
     try:
         return decode(entry.raw, Role).rules
     except msgspec.ValidationError:
-        # Validation lets none of these in; what came another way gives no rights.
+        # Validation rejects these; one that was stored some other way grants nothing.
         return ()
 
 

@@ -43,7 +43,7 @@ def _url(known: str, path: str) -> bool:
 
 
 def uncovered(owned: Sequence[PolicyRule], wanted: Iterable[PolicyRule]) -> list[PolicyRule]:
-    """What somebody who has the rules `owned` would gain by `wanted`: the smallest rules that none of his covers."""
+    """The permissions in `wanted` that `owned` does not cover, as minimal rules."""
     return [part for rule in wanted for part in _parts(rule) if not any(_covers(own, part) for own in owned)]
 
 

@@ -32,7 +32,7 @@ class Bound:
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """Whom a token speaks for."""
+    """The identity in a token."""
 
     namespace: str
     account: Bound
@@ -44,7 +44,7 @@ class Subject:
     audiences: tuple[str, ...] = field(default=(), compare=False)
 
     def extra(self) -> tuple[tuple[str, tuple[str, ...]], ...]:
-        """What is known of the token's user beside his name, under Kubernetes' keys."""
+        """The user's extra attributes, under Kubernetes' keys."""
         known = {"credential-id": f"JTI={self.token_id}" if self.token_id else ""}
         for kind, bound in (("node", self.node), ("pod", self.pod)):
             if bound is not None:
@@ -96,7 +96,7 @@ class TokenSigner:
         return token, timedelta(seconds=seconds)
 
     def read(self, token: str, audiences: tuple[str, ...] = ()) -> tuple[Subject, int]:
-        """Whom a token speaks for towards one of the audiences, and when it ends (seconds since the epoch).
+        """Verify a token for one of the audiences; returns its identity and expiry (seconds since the epoch).
 
         Without audiences it is this API.
 

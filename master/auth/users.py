@@ -1,4 +1,4 @@
-"""Who asks: certificates and their names, service accounts and theirs."""
+"""The user names and groups of certificates, service accounts and built-in components."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def of_account(namespace: str, name: str, uid: str, extra: Extra = ()) -> User:
     return User(f"{ACCOUNT_PREFIX}{namespace}:{name}", groups, uid, extra)
 
 
-# Who asks other API servers for metrics: their manifests give this account what it needs.
+# The account that queries metrics servers; their manifests grant it the necessary rights.
 AUTOSCALER = of_account("kube-system", "horizontal-pod-autoscaler", "")
 
 
@@ -42,7 +42,7 @@ def account_of(user: User) -> tuple[str, str] | None:
 
 
 def completed(user: User) -> User:
-    """A user who was named by hand, with the groups that he would have if he came himself."""
+    """An explicitly named user, with the groups that authentication would have added."""
     groups, account = user.groups, account_of(user)
     if account is not None and not groups:
         groups = of_account(*account, "").groups
@@ -53,7 +53,7 @@ def completed(user: User) -> User:
 
 
 def node_name(user: User) -> str:
-    """The node that a user is; empty when it is none."""
+    """The user's node name; empty if the user is not a node."""
     if NODES_GROUP not in user.groups or not user.name.startswith(NODE_USER_PREFIX):
         return ""
     return user.name.removeprefix(NODE_USER_PREFIX)

@@ -83,7 +83,7 @@ def show_list(listed: Listed, resource: Resource, shape: Shape, now: datetime) -
 
 
 def metadata_of(data: bytes, accepted: Accepted) -> bytes:
-    """A PartialObjectMetadata: the metadata alone."""
+    """A PartialObjectMetadata, which holds only the metadata."""
     head = b'{"kind":"PartialObjectMetadata","apiVersion":"%b","metadata":' % accepted.api_version.encode()
     return head + bytes(_parts.decode(data).metadata) + b"}"
 

@@ -53,7 +53,7 @@ class Channels(Protocol):
     """What a shell needs of its client."""
 
     async def receive(self) -> Message | None:
-        """What the client says next; None when it is gone."""
+        """The client's next message; None once it has disconnected."""
         ...
 
     async def send(self, channel: int, data: bytes) -> None:
@@ -96,7 +96,7 @@ class WebSocketChannels(Channels):
 
 
 def parse(data: bytes) -> Message | None:
-    """A message of a WebSocket; None when it says nothing that we know."""
+    """Decode a WebSocket message; None if it is not recognized."""
     if not data:
         return None
     channel, rest = data[0], data[1:]
@@ -110,7 +110,7 @@ def parse(data: bytes) -> Message | None:
 
 
 def parse_size(data: bytes) -> Resize | None:
-    """A terminal's size in JSON, as clients send it; None when it is none."""
+    """Parse a terminal size from JSON; None if it is malformed."""
     try:
         size: Any = msgspec.json.decode(data)
         width, height = int(size["Width"]), int(size["Height"])
@@ -194,10 +194,10 @@ def outcome(code: int) -> bytes:
 
 
 def problem_of(status: bytes) -> bytes:
-    """What clients are told that know no Status: the message of a failure, nothing of a success."""
+    """The outcome for clients without Status support: the error message, or nothing on success."""
     return str(msgspec.json.decode(status).get("message", "")).encode()
 
 
 def failed(error: StatusError) -> bytes:
-    """The Status of a shell that could not be had."""
+    """The Status for a shell that could not be started."""
     return msgspec.json.encode(error.document())

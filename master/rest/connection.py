@@ -1,4 +1,4 @@
-"""What lies below the requests: connections that speak Statuses even about broken HTTP, and sessions.
+"""HTTP connections, which answer even malformed requests with a Status, and sessions.
 
 A session is a request that lasts (watch, followed log, exec, port-forward). It ends when its client is gone, its time
 is up, or the server stops; all three come as the end of a `Sessions.hold` block.
@@ -21,7 +21,7 @@ from master.rest.answers import respond_error
 
 log = logging.getLogger(__name__)
 
-# Seconds of silence before the first question, seconds between questions, and how many may stay unanswered.
+# TCP keepalive: idle seconds, seconds between probes, and the number of probes.
 _KEEPALIVE = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
 
 # How long a client may take to end its side of TLS.
@@ -69,14 +69,14 @@ class Connection(RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """What a client gets whose bytes are not HTTP, or whose request broke the server: a Status, then the end."""
+        """Answer a malformed or failed request with a Status, then close the connection."""
         if request.writer.output_size > 0:
-            raise ConnectionError("the answer had begun already")
+            raise ConnectionError("the response had already started")
         if status >= 500:
             log.error("a request from %s failed", request.remote, exc_info=exc)
             response = respond_error(internal("the request could not be handled"))
         else:
-            log.debug("what %s sent is not HTTP: %s", request.remote, message)
+            log.debug("invalid HTTP from %s: %s", request.remote, message)
             response = respond_error(bad_request("the request is not valid HTTP/1.1"))
         response.force_close()
         return response
@@ -124,7 +124,7 @@ class HttpServer(web.Server):
             loop=self._loop,
             access_log=None,
             keepalive_timeout=self._keepalive,
-            # Selectors and commands travel in the URL; clients of a size that needs more do not exist.
+            # Generous, because selectors and commands travel in the URL.
             max_line_size=32 * 1024,
             max_field_size=32 * 1024,
             lingering_time=2.0,
@@ -161,7 +161,7 @@ class Sessions:
     ) -> AsyncIterator[None]:
         """Run the block until it ends, the client is gone, `seconds` have passed or the server stops.
 
-        With `linger` the block has so many seconds more when the client is gone.
+        The block gets `linger` more seconds after the client disconnects.
         """
         connection = cast(Connection, request.protocol)
         scope = asyncio.timeout(seconds)
@@ -193,7 +193,7 @@ class Sessions:
 
 
 def end(scope: asyncio.Timeout, after: float = 0.0) -> None:
-    """Let a scope expire in so many seconds, unless it does before."""
+    """Move a scope's deadline forward, unless it is already earlier."""
     moment = asyncio.get_running_loop().time() + after
     known = scope.when()
     if not scope.expired() and (known is None or moment < known):

@@ -79,7 +79,7 @@ class ApiDocuments:
         """`/openapi/v3` and below; documents that are named with their hash may be cached for good.
 
         Raises:
-            StatusError: 404 when there is no such document, 406 when the client wants Protobuf alone.
+            StatusError: 404 when there is no such document, 406 when the client only accepts Protobuf.
         """
         accepted(request.headers.get("Accept", ""))
         headers = {"Content-Type": "application/json", "Vary": "Accept", "Cache-Control": "no-cache, private"}
@@ -122,7 +122,7 @@ class ApiDocuments:
         return {path: entry["serverRelativeURL"].rpartition("hash=")[2] for path, entry in paths.items()}
 
     def _current(self) -> dict[tuple[str, ...], _Kept | None]:
-        """The documents that were made of what is served now."""
+        """The cached documents for the current set of resources."""
         snapshot = self._extensions.generation if self._extensions is not None else 0, tuple(self._registry())
         if snapshot != self._snapshot:
             self._snapshot, self._kept = snapshot, {}

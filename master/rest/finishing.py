@@ -1,4 +1,4 @@
-"""The last touch of an answer: YAML for who wants it, and compression of long ones."""
+"""Post-processes responses: YAML on request, and compression of large bodies."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _LEVEL = 1
 
 
 async def finish(request: web.BaseRequest, response: web.StreamResponse) -> web.StreamResponse:
-    """The answer in the form that its client asked for; those that are written as they come stay as they are."""
+    """Encode a response as the client requested. Streamed responses are not touched."""
     if not isinstance(response, web.Response) or response.prepared or not isinstance(response.body, bytes):
         return response
     if response.content_type == "application/json" and wants_yaml(request.headers.get("Accept", "")):

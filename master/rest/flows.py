@@ -1,6 +1,6 @@
-"""Which queue a request waits in: FlowSchemas say which priority level it belongs to, and whom it shares its turn with.
+"""Classifies requests into priority levels and flows, according to the FlowSchemas.
 
-Follows both kinds in the watch cache; without one, the objects that every cluster begins with hold.
+Follows both kinds in the watch cache, or uses the defaults if there is no cache.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from master.storage.lookup import Lookup
 
 Document = Mapping[str, Any]
 
-# Served whatever the objects say: who has locked himself out could not mend them.
+# Always exempt, so that administrators can repair a broken configuration.
 _NEVER_WAITING = frozenset({SYSTEM_MASTERS, "kybern:masters"})
 EXEMPT, CATCH_ALL = "exempt", "catch-all"
 _REMEMBERED = 4096
 
 
 class Flow(NamedTuple):
-    """A request's priority level, and whose turn it is there."""
+    """A request's priority level and its flow within that level."""
 
     level: str
     client: str
@@ -77,7 +77,7 @@ class Flows:
         for schema in self._ordered:
             spec = schema.get("spec") or {}
             level = (spec.get("priorityLevelConfiguration") or {}).get("name", "")
-            # One without its level is passed over, as long as it has none.
+            # A schema is skipped while its priority level is missing.
             if level in self._levels and any(_fits(rule, seen) for rule in spec.get("rules") or ()):
                 by = (spec.get("distinguisherMethod") or {}).get("type", "")
                 client = {"ByUser": seen.user.name, "ByNamespace": seen.namespace}.get(by, "")

@@ -1,4 +1,4 @@
-"""Since when nodes lead packets and names to pods: asked of the nodes themselves."""
+"""Asks nodes when they started routing traffic and resolving names to pods."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from master.auth import users
 from master.interface import Handlers, ListOptions, PodLocation, Target
 from master.rest.nodes import NodeAgents
 
-# In a larger cluster some nodes stand for all: each of them has every Service.
+# In a large cluster a sample is enough, since every node routes every Service.
 _MOST = 30
 _PATIENCE = 3.0
 
@@ -42,12 +42,12 @@ class Following:
             namespace: Of the pods and their Services.
             served: When slices had the pods.
             late: Seconds to add to a node's clock.
-            notes: Gets what is to be said of nodes that did not answer.
+            notes: Receives remarks about nodes that did not answer.
         """
         services = sorted({s.service for s in served.values()})
         if not services:
             return {}
-        # Nodes' names and addresses are not told on.
+        # Node names and addresses are not disclosed to the user.
         listed = await self._handlers.list(users.APISERVER, Target(NODES), ListOptions())
         places = dict(islice(_places(listed.items), _MOST))
         answers = await asyncio.gather(
@@ -62,7 +62,7 @@ class Following:
             for uid, moment in _followed(served, changes).items():
                 found[uid] = max(moment + late.get(name, 0.0), found.get(uid, 0.0))
         if silent:
-            notes.append(f"Not asked when they routed to the pods, because they do not answer: {', '.join(silent[:5])}")
+            notes.append(f"No routing times from these nodes, which did not respond: {', '.join(silent[:5])}")
         return found
 
     async def _ask(self, node: str, address: str, namespace: str, services: Sequence[str]) -> Changes | None:

@@ -37,7 +37,7 @@ _TUNNEL_PROTOCOL = "SPDY/3.1+portforward.k8s.io"
 # A stream whose other half does not come in this time is given up.
 _PAIR_SECONDS = 30.0
 _MOST_PORTS = 16
-# A client may send something and leave: for so long the pod may go on to read it.
+# How long the pod may keep reading after the client has disconnected.
 _LINGER_SECONDS = 30.0
 # Agents of earlier versions never say that the pod has accepted a connection.
 _ACCEPT_SECONDS = 1.0
@@ -246,7 +246,7 @@ class _NumberedPipe:
             await self._socket.send(channel, struct.pack("<H", port))
 
     async def put(self, data: bytes | None) -> None:
-        """Take what the client sent, None for its end; waits while the pod is behind."""
+        """Queue data from the client, or None for EOF; waits while the pod is behind."""
         if not self._finished:
             await self._arrived.put(data)
 
@@ -259,7 +259,7 @@ class _NumberedPipe:
     async def finish(self, problem: str) -> None:
         self._finished = True
         while not self._arrived.empty():
-            # Whoever waits for room would hold up the other ports.
+            # A writer waiting for buffer space would block the other ports.
             self._arrived.get_nowait()
         if problem:
             await self._socket.send(self._error, problem.encode())
@@ -282,7 +282,7 @@ async def _numbered(socket: sockets.ChannelSocket, ports: list[int], relay: Rela
 
 async def _read_numbered(socket: sockets.ChannelSocket, pipes: list[_NumberedPipe]) -> None:
     while (data := await socket.receive()) is not None:
-        # Clients write on data channels alone, and these have even numbers.
+        # Clients only write to data channels, which have even numbers.
         if len(data) > 1 and data[0] % 2 == 0 and data[0] // 2 < len(pipes):
             await pipes[data[0] // 2].put(data[1:])
     for pipe in pipes:

@@ -29,9 +29,9 @@ class Health:
 
     Args:
         ready: Whether the cache is filled.
-        stopping: Whether the server ends.
-        ask_store: A small question to the store, which raises when it is not answered; None when there is none to ask.
-        clock: For how long the store has not answered.
+        stopping: Whether the server is shutting down.
+        ask_store: A cheap store request that raises on failure; None if there is no store.
+        clock: Measures how long the store has been unreachable.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Health:
         return path[1:].partition("/")[0] in self._checks
 
     async def answer(self, request: web.BaseRequest, path: str) -> web.Response:
-        """200 when all checks pass that are asked for, else 500.
+        """200 if all requested checks pass, otherwise 500.
 
         Raises:
             StatusError: 404 when there is no check of that name.

@@ -46,9 +46,7 @@ class Histories:
             StatusError: 400 for kinds without pods; 403 and 404 as for the object itself.
         """
         if resource.qualified not in _KEEPERS and resource != PODS:
-            raise bad_request(
-                f"a timeline is of a pod or of what keeps pods (Deployment, ...), not of a {resource.kind}"
-            )
+            raise bad_request(f"timelines are only available for pods and workloads, not for a {resource.kind}")
         document = await self._handlers.get(user, Target(resource, namespace, name))
         subject = decode(document, Anything)
         if resource == PODS:
@@ -80,13 +78,11 @@ class Histories:
         notes = []
         if changed is None:
             stored = _seconds(newest if resource == DEPLOYMENTS else keeper)
-            what = "is as it was when this master started to remember"
-            notes.append(
-                "This master no longer remembers the change itself: times are in whole seconds where it does not."
-            )
+            what = "has not changed within this master's history"
+            notes.append("This master no longer remembers the change itself, so some times are in whole seconds.")
         else:
             stored = changed.seen
-        # A template's first change brings all pods anew, a scaling some more.
+        # A template change replaces all pods; scaling only adds some.
         new = [p for p in pods if _created(p, seen) >= stored - (0.0 if changed else 1.0)]
         times, more = await self._times(user, Target(PODS, namespace), new, seen)
         return Change(
@@ -119,11 +115,11 @@ class Histories:
     async def _times(
         self, user: User, target: Target, pods: Sequence[Pod], seen: Mapping[str, Any]
     ) -> tuple[list[PodTimes], list[str]]:
-        """The moments of pods, and what is to be said of them."""
+        """The timestamps of the pods, and remarks about them."""
         notes: list[str] = []
         slices = await self._may(user, notes, Target(ENDPOINT_SLICES, target.namespace))
         served = served_since(slices)
-        # Of nodes' clocks alone the difference is told, which is nobody's secret.
+        # Only the clock offset of a node is disclosed, which is not sensitive.
         late = offsets(await self._handlers.history(users.APISERVER, _LEASES))
         events = await self._events(user, notes, target.namespace, {p.uid_on_node for p in pods})
         here = {p.uid: served[p.uid] for p in pods if p.uid in served}
@@ -150,7 +146,7 @@ class Histories:
         try:
             listed = await self._handlers.list(user, Target(EVENTS, namespace), options)
         except StatusError as error:
-            notes.append(f"Not seen: events, which tell of images and containers: {error.message[:200]}")
+            notes.append(f"Not seen: events, which record image pulls and container starts: {error.message[:200]}")
             return {}
         found: dict[str, list[Event]] = {}
         for event in (decode(i, Event) for i in listed.items):
@@ -160,7 +156,7 @@ class Histories:
 
 
 def last_change(history: Sequence[Past]) -> tuple[Past | None, str]:
-    """The last change of what is wanted, and what it changed; None when it is not remembered."""
+    """The last spec change and its description; None if it is no longer in the history."""
     found: tuple[Past | None, str] = None, ""
     before: Anything | None = None
     for past in history:
@@ -200,7 +196,7 @@ def growths(history: Iterable[Past]) -> list[float]:
 
 
 def _is_of(pod: Pod, keeper: Anything) -> bool:
-    """Whether a pod is of an object, and of its newest template."""
+    """Whether a pod belongs to the object and to its newest template."""
     if pod.controller is None or pod.controller.uid != keeper.uid:
         return False
     newest = keeper.found.get("updateRevision")
@@ -225,7 +221,7 @@ def _seconds(about: Pod | Anything) -> float:
 
 
 def _clocks(late: Mapping[str, float]) -> list[str]:
-    """What is to be said of clocks that differ."""
+    """Remarks about clock offsets."""
     return [
         f"The clock of {node} is {abs(offset):.2f} s {'behind' if offset > 0 else 'ahead'}; that is taken into account."
         for node, offset in sorted(late.items())

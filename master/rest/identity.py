@@ -1,4 +1,4 @@
-"""Who makes a request: a client certificate, else a bearer token (a browser's in a subprotocol), else nobody."""
+"""Identifies the user of a request by client certificate or bearer token, which browsers send as a subprotocol."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An answer of many pieces that begins a little late, so that a refusal can still be an HTTP status.
+"""A streamed response whose headers are delayed briefly, so that an early error can still set the HTTP status.
 
 It is chunked, or a WebSocket with a message per piece when the client asks for one (`answer_to`).
 """
@@ -16,7 +16,7 @@ from aiohttp import WSMsgType, web
 from master.rest import upgrades
 from master.rest.sockets import PIECE
 
-# How long a refusal may take; after that the headers leave, since clients wait for them.
+# How long to wait for an error before sending the headers, which clients wait for.
 _REFUSAL_SECONDS = 0.1
 
 
@@ -43,7 +43,7 @@ class LateAnswer:
         return self._beginning is not None
 
     def begin_later(self) -> None:
-        """Begin by itself in a moment, unless there is a refusal before (`cancel`)."""
+        """Send the headers shortly, unless `cancel` is called first."""
         self._timer = asyncio.get_running_loop().call_later(_REFUSAL_SECONDS, self._start)
 
     def cancel(self) -> None:
@@ -57,7 +57,7 @@ class LateAnswer:
         if self._beginning is None:
             self._start()
         if self._beginning is not None:
-            # Also when it is done: that is where a lost client shows.
+            # Awaited even when done, because that raises if the client is gone.
             await asyncio.shield(self._beginning)
 
     async def write(self, data: bytes) -> None:
@@ -101,7 +101,7 @@ class LateSocket(LateAnswer):
         self._listening = asyncio.create_task(self._listen())
 
     async def _listen(self) -> None:
-        """The client has nothing to say, but its pings are answered here, and its goodbye."""
+        """The client sends no data, but reading handles its pings and its close frame."""
         while (await self._socket.receive()).type in (WSMsgType.TEXT, WSMsgType.BINARY):
             pass
 
@@ -113,7 +113,7 @@ def answer_to(
 
     Args:
         request: The request.
-        headers: Headers of the answer when it is none on a WebSocket.
+        headers: The response headers, if it is not a WebSocket.
         protocols: Subprotocols of the WebSocket by name, with the form of the messages; None when they are text in all.
 
     Raises:

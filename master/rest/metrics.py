@@ -1,4 +1,4 @@
-"""Figures of the REST door in Prometheus' text format, under the names of Kubernetes' API server: dashboards fit."""
+"""Prometheus metrics for the REST API, named like kube-apiserver's so that existing dashboards work."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kybern.api.schema.definitions import VERSION
 from master.apiserver.seen import Seen
 from master.rest.queues import Queues
 
-# Kubernetes' own: rules for alerts name them.
+# The same as in Kubernetes, because alerting rules refer to them.
 _BUCKETS = (0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1, 1.25, 1.5, 2, 3, 4, 5, 6, 8, 10, 15, 20, 30, 45, 60)
 _ABOUT = ("verb", "group", "version", "resource", "subresource", "scope")
 _VERBS = {
@@ -22,7 +22,7 @@ _VERBS = {
 
 
 class Metrics:
-    """What one server counts."""
+    """The metrics of one server."""
 
     media_type = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -39,7 +39,7 @@ class Metrics:
         )
         self._seconds = Histogram(
             "apiserver_request_duration_seconds",
-            "How long requests took, those that last not counted.",
+            "Request latency, excluding long-running requests.",
             [*_ABOUT, "component", "dry_run"],
             buckets=_BUCKETS,
             registry=registry,
@@ -78,7 +78,7 @@ class Metrics:
             self._gauges[seen.kind].dec()
 
     def observe(self, seen: Seen, code: int, seconds: float) -> None:
-        """Count a request that has been answered. Those that last take as long as their client wants."""
+        """Count a finished request. The duration of a long-running one is up to its client."""
         key = (seen.verb, seen.resource, seen.subresource, seen.scope, seen.dry_run, code)
         counter = self._counters.get(key)
         if counter is None:
@@ -103,7 +103,7 @@ def _about(seen: Seen) -> tuple[str, ...]:
 
 
 class _Waiting(Collector):
-    """How many requests wait for their turn, and how many were told to come again."""
+    """The numbers of queued and rejected requests."""
 
     def __init__(self, queues: Queues) -> None:
         self._queues = queues

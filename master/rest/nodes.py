@@ -94,7 +94,7 @@ class NodeAgents:
 
 
 def as_status(error: grpc.aio.AioRpcError, location: PodLocation) -> StatusError:
-    """What a failed call of a node agent means to a client of the API."""
+    """Translate a failed agent call into an API error."""
     if error.code() is grpc.StatusCode.UNAVAILABLE:
         return _silent(location, error.details() or "")
     return from_rpc(error)
@@ -113,5 +113,5 @@ async def _connected(channel: grpc.aio.Channel, location: PodLocation) -> None:
 
 def _silent(location: PodLocation, why: str) -> StatusError:
     message = f"the agent of node {location.node} at {location.agent_address} does not answer: {why}"
-    # Not a 503 with a time to try again after: kubectl would do that in silence, ten times.
+    # Not a 503 with Retry-After, which kubectl would silently retry ten times.
     return StatusError(502, Reason.INTERNAL, message)

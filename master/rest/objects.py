@@ -26,7 +26,7 @@ _YAML = ("application/yaml", "text/yaml", "application/x-yaml")
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request that was found to be about a resource, and by whom."""
+    """An authenticated request for a resource."""
 
     request: web.BaseRequest
     user: User
@@ -40,7 +40,7 @@ class Call:
 
     @property
     def accept(self) -> str:
-        """What the client accepts. Browsers set no headers of a WebSocket: there `accept` in the query counts."""
+        """The Accept header. Browsers cannot set headers on a WebSocket, so they use the `accept` parameter."""
         told = self.query.get("accept", "") if is_websocket(self.request) else ""
         return told or self.request.headers.get("Accept", "")
 
@@ -48,7 +48,7 @@ class Call:
         """How the client wants objects to be shown.
 
         Raises:
-            StatusError: 406 when in no way that is served.
+            StatusError: 406 when no accepted format is supported.
         """
         return shape_of(accepted(self.accept), self.query)
 
@@ -68,7 +68,7 @@ class Call:
 
 
 class Objects:
-    """The verbs on objects, but for watches and streams."""
+    """Handles all verbs except watches and streams."""
 
     def __init__(self, handlers: Handlers, clock: Clock) -> None:
         self._handlers = handlers

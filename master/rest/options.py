@@ -179,7 +179,7 @@ def _delete_dry_run(told: Mapping[str, Any], query: Query) -> bool:
 
 
 def boolean(query: Query, name: str) -> bool:
-    """A switch; `name` alone (`?watch`) is on, as in Go.
+    """A boolean parameter; a bare name (`?watch`) means true, as in Go.
 
     Raises:
         StatusError: 400 naming the parameter.
@@ -195,7 +195,7 @@ def boolean(query: Query, name: str) -> bool:
 
 
 def integer(query: Query, name: str) -> int | None:
-    """A whole number; None when it is absent or empty.
+    """An integer parameter; None if it is absent or empty.
 
     Raises:
         StatusError: 400 naming the parameter.

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 # What `namespaces/NAME/...` may be followed by without naming a resource inside the namespace.
 _NAMESPACE_SUBRESOURCES = frozenset({"status", "finalize"})
 
-# What stands before the rest of a proxied path: api, version, perhaps a namespace, plural, name, proxy.
+# The segments before the proxied path: api, version, an optional namespace, plural, name, proxy.
 _IN_NAMESPACE, _IN_CLUSTER = re.compile(r"(?:/+[^/]+){7}"), re.compile(r"(?:/+[^/]+){5}")
 
 
@@ -85,9 +85,9 @@ def parse(raw: str) -> Path | None:
 
 
 def elsewhere(raw: str) -> ResourcePath | GroupPath | None:
-    """As `parse`, for what another API server may answer: `/apis/GROUP/VERSION` and all below it.
+    """Parse a path that an extension server may serve: `/apis/GROUP/VERSION` and below.
 
-    What follows a subresource means something to that server alone.
+    Anything after the subresource is only meaningful to that server.
     """
     match [unquote(part) for part in raw.split("/") if part]:
         case ["apis", group, version]:
@@ -117,7 +117,7 @@ def _watched(path: ResourcePath | None) -> ResourcePath | None:
 
 
 def _proxied(path: ResourcePath, raw: str) -> ResourcePath:
-    """The path with what follows `proxy` in it, slashes and all: they mean something to who is asked."""
+    """Keep everything after `proxy` verbatim, since slashes matter to the backend."""
     if path.subresource != "proxy":
         return path
     head = (_IN_NAMESPACE if path.namespace else _IN_CLUSTER).match(raw)

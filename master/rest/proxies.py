@@ -1,7 +1,7 @@
-"""`proxy` of pods, services and nodes: an HTTP request goes on to what the path names, and its answer comes back.
+"""The `proxy` subresource of pods, services and nodes, which forwards HTTP requests.
 
-Pods are reached through their node's agent, so a master needs no way into the pod network. A page is shown under the
-API's own address, so links and redirects that begin at the root of the site are written anew.
+Pods are reached through their node's agent, so a master needs no route to the pod network. Pages appear under the API's
+address, so root-relative links and redirects are rewritten.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from master.rest.upgrades import PROTOCOLS, WEBSOCKET, offered
 
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 
-# Headers about one connection, not about the request or its answer. Credentials are for the API server alone.
+# Hop-by-hop headers, and credentials that are meant only for the API server.
 _OWN = frozenset({
     "connection", "keep-alive", "proxy-authenticate", "proxy-authorization", "proxy-connection", "te", "trailer",
     "transfer-encoding", "upgrade", "authorization", "accept-encoding", "expect",
@@ -65,7 +65,7 @@ class Proxies:
         request = call.request
         backend = await self._handlers.reach(call.user, call.target, verb=VERBS[request.method])
         if not rest and request.method in ("GET", "HEAD"):
-            # Relative links of the page would lead beside it.
+            # Without the trailing slash, the page's relative links would break.
             query = f"?{request.rel_url.raw_query_string}" if request.rel_url.raw_query_string else ""
             return web.Response(status=301, headers={"Location": f"{request.rel_url.raw_path}/{query}"})
         if backend.location is not None and not backend.pod:
@@ -79,7 +79,7 @@ class Proxies:
             else:
                 response = await exchange.run(wire)
         if response is None:
-            raise ConnectionResetError("the client is gone, or the server stops")
+            raise ConnectionResetError("the client disconnected or the server is stopping")
         return response
 
     @asynccontextmanager
@@ -125,7 +125,7 @@ async def _dial(host: str, port: int) -> socket.socket:
 def _why(error: Exception) -> str:
     for tls in (error, error.__cause__):
         if isinstance(tls, ssl.SSLError):
-            # Its number is OpenSSL's own, and aiohttp takes it over.
+            # The errno is OpenSSL's, which aiohttp passes on.
             return str(tls)
     number = error.errno if isinstance(error, OSError) else None
     return os.strerror(number) if number else str(error) or type(error).__name__
@@ -160,7 +160,7 @@ class _SocketPipe:
 
 @dataclass(frozen=True, slots=True)
 class Guise:
-    """How a request goes on: with which TLS, to the server of which name, and with which headers in place of its own.
+    """How to forward a request: TLS context, server name and replacement headers.
 
     A header takes the place of all whose names begin with one of `replaced`, in lower case.
     """
@@ -261,7 +261,7 @@ class Exchange:
             headers["Connection"], headers["Upgrade"] = "Upgrade", request.headers.get("Upgrade", "")
             lines = [f"{request.method} {self._target} HTTP/1.1", *(f"{k}: {v}" for k, v in headers.items())]
             if any("\n" in line or "\r" in line for line in lines):
-                raise bad_request("a header of the request would have several lines")
+                raise bad_request("a request header contains a line break")
             writer.write("\r\n".join([*lines, "", ""]).encode())
             status, told = _read_head(await reader.readuntil(b"\r\n\r\n"))
             if status != 101:
@@ -292,7 +292,7 @@ def _read_head(head: bytes) -> tuple[int, CIMultiDict[str]]:
     """Status and headers of an answer.
 
     Raises:
-        EOFError: when it is none.
+        EOFError: when it is malformed.
     """
     first, *lines = head.decode("latin-1").split("\r\n")
     parts = first.split(" ", 2)
@@ -323,7 +323,7 @@ class OneConnection(aiohttp.BaseConnector):
 
 
 def _context() -> ssl.SSLContext:
-    """TLS whose certificate is not looked at, as in Kubernetes: those of pods are made out to nobody's authority."""
+    """TLS without verification, as in Kubernetes: no known authority signs the certificates of pods."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -1,7 +1,7 @@
-"""Turns: when more is asked than can be served at once, every client gets on, however much another one asks.
+"""Fair queuing: under overload every client makes progress, however many requests the others send.
 
-Requests are sorted into priority levels, each with places of its own (`flows`). Inside a level each client has a queue,
-and the queues take turns. What lasts (watches, streams) and administrators do not wait.
+Requests are classified into priority levels, each with its own seats (`flows`). Within a level each client has a queue,
+and the queues take turns. Long-running requests and administrators never wait.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from kybern.api.errors import StatusError, too_many_requests
 from master.apiserver.seen import Seen
 from master.rest.flows import Flows
 
-# Requests that are served at once, over all levels. Most of the time one waits for the store, or for a webhook that may
-# ask this server in its turn; so there are more of these than a core could work on.
+# The total number of seats. Requests mostly wait for the store, or for a webhook that may call back into this server,
+# so this is more than one core could process at once.
 SEATS = 240
 _PATIENCE_SECONDS = 30.0
 
 
 @dataclass(slots=True)
 class Level:
-    """The places of a level, and who waits for one. Queues are in the order of their turns."""
+    """The seats and queues of one level. Queues are kept in round-robin order."""
 
     seats: int
-    # Places that others may use while they are free, and as many as it may use with those of others.
+    # The seats that it can lend, and its maximum including borrowed ones.
     lendable: int = 0
     most_seats: float = math.inf
-    # Requests of one client that may wait; without any, what finds no place is refused.
+    # The queue length per client; with 0, a request that finds no seat is rejected.
     most_waiting: int = 300
     exempt: bool = False
     used: int = 0
@@ -46,11 +46,11 @@ class Level:
 
     @property
     def idle(self) -> bool:
-        """Whether nobody has a place or waits for one."""
+        """Whether no request is running or queued."""
         return not self.used and not self.queues
 
     def next(self) -> None:
-        """Give a place to the client whose turn it is."""
+        """Give a seat to the next client."""
         client, queue = self.queues.popitem(last=False)
         turn = queue.popleft()
         if queue:
@@ -60,7 +60,7 @@ class Level:
             turn.set_result(None)
 
     def leave(self, client: str, turn: asyncio.Future[None]) -> None:
-        """Forget somebody who waits no longer."""
+        """Remove a request that has stopped waiting."""
         queue = self.queues.get(client)
         if queue is not None and turn in queue:
             queue.remove(turn)
@@ -69,7 +69,7 @@ class Level:
 
 
 def levels_of(specs: Mapping[str, Mapping[str, Any]]) -> dict[str, Level]:
-    """The levels that PriorityLevelConfigurations describe: each has its share of all places."""
+    """Build the levels from PriorityLevelConfigurations, dividing the seats by their shares."""
     limited = {name: spec.get("limited") or spec.get("exempt") or {} for name, spec in specs.items()}
     total = sum(one.get("nominalConcurrencyShares", 0) for one in limited.values()) or 1
     found = {}
@@ -99,7 +99,7 @@ class Queues:
         self.levels = levels_of(self._flows.levels())
 
     def _follow(self) -> None:
-        """Take in what the objects say now; who has a place or waits keeps it."""
+        """Apply the current configuration. Running and queued requests are not affected."""
         self._generation = self._flows.generation
         wanted = levels_of(self._flows.levels())
         for name, level in list(self.levels.items()):
@@ -113,7 +113,7 @@ class Queues:
         self._pass_on()
 
     def _free(self, level: Level) -> bool:
-        """Whether a level has a place left, of its own or of another one that does not need it."""
+        """Whether a level has a free seat, or can borrow one."""
         if level.used < level.seats:
             return True
         if level.used >= level.most_seats:
@@ -122,7 +122,7 @@ class Queues:
         return borrowed < sum(min(one.lendable, max(0, one.seats - one.used)) for one in self.levels.values())
 
     def _pass_on(self) -> None:
-        """Give free places to those who wait: first to each level its own."""
+        """Give free seats to queued requests, using each level's own seats first."""
         for own in (True, False):
             for level in self.levels.values():
                 while level.queues and (level.used < level.seats if own else self._free(level)):
@@ -147,7 +147,7 @@ class Queues:
                 await turn
         except BaseException as error:
             if turn.done() and not turn.cancelled():
-                # The place came in the same moment: somebody else has it.
+                # A seat was granted at the same moment; pass it on.
                 self.give_back(level)
             level.leave(client, turn)
             if isinstance(error, TimeoutError):
@@ -165,7 +165,7 @@ class Queues:
         """Serve a request when its turn has come.
 
         Raises:
-            StatusError: 429, with the time to try again after.
+            StatusError: 429, with a retry delay.
         """
         if self._generation != self._flows.generation:
             self._follow()
@@ -182,4 +182,4 @@ class Queues:
 
 
 def _too_many() -> StatusError:
-    return too_many_requests("too many requests of this client wait for their turn, please try again later")
+    return too_many_requests("too many queued requests from this client, please try again later")

@@ -1,4 +1,4 @@
-"""From a request to whoever answers it: who asks, what the path names, which verb that is."""
+"""Authenticates each request and routes it by path and verb."""
 
 from __future__ import annotations
 
@@ -112,12 +112,12 @@ class Router:
         except Exception:
             log.exception("%s %s failed", request.method, request.path)
             if request.writer.output_size > 0:
-                raise ConnectionResetError("the answer had begun already") from None
+                raise ConnectionResetError("the response had already started") from None
             return respond_error(errors.internal("the request could not be handled; the server's log says why"))
 
     async def _dispatch(self, request: web.BaseRequest, seen: Seen) -> web.StreamResponse:
         path = paths.parse(request.rel_url.raw_path)
-        # First, also where everybody may read: who shows something false is told so.
+        # Even on public paths, invalid credentials get a 401.
         user = await self._identifier.user(request, seen)
         extension = self._passing.extension(request.rel_url.raw_path) if self._passing is not None else None
         if self._passing is not None and extension is not None:
@@ -169,7 +169,7 @@ class Router:
             answer.close()
 
     def _stream(self, resource: Resource, path: paths.ResourcePath) -> Answer | None:
-        """Who answers a subresource that is no document; None for the others."""
+        """The handler of a streaming subresource; None for the others."""
         if path.subresource == "proxy":
             return lambda call: self._proxies.proxy(call, path.rest)
         return self._streams.get(path.subresource) if resource == PODS else None
@@ -232,7 +232,7 @@ def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
         allowed = verb in resource.verbs
     else:
         verb = _COLLECTION_VERBS.get(method, "")
-        # Over all namespaces at once there is nothing but reading.
+        # Only reads can span all namespaces.
         allowed = verb in resource.verbs and (verb == "list" or bool(path.namespace) or not resource.namespaced)
     if not allowed:
         raise errors.method_not_allowed(verb or method, resource.plural, resource.group)
@@ -240,7 +240,7 @@ def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
 
 
 def _usage_question(query: MultiMapping[str]) -> UsageQuestion:
-    """What `/kybern/v1/usage` is asked.
+    """Parse the query of `/kybern/v1/usage`.
 
     Raises:
         StatusError: 400 for a parameter that it does not have.
@@ -248,7 +248,7 @@ def _usage_question(query: MultiMapping[str]) -> UsageQuestion:
     unknown = sorted(set(query) - _USAGE_PARAMETERS)
     if unknown:
         known = ", ".join(sorted(_USAGE_PARAMETERS))
-        raise errors.bad_request(f"unknown parameter {unknown[0][:100]!r}: there are {known}")
+        raise errors.bad_request(f"unknown parameter {unknown[0][:100]!r}: expected one of {known}")
     return UsageQuestion(
         query.get("kind", ""),
         query.get("namespace", ""),

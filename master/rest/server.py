@@ -1,4 +1,4 @@
-"""The Kubernetes REST API over TLS: the door for kubectl, helm and client libraries."""
+"""Serves the Kubernetes REST API over TLS, for kubectl, Helm and client libraries."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ class RestServer:
         Raises:
             StartupError: when the address cannot be listened on, or a file of the certificate cannot be used.
         """
-        # A client certificate is asked for and need not be shown; one that is shown must be good.
+        # A client certificate is optional, but must be valid if present.
         context = server_context(
             self._config.tls, verify=ssl.CERT_OPTIONAL, minimum=ssl.TLSVersion.TLSv1_2, protocols=["http/1.1"]
         )

@@ -27,13 +27,13 @@ from master.rest.objects import Call
 from master.rest.transports import UpgradedConnection
 
 if TYPE_CHECKING:
-    # The generated module declares it for type checkers alone.
+    # The generated module only declares it for type checkers.
     from kybern.pb.v1.node_agent_pb2_grpc import NodeAgentAsyncStub
 
 log = logging.getLogger(__name__)
 
 _STREAMS_SECONDS = 30.0
-# A client may send input and leave: for so long the process may go on to read it.
+# How long the process may keep reading input after the client has disconnected.
 _LINGER_SECONDS = 30.0
 
 
@@ -49,7 +49,7 @@ class Wanted:
 
     @property
     def linger(self) -> float:
-        """For how long the process is kept when the client is gone. Who leaves a terminal wants it to end."""
+        """How long the process outlives its client. Leaving a terminal ends it immediately."""
         return _LINGER_SECONDS if self.stdin and not self.tty else 0.0
 
     def streams(self) -> set[str]:
@@ -64,7 +64,7 @@ class Wanted:
 class _Kind:
     call: Callable[[NodeAgentAsyncStub], Any]
     request: type[pb.ExecRequest] | type[pb.AttachRequest]
-    # What webhooks know the request as.
+    # The options object that admission webhooks see.
     options: str
 
 
@@ -218,7 +218,7 @@ async def _downwards(call: Any, client: ch.Channels, location: PodLocation) -> b
                     return ch.outcome(response.exit.code)
     except grpc.aio.AioRpcError as error:
         raise as_status(error, location) from None
-    raise internal("the node ended the stream without saying how the process ended")
+    raise internal("the node ended the stream without an exit status")
 
 
 async def _streams(session: Session, names: set[str]) -> dict[str, Stream] | None:

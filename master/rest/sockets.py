@@ -1,6 +1,6 @@
 """Numbered channels on a WebSocket: each message begins with the number of its channel.
 
-Clients that can read text alone speak the same in base64: a digit, and the rest encoded.
+Text-only clients use the base64 variant: a channel digit followed by the encoded data.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PIECE = 24_000
 
 
 class ChannelSocket:
-    """A WebSocket whose messages are of channels."""
+    """A WebSocket that multiplexes numbered channels."""
 
     def __init__(self, socket: web.WebSocketResponse, protocol: str) -> None:
         self._socket = socket
@@ -63,7 +63,7 @@ class ChannelSocket:
 
 
 def from_text(data: bytes) -> bytes:
-    """A message in base64 as it is in binary; empty when it is none."""
+    """Convert a base64 message to its binary form; empty if it is malformed."""
     try:
         return bytes((data[0] - ord("0"),)) + base64.b64decode(data[1:], validate=True)
     except (IndexError, ValueError, binascii.Error):

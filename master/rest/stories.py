@@ -65,7 +65,7 @@ class Stories:
             StatusError: 400 naming the parameter.
         """
         if unknown := sorted(set(query) - _PARAMETERS):
-            raise bad_request(f"unknown parameter {unknown[0][:100]!r}: there are kind, namespace and name")
+            raise bad_request(f"unknown parameter {unknown[0][:100]!r}: expected kind, namespace and name")
         for name in ("kind", "name"):
             if not query.get(name):
                 raise bad_request(f"the parameter {name} is missing: ask with ?kind=KIND&namespace=NAMESPACE&name=NAME")
@@ -90,7 +90,7 @@ class _Nodes:
         self._user = user
 
     async def tail(self, question: Tail) -> Sequence[str]:
-        """As `Nodes.tail` of `kybern.explain.gathering`."""
+        """The last lines of a container's log."""
         target = Target(resources.PODS, question.namespace, question.pod, "log")
         location = await self._handlers.locate(self._user, target, question.container, verb="get")
         wanted = pb.LogsRequest(
@@ -103,7 +103,7 @@ class _Nodes:
         return data.decode(errors="replace").splitlines()[-LOG_LINES:]
 
     async def ports(self, question: Ports) -> Mapping[int, bool]:
-        """As `Nodes.ports` of `kybern.explain.gathering`."""
+        """The ports that a pod listens on."""
         target = Target(resources.PODS, question.namespace, question.pod, "log")
         location = await self._handlers.locate(self._user, target, question.container, verb="get")
         wanted = pb.ListeningRequest(namespace=question.namespace, pod=question.pod, pod_uid=location.pod_uid)

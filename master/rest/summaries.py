@@ -1,4 +1,4 @@
-"""What a node's agent says over HTTP through `nodes/NAME/proxy`: statistics and metrics, as kubelets do."""
+"""Serves a node's statistics and metrics under `nodes/NAME/proxy`, like a kubelet."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ async def agent_answer(stub: NodeAgentAsyncStub, path: str) -> web.Response:
     """The answer of an agent.
 
     Raises:
-        StatusError: 404 for what agents do not say.
+        StatusError: 404 for any other path.
     """
     kind, body = "", b""
     async for piece in stub.Page(pb.PageRequest(path=path)):

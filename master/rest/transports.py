@@ -1,4 +1,4 @@
-"""What carries SPDY: a connection that HTTP/1.1 was left on (Upgrade), or the messages of a WebSocket."""
+"""Transports for SPDY: an upgraded HTTP/1.1 connection, or a WebSocket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Leaving HTTP: which protocol a client asks for with `Upgrade`, and which of its subprotocols we speak."""
+"""Negotiates protocol upgrades and subprotocols."""
 
 from __future__ import annotations
 
@@ -130,5 +130,5 @@ async def prepare(socket: web.WebSocketResponse, request: web.BaseRequest) -> No
 
 
 def spdy_headers(protocol: str) -> dict[str, str]:
-    """What the answer to an upgrade to SPDY says beside the upgrade."""
+    """Additional response headers for an upgrade to SPDY."""
     return {_SPDY_HEADER: protocol}

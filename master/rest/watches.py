@@ -51,7 +51,7 @@ class Watches:
             async with self._sessions.hold(call.request, seconds):
                 await _pump(events, frames, answer)
         finally:
-            # Leaving the loop of a generator does not end it; its watcher must go now, not with the garbage.
+            # Breaking out of the loop does not close the generator, and its watcher must be released now.
             if isinstance(events, AsyncGenerator):
                 await events.aclose()
         # A watch whose end came before its first event still has an answer: an empty one.
@@ -63,7 +63,7 @@ async def _pump(events: AsyncIterator[Sequence[WatchEvent]], frames: Frames, ans
     answer.begin_later()
     try:
         async for batch in events:
-            # An empty batch says that the watch stands: clients wait for the headers.
+            # An empty batch means that the watch has started; clients are waiting for the headers.
             await answer.begin()
             if isinstance(answer, LateSocket):
                 for event in batch:

@@ -1,4 +1,4 @@
-"""The way to webhooks: over the node of a pod that stands behind their Service, or to a URL."""
+"""Calls webhooks by URL, or through the node of a pod behind their Service."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from master.rest.proxies import OneConnection, Proxies
 
 Document = dict[str, Any]
 
-# As large as an answer may be: some objects of the largest size.
+# The maximum response size, enough for several of the largest objects.
 _MOST_ANSWER = 16 * 1024 * 1024
 
 
@@ -76,7 +76,7 @@ async def _ask(connector: aiohttp.BaseConnector, url: URL, body: Document) -> Do
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise _unusable(f"its answer is not JSON: {error}") from None
     if not isinstance(found, dict):
-        raise _unusable("its answer is no object")
+        raise _unusable("its response is not an object")
     return found
 
 

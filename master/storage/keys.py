@@ -1,4 +1,4 @@
-"""Where things lie in the store (docs/design/architecture.md): objects, claims, fences, living masters."""
+"""The layout of keys in the store (docs/design/architecture.md): objects, claims, fences, live masters."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MASTERS = b"/kybern/masters/"
 
 
 class Claim(NamedTuple):
-    """A value that one object alone may have. `kind`: `clusterip`, `nodeport`, `podcidr`."""
+    """A value that only one object may hold. `kind`: `clusterip`, `nodeport`, `podcidr`."""
 
     kind: str
     value: str
@@ -26,14 +26,14 @@ class Claim(NamedTuple):
 
 
 def resource_prefix(resource: Resource) -> bytes:
-    """What the keys of all objects of a resource begin with."""
+    """The key prefix of a resource's objects."""
     # Custom resources of two groups may share a plural; the built-in ones do not.
     grouped = f"{resource.group}/" if resource.defined_by else ""
     return REGISTRY + f"{grouped}{resource.plural}/".encode()
 
 
 def namespace_prefix(resource: Resource, namespace: str) -> bytes:
-    """What the keys of a resource's objects in a namespace begin with; of all objects when it is empty."""
+    """The key prefix of a resource's objects in a namespace, or in all if it is empty."""
     prefix = resource_prefix(resource)
     return prefix + f"{namespace}/".encode() if namespace else prefix
 
@@ -52,7 +52,7 @@ def split_object_key(key: bytes, prefix: bytes, *, namespaced: bool) -> tuple[st
 
 
 def fence_key(fence: Fence) -> bytes:
-    """The key whose last change marks the beginning of the reign."""
+    """The key whose last change marks the start of the leader's term."""
     return lease_fence_key(fence.namespace, fence.name)
 
 

@@ -1,7 +1,7 @@
-"""What admission and authorization ask of the stored objects: the cache first, the store when the cache knows nothing.
+"""Object lookups for admission and authorization: from the cache, falling back to the store.
 
-The cache may be a little behind what another API server has just written. Whoever is about to refuse a request
-because of what an object says reads it again with `fresh`.
+The cache may lag behind another API server's writes. Before rejecting a request because of a cached object, read it
+again with `fresh`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from master.storage.store import Storage
 
 
 class Lookup:
-    """Reads single objects for the API server itself; nobody's permissions are asked."""
+    """Reads objects for the API server itself, without authorization."""
 
     def __init__(self, cacher: Cacher, storage: Storage) -> None:
         self._cacher = cacher
@@ -42,7 +42,7 @@ class Lookup:
         return self._cacher.of(resource).get(namespace, name) if self._cacher.ready else None
 
     def follow(self, resource: Resource, listener: Listener) -> None:
-        """Hear of every change of a resource's objects, those that are there already included."""
+        """Subscribe to every change to a resource's objects, starting with the existing ones."""
         self._cacher.follow(resource, listener)
 
     def pods_of_node(self, node: str) -> Iterable[Entry]:

@@ -47,7 +47,7 @@ class Change:
     # Fences to set, so that writes of earlier holders fail, and to remove.
     fences: Sequence[bytes] = ()
     unfences: Sequence[bytes] = ()
-    # The store's lease that the object lives as long as; 0 for ever.
+    # The store lease that expires the object; 0 for none.
     lease: int = 0
 
 
@@ -71,11 +71,11 @@ class LeaseEndedError(Exception):
 
 @contextmanager
 def store_errors() -> Iterator[None]:
-    """Turns the store's absence into 503, and its refusals into 500."""
+    """Maps an unreachable store to 503, and its errors to 500."""
     try:
         yield
     except StoreUnavailable as error:
-        raise errors.unavailable(f"the store does not answer now: {error}") from error
+        raise errors.unavailable(f"the store is not responding: {error}") from error
     except StoreRefused as error:
         raise errors.internal(f"the store refuses the request: {error}") from error
 
@@ -87,7 +87,7 @@ class Storage:
         self.store = store
 
     async def revision(self) -> int:
-        """The store's revision as of now; callers that wait at the same time share one question."""
+        """The store's current revision; concurrent callers share one request."""
         with store_errors():
             return await self.store.revision()
 

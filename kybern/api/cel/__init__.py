@@ -3,9 +3,9 @@
     program = cel.compile_expression("object.spec.replicas <= 5", {"object": None}, "bool")
     program.evaluate({"object": document})          # True, False, or an EvaluationError
 
-Values are those of documents. Evaluations end when they cost more than a `Budget`, which several may share;
-`cel.evaluated` keeps costly ones off the event loop. What is known of variables (`Declared`, from a schema) makes the
-compiler find unknown fields and wrong types, and tells what an expression costs at most.
+Variables hold JSON values. An evaluation stops when it exceeds its `Budget`, which several may share; `cel.evaluated`
+moves expensive ones off the event loop. Declaring variables with a schema (`Declared`) lets the compiler find unknown
+fields and wrong types, and estimate the worst-case cost.
 """
 
 from kybern.api.cel.declarations import REQUEST_SIZE, Declared

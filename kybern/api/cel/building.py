@@ -1,4 +1,4 @@
-"""Turns a parsed expression into the steps that `running` and `loops` have."""
+"""Compiles a parsed expression into the steps defined in `running` and `loops`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def build(expression: syntax.Expr, declared: Iterable[str]) -> Step:
 
 
 def qualified_name(node: syntax.Expr) -> str:
-    """`a.b.c` for an expression that is nothing but names; else empty."""
+    """`a.b.c` for a dotted name; empty for any other expression."""
     match node.WhichOneof("kind"):
         case "ident":
             return node.ident.name
@@ -41,7 +41,7 @@ Scope = frozenset[str]
 
 
 class _Builder:
-    """Builds steps; a scope holds the names of the variables that are there."""
+    """Builds steps. A scope holds the names of the visible variables."""
 
     def step(self, node: syntax.Expr, scope: Scope) -> Step:
         kind = node.WhichOneof("kind")

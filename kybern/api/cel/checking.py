@@ -1,7 +1,7 @@
 """Parses expressions and checks their types, with CEL's own library.
 
-The library does not evaluate: it knows neither prices nor the functions that Kubernetes adds. It is loaded with the
-first expression. Objects are described to it as Protobuf messages, with those fields alone that an expression names.
+The library is not used for evaluation, because it has neither cost limits nor Kubernetes' functions. It is loaded on
+first use. Objects are declared to it as Protobuf messages, with only the fields that an expression mentions.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ _WELL_KNOWN = (struct_pb2, timestamp_pb2, duration_pb2)
 
 @dataclass(frozen=True, slots=True)
 class Parsed:
-    """An expression, and what it names."""
+    """A syntax tree and the names that it uses."""
 
     text: str
     expression: syntax.Expr
     variables: frozenset[str]
     fields: frozenset[str]
-    # Whether it has what the checker does not know: loops over pairs, and the objects that policies make.
+    # Whether it uses syntax that the checker lacks: two-variable loops, or object constructors.
     unusual: bool
 
 
@@ -56,10 +56,10 @@ def parse(text: str) -> Parsed:
     """The expression that a text is.
 
     Raises:
-        CompileError: when it is none.
+        CompileError: when it is malformed.
     """
     if len(text) > MOST_TEXT:
-        raise CompileError(f"an expression may have {MOST_TEXT} characters, not {len(text)}")
+        raise CompileError(f"the expression has {len(text)} characters; the limit is {MOST_TEXT}")
     try:
         data = _environment().compile(text, disable_check=True).serialize()
     except RuntimeError as error:
@@ -72,7 +72,7 @@ def parse(text: str) -> Parsed:
 
 
 def _names(expression: syntax.Expr) -> Mapping[str, set[str]]:
-    """The texts in an expression, by the fields of the nodes that they stand in."""
+    """The strings in a syntax tree, grouped by the node field that holds them."""
     found: dict[str, set[str]] = defaultdict(set)
     waiting: list[Any] = [expression]
     while waiting:
@@ -85,11 +85,11 @@ def _names(expression: syntax.Expr) -> Mapping[str, set[str]]:
 
 
 def check(parsed: Parsed, variables: Mapping[str, Declared | None]) -> str:
-    """Check the types of an expression, and tell the type of its value: `bool`, `string`, `dyn`.
+    """Type-check an expression and return its result type: `bool`, `string`, `dyn`.
 
     Args:
         parsed: The expression.
-        variables: What is known of the variables; None when nothing is.
+        variables: The declaration of each variable; None for a dynamic one.
 
     Raises:
         CompileError: when types do not fit.
@@ -106,8 +106,8 @@ def check(parsed: Parsed, variables: Mapping[str, Declared | None]) -> str:
     return "dyn"
 
 
-# What the checker refuses, though values of these types do go together: numbers of two types are compared by value, and
-# Kubernetes' own types have texts.
+# False positives of the checker: numbers of different types are comparable, and Kubernetes' network types convert to
+# strings.
 _HARMLESS = re.compile(
     r"found no matching overload for '(?:_[<>]=?_' applied to '\((?:int|uint|double), (?:int|uint|double)\)"
     r"|string' applied to '\(net\.\w+\))'"
@@ -145,7 +145,7 @@ def _extensions() -> Sequence[Any]:
 
 @cache
 def _functions() -> Sequence[Any]:
-    """What Kubernetes adds, declared."""
+    """Declarations of Kubernetes' additional functions."""
     cel = _library()
     types = _library_types()
     numbers = count()
@@ -176,7 +176,7 @@ def _library_types() -> Mapping[str, Any]:
         "bool": kind.BOOL, "int": kind.INT, "uint": kind.UINT, "double": kind.DOUBLE, "string": kind.STRING,
         "bytes": kind.BYTES, "timestamp": kind.TIMESTAMP, "duration": kind.DURATION, "dyn": kind.DYN, "type": kind.TYPE,
         "list": kind.List(kind.DYN), "map": kind.Map(kind.DYN, kind.DYN),
-        # The library cannot name the type of optional values, but take anything for one.
+        # The library has no name for the optional type, but accepts `dyn` in its place.
         "Optional": kind.DYN,
         **{name: kind.AbstractType(full) for name, full in own.items()},
     }  # fmt: skip

@@ -1,4 +1,4 @@
-"""What is known of values before there are any: their types, and how large they may become.
+"""The static types and maximum sizes of values.
 
 A `Declared` is made from the schema of a custom resource. Sizes come from `maxItems`, `maxProperties`, `maxLength`,
 `enum` and formats, or from what a request can hold at all.
@@ -26,7 +26,7 @@ _SMALLEST = {"string": 2, "int": 1, "double": 1, "bool": 4, "list": 2, "map": 2,
 
 
 class Declared:
-    """What a schema says of a value."""
+    """The type and size of a value, according to its schema."""
 
     def __init__(self, schema: Mapping[str, Any], *, root: bool = False) -> None:
         self.schema = schema
@@ -58,13 +58,13 @@ class Declared:
 
     @cached_property
     def element(self) -> Declared | None:
-        """What a list or map holds."""
+        """The element type of a list or map."""
         inner = self.schema.get("items" if self.kind == "list" else "additionalProperties")
         return Declared(inner) if isinstance(inner, Mapping) else None
 
     @cached_property
     def most(self) -> int:
-        """As many items or characters as there may be."""
+        """The maximum number of items or characters."""
         schema = self.schema
         if self.kind == "list":
             stated = schema.get("maxItems")
@@ -88,7 +88,7 @@ class Declared:
 
     @cached_property
     def least_bytes(self) -> int:
-        """As few bytes as the value takes in a document."""
+        """The minimum size of the value in JSON, in bytes."""
         if self.kind == "object":
             properties = self.schema.get("properties") or {}
             needed = (name for name in self.schema.get("required") or () if name in properties)
@@ -101,14 +101,14 @@ class Declared:
 
     @cached_property
     def plain(self) -> bool:
-        """Whether values are read as they stand in documents."""
+        """Whether JSON values can be used without conversion."""
         if self.kind in _CONVERSIONS:
             return False
         children = [*self.fields.values()] if self.kind == "object" else [self.element] if self.element else []
         return all(child.plain for child in children)
 
     def value(self, document: Any) -> Any:
-        """A value of a document as expressions see it: times, durations, bytes and doubles are what they stand for."""
+        """Convert a JSON value to CEL, decoding timestamps, durations, bytes and doubles."""
         if document is None or self.plain:
             return document
         convert = _CONVERSIONS.get(self.kind)
@@ -116,7 +116,7 @@ class Declared:
             try:
                 return convert(document)
             except (ValueError, TypeError, AttributeError):
-                # Of a wrong form, which validation says of its own.
+                # Schema validation reports the malformed value.
                 return document
         if isinstance(document, list) and self.element:
             return [self.element.value(item) for item in document]

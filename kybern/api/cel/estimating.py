@@ -1,4 +1,4 @@
-"""What an expression costs at most: each step has a price, and loops are as long as their lists may become.
+"""Estimates the worst-case cost of an expression from the cost of each step and the maximum length of each loop.
 
 An estimate must not exceed Kubernetes' own: published definitions are tuned to just fit its limits.
 """
@@ -17,12 +17,12 @@ from kybern.pb.cel import syntax_pb2 as syntax
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """The price of a value, and how large the value is."""
+    """The cost of computing a value, and its size."""
 
     cost: float = 0
     # Items of a list or map, characters of a text; 1 for everything else.
     size: float = 1
-    # What is known of the value, or of the items of a list that an expression has made.
+    # The declaration of the value, or of the items of a computed list.
     declared: Declared | None = None
     item: Estimate | None = None
 
@@ -100,7 +100,7 @@ def _comprehension(node: syntax.Comprehension, scope: Scope) -> Estimate:
     inner = {**scope, node.iter_var: item, node.accu_var: accumulated}
     condition, step = _cost(node.loop_condition, inner), _cost(node.loop_step, inner)
     if made:
-        # What is added to the list tells what its items are.
+        # The appended value determines the item type.
         inner[node.accu_var] = replace(accumulated, item=_added(node.loop_step, inner) or item)
     result = _cost(node.result, inner)
     total = over.cost + first.cost + over.size * (condition.cost + step.cost) + result.cost
@@ -132,7 +132,7 @@ def _call(node: syntax.Call, scope: Scope) -> Estimate:
     if special is not None:
         result = special(values)
         return replace(result, cost=result.cost + spent)
-    # Most functions go through a text or list once, and give a part of it.
+    # Most functions scan a string or list once and return part of it.
     largest = max(values, key=lambda v: v.size, default=Estimate())
     return replace(largest, cost=spent + 1 + largest.size * 0.1)
 

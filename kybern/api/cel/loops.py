@@ -59,7 +59,7 @@ def accumulate(loop: Loop) -> Step:
 
 
 def append(accumulated: str, items: Step) -> Step:
-    """`accumulated + items` for the list that a loop makes, which nobody else has: it grows in place."""
+    """`accumulated + items`, in place: the loop has the only reference to its list."""
 
     def run(frame: Frame) -> list[Any]:
         frame.budget.left -= 1
@@ -87,7 +87,7 @@ class Body:
 
 
 def _frames(frame: Frame, body: Body) -> Iterable[tuple[Frame, Any]]:
-    """A frame per pair that counts, with its key."""
+    """A frame and key for each pair that passes the filter."""
     first, second = body.names
     variables = dict(frame.variables)
     inner = Frame(variables, frame.budget)

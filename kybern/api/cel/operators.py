@@ -1,4 +1,4 @@
-"""The operators of CEL on two values. Types must fit; whole numbers have 64 bits."""
+"""CEL's binary operators. Operand types must match, and integers have 64 bits."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def _no_overload(operator: str, *values: Any) -> EvaluationError:
 
 
 def whole(value: int, kind: type = int) -> int:
-    """A whole number of a type.
+    """A range-checked integer of the given type.
 
     Raises:
         EvaluationError: when it does not fit into 64 bits.
@@ -80,7 +80,7 @@ def multiply(left: Any, right: Any) -> Any:
 
 
 def divide(left: Any, right: Any) -> Any:
-    """`left / right`; whole numbers are cut towards zero."""
+    """`left / right`; integer division truncates towards zero."""
     kind = type(left)
     if kind is type(right):
         if kind is float:

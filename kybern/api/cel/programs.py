@@ -14,7 +14,7 @@ from kybern.api.cel.running import CALL_LIMIT, REQUEST_LIMIT, Budget, Frame, Ste
 from kybern.api.cel.values import BudgetError, CompileError
 
 Result = TypeVar("Result")
-# As much as may be evaluated on the event loop: some milliseconds.
+# The cost limit for evaluating on the event loop, a few milliseconds' worth.
 QUICK = 20_000
 
 
@@ -26,7 +26,7 @@ class Program:
     def __init__(self, text: str, step: Step, cost: int, names: frozenset[str]) -> None:
         self._step = step
         self.text = text
-        # What an evaluation costs at most, by the sizes that values may have.
+        # The worst-case cost, given the declared sizes.
         self.cost = cost
         # The variables that it reads, of those that were declared.
         self.names = names
@@ -35,8 +35,8 @@ class Program:
         """The value of the expression.
 
         Args:
-            variables: Values of documents; a `Lazy` one is worked out when it is read.
-            budget: What it may cost, together with others that share the budget.
+            variables: JSON values; a `Lazy` one is computed on first use.
+            budget: The cost limit, which may be shared with other evaluations.
 
         Raises:
             EvaluationError: when the expression has no value.
@@ -48,7 +48,7 @@ class Program:
         try:
             return self._step(Frame(dict(variables), own))
         except RecursionError:
-            raise BudgetError("operation cancelled: values are nested too deep") from None
+            raise BudgetError("operation cancelled: values are nested too deeply") from None
         finally:
             shared.left -= limit - own.left
 
@@ -60,12 +60,12 @@ def compile_expression(
 
     Args:
         text: The expression.
-        variables: The variables that it may read, with what is known of them; None when nothing is known.
+        variables: The declaration of each variable; None for a dynamic one.
         result: The type that its value must have: `bool`, `string`; empty when any will do.
-        what: What the expression is called in the message when the type is another.
+        what: What to call the expression in an error about its result type.
 
     Raises:
-        CompileError: when it is none, reads what is not there, or has another type.
+        CompileError: for a syntax error, an undeclared name or a wrong type.
     """
     parsed = checking.parse(text)
     step = build(parsed.expression, variables)
@@ -77,10 +77,10 @@ def compile_expression(
 
 
 async def evaluated(call: Callable[[int], Result], limit: int = REQUEST_LIMIT) -> Result:
-    """What a function comes to that evaluates expressions, without holding up the event loop.
+    """Call a function that evaluates expressions, without blocking the event loop.
 
-    The function gets the most that its expressions may cost. Most are cheap, and are evaluated at once; when they turn
-    out not to be, the function is called again in a thread, with the whole limit. So it must change nothing.
+    The function receives a cost limit. It first runs inline with a small one. If that is not enough, it runs again in a
+    thread with the full limit, so it must have no side effects.
 
     Raises:
         BudgetError: when they cost more than the limit.

@@ -1,7 +1,6 @@
-"""What a compiled expression is made of: functions that take a `Frame` and give a value.
+"""The building blocks of a compiled expression: functions from a `Frame` to a value.
 
-Each step has a price, so that no expression runs for long: about 0.1 µs on the machines that the prices were made for,
-as in Kubernetes. An expression that costs more than its `Budget` is ended.
+Each step has a cost, in Kubernetes' units of about 0.1 µs. An expression is aborted when it exceeds its `Budget`.
 """
 
 from __future__ import annotations
@@ -13,13 +12,13 @@ from kybern.api.cel.functions import Overload, no_overload
 from kybern.api.cel.operators import BINARY
 from kybern.api.cel.values import NONE, BudgetError, EvaluationError, Optional, TypeName, UInt, equal, type_name
 
-# What one expression may cost, and all expressions that one request has evaluated.
+# The cost limits per expression and per request.
 CALL_LIMIT = 1_000_000
 REQUEST_LIMIT = 10_000_000
 
 
 class Budget:
-    """What evaluations may still cost. It is shared by those that belong together."""
+    """The remaining cost allowance, shared by related evaluations."""
 
     __slots__ = ("left",)
 
@@ -38,7 +37,7 @@ class Budget:
 
 
 class Frame:
-    """The variables that an expression sees, and what it may cost."""
+    """The variables and budget of an evaluation."""
 
     __slots__ = ("budget", "variables")
 
@@ -48,7 +47,7 @@ class Frame:
 
 
 class Failed:
-    """What was accumulated is an error so far; `all` and `exists` may still get over it."""
+    """The accumulator holds an error, which a later item of `all` or `exists` may override."""
 
     __slots__ = ("error",)
 
@@ -240,7 +239,7 @@ def conditional(test: Step, yes: Step, no: Step) -> Step:
 
 
 def size(value: Any) -> int:
-    """How large a value is to what goes through it: characters in tens, items one by one."""
+    """The cost of scanning a value: one unit per item or per ten characters."""
     if isinstance(value, str | bytes):
         return len(value) // 10
     return len(value) if isinstance(value, list | dict) else 0
@@ -292,7 +291,7 @@ def inverted(operand: Step) -> Step:
 
 
 def not_strictly_false(operand: Step) -> Step:
-    """Whether a value is anything but false; errors are."""
+    """Whether a value is anything other than false, errors included."""
 
     def run(frame: Frame) -> bool:
         try:
@@ -320,7 +319,7 @@ def alternative(optional: Step, other: Step, *, unwrap: bool) -> Step:
 # --- functions
 
 
-# What these cost grows with the product of the sizes.
+# The cost of these is the product of their arguments' sizes.
 _PRODUCTS = frozenset((
     "matches", "find", "findAll", "contains", "replace", "split", "distinct",
     "sets.contains", "sets.equivalent", "sets.intersects",
@@ -338,7 +337,7 @@ def _cost(name: str, values: Sequence[Any]) -> int:
 
 
 def call(name: str, overloads: Sequence[Overload], arguments: Sequence[Step]) -> Step:
-    """A function with its arguments; which of its forms is meant depends on the values."""
+    """A function call; the overload is chosen at run time."""
 
     def run(frame: Frame) -> Any:
         values = tuple(argument(frame) for argument in arguments)

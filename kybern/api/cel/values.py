@@ -16,7 +16,7 @@ from urllib.parse import SplitResult
 
 
 class CompileError(ValueError):
-    """A text is no expression, or one that cannot have a value; the message says where and why."""
+    """An expression does not compile; the message says where and why."""
 
 
 class EvaluationError(Exception):
@@ -159,7 +159,7 @@ def to_json(value: Any) -> Any:
     """A value as it stands in a document.
 
     Raises:
-        EvaluationError: when documents have no such value.
+        EvaluationError: when JSON cannot represent the value.
     """
     if value is None or isinstance(value, bool | str | float):
         return value

@@ -1,1 +1,1 @@
-"""Custom resources: what a CustomResourceDefinition says, and documents of the kinds that it defines."""
+"""CustomResourceDefinitions and the objects of the kinds that they define."""

@@ -1,4 +1,4 @@
-"""Whether a schema is one that the API server can serve objects by: Kubernetes' rules for structural schemas."""
+"""Checks a schema against Kubernetes' rules for structural schemas."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Schema = Mapping[str, Any]
 _UNSUPPORTED = ("id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref")
 _TYPES = frozenset({"array", "boolean", "integer", "number", "object", "string"})
 _PARTS = ("allOf", "anyOf", "oneOf")
-# What the parts of a combination may not say: it belongs to the schema around them.
+# Keywords that are not allowed inside allOf, anyOf, oneOf and not.
 _NOT_IN_PARTS = (
     "type", "description", "title", "default", "nullable", PRESERVES, EMBEDDED, INT_OR_STRING,
     "x-kubernetes-list-type", "x-kubernetes-list-map-keys", "x-kubernetes-map-type",
@@ -26,7 +26,7 @@ _MOST_DEPTH = 64
 
 
 def check(schema: Schema, path: str) -> Causes:
-    """What is wrong with the schema of a version, whose place in the definition is `path`."""
+    """Validate the schema of one version, located at `path` in the definition."""
     out: Causes = []
     if not schema.get("type"):
         out.append(required(f"{path}.type", "must not be empty at the root"))
@@ -52,7 +52,7 @@ def _metadata(schema: Schema, path: str, out: Causes) -> None:
 
 def _node(schema: Schema, path: str, depth: int, out: Causes) -> None:
     if depth > _MOST_DEPTH:
-        out.append(forbidden(path, f"schemas may be nested {_MOST_DEPTH} levels deep"))
+        out.append(forbidden(path, f"schemas may be nested at most {_MOST_DEPTH} levels deep"))
         return
     _keywords(schema, path, out)
     _extensions(schema, path, out)
@@ -160,7 +160,7 @@ def _keyed(schema: Schema, keys: list[str] | tuple[()], path: str, out: Causes) 
 
 
 def _part(around: Schema, part: Schema, path: str, out: Causes) -> None:
-    """A part of allOf, anyOf, oneOf or not: more rules for values, and nothing new of their structure."""
+    """A branch of allOf, anyOf, oneOf or not may constrain values, but may not add structure."""
     for key in _NOT_IN_PARTS:
         if part.get(key) and not (key == "type" and around.get(INT_OR_STRING)):
             out.append(forbidden(f"{path}.{key}", "must be empty to be structural"))

@@ -11,12 +11,12 @@ _TYPE_META = frozenset({"apiVersion", "kind", "metadata"})
 
 
 def complete(structural: Structural, document: dict[str, Any]) -> None:
-    """Drop nulls where none may be and set what is absent and has a default; in place, and the same when repeated."""
+    """Drop disallowed nulls and fill in defaults, in place. Idempotent."""
     _object(structural, document, whole=True)
 
 
 def complete_value(structural: Structural, value: Any) -> Any:
-    """A copy of a value with the defaults of what is in it."""
+    """A copy of a value with its nested defaults filled in."""
     copied = copy_json(value)
     _value(structural, copied)
     return copied

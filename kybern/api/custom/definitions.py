@@ -1,4 +1,4 @@
-"""CustomResourceDefinitions as documents: their defaults, their first status, and the rules that they must keep."""
+"""Defaults, initial status and validation of CustomResourceDefinitions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _MOST_SELECTABLE = 8
 
 
 def default(document: Document) -> None:
-    """Set what a definition leaves out."""
+    """Fill in a definition's defaults."""
     spec = document.setdefault("spec", {})
     named = spec.setdefault("names", {})
     kind = named.get("kind") or ""
@@ -51,7 +51,7 @@ def first_status(document: Mapping[str, Any]) -> Document:
 
 
 def carry_over(new: Document, old: Mapping[str, Any]) -> None:
-    """Remember the version that a changed definition stores objects in, beside those that older objects are in."""
+    """Add the current storage version to the versions that stored objects may have."""
     stored = storage_version(new.get("spec") or {})
     status = new.setdefault("status", {})
     known = list((old.get("status") or {}).get("storedVersions") or ())
@@ -83,16 +83,16 @@ def validate(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def validate_schemas(document: Document, old: Document | None, limit: int) -> Causes:
-    """Hold the schemas of a definition to their rules. A large one takes a fraction of a second.
+    """Validate the schemas of a definition. A large one takes a fraction of a second.
 
     Raises:
-        BudgetError: when it may cost too little to begin.
+        BudgetError: when the cost limit is too low to start.
     """
     versions, before = ((d or {}).get("spec", {}).get("versions") or [] for d in (document, old))
     if versions == before:
         return []
     if limit < len(msgspec.json.encode(versions)):
-        raise BudgetError("definitions are read aside")
+        raise BudgetError("definitions are validated in a thread")
     out: Causes = []
     for index, version in enumerate(versions):
         schema = (version.get("schema") or {}).get("openAPIV3Schema") or {}

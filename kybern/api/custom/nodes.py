@@ -1,6 +1,6 @@
 """Makes `Schema` nodes of custom resources, so that pruning, patches and server-side apply work as for built-in kinds.
 
-Values are not held to types there: validation does that, with messages of its own (`kybern.api.custom.values`).
+These nodes do not enforce types; `kybern.api.custom.values` does, with its own messages.
 """
 
 from __future__ import annotations

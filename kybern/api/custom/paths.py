@@ -22,7 +22,7 @@ _LONGEST = 1024
 
 
 class PathError(ValueError):
-    """A text is no path; the message says what is wrong."""
+    """A malformed path; the message says what is wrong."""
 
 
 class Path:

@@ -1,7 +1,7 @@
-"""What a CustomResourceDefinition makes: a `Resource` per version, as built-in kinds have, with a schema of its own.
+"""Turns a CustomResourceDefinition into one `Resource` per version, each with its own schema.
 
-Definitions may be large, and most of what is in them is texts. So a version keeps the definition's bytes, which the
-watch cache has anyway, and reads its schema when the first object of the kind is written.
+Definitions can be large, and are mostly descriptions. So a version only keeps the definition's bytes, which the watch
+cache holds anyway, and parses its schema when the first object is written.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Converter = Callable[[Mapping[str, Any], str, list[Document]], Awaitable[list[Do
 
 @dataclass(frozen=True, slots=True)
 class Made:
-    """What a definition makes: the kind as it is stored, and as clients see it in each version."""
+    """The resources of a definition: the storage version and each served version."""
 
     stored: Resource
     served: list[Resource]
@@ -46,9 +46,9 @@ def resources_of(raw: bytes, converter: Converter) -> Made:
     versions = [_Version(raw, spec, version, defined_by, ending=ending) for version in spec["versions"]]
     storage = next(v for v in versions if v.storage)
     stored = storage.resource()
-    # Objects that are older than a default get it when they are read; of a definition's first state there are none.
+    # Objects that predate a default get it on read. That cannot happen in a definition's first generation.
     plain = metadata.get("generation", 1) == 1 or b'"default":' not in raw
-    # Others are still in the version that was the stored one when they were written.
+    # Objects may also still be in an earlier storage version.
     plain = plain and len((document.get("status") or {}).get("storedVersions") or ()) <= 1
     how = spec.get("conversion") or {}
     served = [
@@ -68,7 +68,7 @@ class _Version:
         self, raw: bytes, spec: Mapping[str, Any], version: Mapping[str, Any], defined_by: str, *, ending: bool
     ) -> None:
         self._raw = raw
-        # Nothing is created while the definition goes.
+        # No objects can be created while the definition is being deleted.
         self._verbs = tuple(verb for verb in ALL_VERBS if not (ending and verb == "create"))
         self.name = str(version["name"])
         self.served, self.storage = bool(version.get("served")), bool(version.get("storage"))
@@ -158,7 +158,7 @@ class _Version:
 
 
 class _Conversion:
-    """As `kybern.api.kinds.kind.Conversion`, between a version and the one that is stored."""
+    """Converts between one served version and the storage version."""
 
     def __init__(
         self, version: _Version, storage: _Version, stored: Resource, how: Mapping[str, Any], converter: Converter
@@ -186,5 +186,5 @@ class _Conversion:
 
 
 async def _relabel(api_version: str, documents: list[Document]) -> list[Document]:
-    """Conversion without a webhook: versions differ in their name alone."""
+    """Conversion without a webhook: only apiVersion changes."""
     return [{**document, "apiVersion": api_version} for document in documents]

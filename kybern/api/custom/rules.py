@@ -12,7 +12,7 @@ from kybern.api.custom.values import paired
 from kybern.api.errors import Cause, CauseType
 from kybern.api.validation.field import show
 
-# What one rule may cost by the limits of its schema, and all of them together.
+# Limits on the estimated cost of one rule, and of all rules together.
 RULE_LIMIT = 10_000_000
 TOTAL_LIMIT = 100_000_000
 
@@ -39,7 +39,7 @@ class _Rule:
     message: str = ""
     message_program: cel.Program | None = None
     reason: str = ""
-    # Where below the value the complaint belongs, `.spec.field`.
+    # The relative path at which to report a failure, such as `.spec.field`.
     field_path: str = ""
     optional_old: bool = False
 
@@ -108,7 +108,7 @@ def _compile(declared: cel.Declared, rule: Mapping[str, Any]) -> _Rule:
 
 
 def evaluate(ruled: Ruled | None, new: Any, old: Any, budget: cel.Budget) -> list[Cause]:
-    """What the rules say of an object. `old` is what it was, None for a new one.
+    """Evaluate the rules for an object. `old` is its previous state, or None if it is new.
 
     Raises:
         BudgetError: when the rules cost more than the budget has.
@@ -138,7 +138,7 @@ def _walk(ruled: Ruled, new: Any, old: Any, path: str, budget: cel.Budget, out: 
 def _apply(ruled: Ruled, new: Any, old: Any, path: str, budget: cel.Budget, out: list[Cause]) -> None:
     value = ruled.declared.value(new)
     was = None if old is None else ruled.declared.value(old)
-    # What was wrong before and has not changed does not stand in the way of other changes.
+    # An unchanged value that was already invalid does not block other changes.
     unchanged = old is not None and new == old
     for rule in ruled.rules:
         if rule.program is None:
@@ -184,11 +184,11 @@ def _complaint(rule: _Rule, ruled: Ruled, path: str, detail: str) -> Cause:
     return Cause(where or "<nil>", shape[0].format(detail=detail, value=f'"{ruled.kind}"'), shape[1])
 
 
-# --- what rules may cost
+# --- cost limits
 
 
 def check_cost(ruled: Ruled | None, path: str) -> list[Cause]:
-    """What is wrong with the rules of a definition: those that do not compile, and those that may cost too much."""
+    """Report rules that do not compile or may cost too much."""
     if ruled is None:
         return []
     out: list[Cause] = []
@@ -208,9 +208,9 @@ def _factor(cost: float, limit: int) -> str:
 
 
 def _costs(ruled: Ruled, path: str, times: int | None, out: list[Cause]) -> float:
-    """Complains of single rules, and tells what all of them cost.
+    """Report errors in individual rules and return their total cost.
 
-    A value in a list is there `times` times; None when nothing but the size of a request says how often.
+    `times` is how often the value can occur; None if only the request size limits that.
     """
     total = 0.0
     often = times if times is not None else cel.REQUEST_SIZE // (ruled.declared.least_bytes + 1)

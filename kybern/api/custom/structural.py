@@ -1,7 +1,7 @@
 """The schema of a custom resource, in the form that the other modules read: the definition's own JSON, made smaller.
 
-Generated definitions repeat themselves: a pod template may stand in one of them twenty times. Texts are dropped and
-equal parts become one object, so that what is made of a part (`kybern.api.custom.nodes`) is made once.
+Generated definitions are repetitive: one may contain a pod template twenty times. Descriptions are dropped and equal
+parts are shared, so anything derived from a part (`kybern.api.custom.nodes`) is built once.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ RULES = "x-kubernetes-validations"
 
 
 def slim(schema: Mapping[str, Any]) -> Structural:
-    """A schema without its texts; equal parts are the same object. It must not be changed."""
+    """A schema without descriptions, with equal parts shared. Do not modify it."""
     result: Structural = _slim(schema, {})[0]
     return result
 

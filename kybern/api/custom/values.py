@@ -1,4 +1,4 @@
-"""Holds values to the schema of a custom resource, with the messages that Kubernetes gives."""
+"""Validates values against a custom resource's schema, with Kubernetes' messages."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _MOST = 100
 
 
 def validate(structural: Structural, document: Mapping[str, Any], old: Mapping[str, Any] | None = None) -> Causes:
-    """What is wrong with an object.
+    """The validation errors of an object.
 
     Values that are as in `old` pass (ratcheting): a stricter schema must not keep finalizers from being removed.
     """
@@ -29,7 +29,7 @@ def validate(structural: Structural, document: Mapping[str, Any], old: Mapping[s
 
 
 def validate_value(structural: Structural, value: Any, path: str) -> Causes:
-    """What is wrong with a value that stands under a path."""
+    """The validation errors of the value at `path`."""
     causes: Causes = []
     _value(structural, value, path, causes)
     return causes[:_MOST]
@@ -202,7 +202,7 @@ def _object(
 
 
 def _restricted(structural: Structural | None, value: Any, name: str, path: str, out: Causes) -> None:
-    """Definitions may restrict the names of objects, and nothing else of what all objects have."""
+    """Of the metadata, a definition may only restrict names."""
     if structural and name == "metadata" and isinstance(value, dict):
         for field in ("name", "generateName"):
             rules = (structural.get("properties") or {}).get(field)
@@ -231,7 +231,7 @@ def _list(structural: Structural, value: list[Any], path: str, out: Causes, old:
 
 
 def paired(keys: Sequence[str], new: list[Any], old: Any) -> Iterator[tuple[Any, Any]]:
-    """Items with what they were; only those of keyed lists can be told."""
+    """Pairs of new and old items. Only items of keyed lists can be matched up."""
     if not keys or not isinstance(old, list):
         return ((item, None) for item in new)
     before = {tuple(map(str, map(item.get, keys))): item for item in old if isinstance(item, dict)}

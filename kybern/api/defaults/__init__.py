@@ -1,8 +1,7 @@
-"""The values that fields have when nobody sets them, by kind; Kubernetes' own.
+"""Kubernetes' default values, by kind.
 
-Defaulting happens on every write, before validation, and is idempotent: what is set stays. The published definitions
-hold no defaults, so the functions are ours; a kind names its one in its definition (`kybern.api.kinds`). They expect
-documents whose types have been checked.
+Defaulting runs on every write, before validation, and is idempotent. The published schemas contain no defaults, so each
+kind names a function in its definition (`kybern.api.kinds`). These expect type-checked documents.
 """
 
 from __future__ import annotations

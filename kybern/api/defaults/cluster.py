@@ -14,7 +14,7 @@ def namespace(document: dict[str, Any]) -> None:
     if metadata.get("name"):
         metadata.setdefault("labels", {})[NAME_LABEL] = metadata["name"]
     spec = document.setdefault("spec", {})
-    # The finalizer is taken away when everything in the namespace is gone, and must stay away then.
+    # The finalizer is removed once the namespace is empty, and must not come back.
     if "deletionTimestamp" not in metadata:
         spec.setdefault("finalizers", ["kubernetes"])
     status = document.setdefault("status", {})
@@ -23,7 +23,7 @@ def namespace(document: dict[str, Any]) -> None:
 
 
 def node(document: dict[str, Any]) -> None:
-    """Defaults of a Node: all that it has can be used, unless it says otherwise."""
+    """Defaults of a Node: allocatable resources equal its capacity."""
     document.setdefault("spec", {})
     status = document.get("status")
     if status and "allocatable" not in status and status.get("capacity"):
@@ -31,7 +31,7 @@ def node(document: dict[str, Any]) -> None:
 
 
 def event(document: dict[str, Any]) -> None:
-    """Defaults of an Event: the fields that its readers print are there."""
+    """Defaults of an Event: the fields that clients expect when printing it."""
     document.setdefault("source", {})
     document.setdefault("reportingComponent", "")
     document.setdefault("reportingInstance", "")

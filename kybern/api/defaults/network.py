@@ -45,11 +45,11 @@ def _families(spec: dict[str, Any]) -> None:
         spec["clusterIPs"] = addresses
         spec["clusterIP"] = spec.get("clusterIP") or addresses[0]
     families = spec.get("ipFamilies") or []
-    # Of the addresses that it asks for; or else the cluster's first.
+    # The families of the requested addresses, or else the cluster's primary one.
     known = ["IPv6" if ":" in address else "IPv4" for address in addresses if address != "None"]
     spec["ipFamilies"] = [*families, *known[len(families) :]] or ["IPv4"]
     if not spec.get("ipFamilyPolicy"):
-        # Endpoints that somebody writes himself may be of any family.
+        # Manually managed endpoints may be of any family.
         free = spec.get("clusterIP") == "None" and not spec.get("selector")
         spec["ipFamilyPolicy"] = "RequireDualStack" if free else "SingleStack"
 
@@ -99,14 +99,14 @@ def _keep_addresses(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
         if not spec.get(key) and key in before:
             spec[key] = before[key]
     if spec.get("ipFamilyPolicy") == "SingleStack":
-        # Who wants one family from now on, and says nothing else, keeps the first.
+        # Switching to a single stack keeps the primary family.
         for key in ("clusterIPs", "ipFamilies"):
             if spec.get(key) == before.get(key) and spec.get(key):
                 spec[key] = spec[key][:1]
 
 
 def _drop_addresses(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
-    """A patch of the type alone brings the old addresses along."""
+    """A patch that only changes the type still carries the old addresses."""
     for key in ("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"):
         if spec.get(key) == before.get(key):
             spec.pop(key, None)

@@ -1,4 +1,4 @@
-"""Defaults of role bindings: the API groups that roles and subjects are of."""
+"""Defaults of role bindings: the API groups of roles and subjects."""
 
 from __future__ import annotations
 

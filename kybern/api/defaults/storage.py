@@ -21,7 +21,7 @@ def stored_claim(document: dict[str, Any]) -> None:
 
 
 def _annotated_class(document: dict[str, Any]) -> None:
-    """Older manifests name the class in an annotation; scheduler, binder and quotas read the field alone."""
+    """Older manifests name the class in an annotation, but scheduler, binder and quotas only read the field."""
     name = ((document.get("metadata") or {}).get("annotations") or {}).get(CLASS_ANNOTATION)
     if name:
         document["spec"].setdefault("storageClassName", name)

@@ -69,7 +69,7 @@ def daemon_set(document: dict[str, Any]) -> None:
 
 
 def replication_controller(document: dict[str, Any]) -> None:
-    """Defaults of a ReplicationController: it selects, and is labelled, as its pods are."""
+    """Defaults of a ReplicationController: selector and labels come from its pod template."""
     spec = document.setdefault("spec", {})
     spec.setdefault("replicas", 1)
     spec.setdefault("minReadySeconds", 0)
@@ -91,7 +91,7 @@ _NAME_LABELS = ("batch.kubernetes.io/job-name", "job-name")
 
 
 def job(document: dict[str, Any]) -> None:
-    """Defaults of a Job; one that selects its pods itself is told apart from all others by its uid."""
+    """Defaults of a Job. A generated selector uses the Job's uid."""
     spec = document.setdefault("spec", {})
     if "completions" not in spec and "parallelism" not in spec:
         spec["completions"] = 1

@@ -1,4 +1,4 @@
-"""The group `admissionregistration.k8s.io`: who else is asked about writes."""
+"""The group `admissionregistration.k8s.io`: admission webhooks and policies."""
 
 from __future__ import annotations
 

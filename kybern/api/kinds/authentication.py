@@ -1,4 +1,4 @@
-"""The group `authentication.k8s.io`: questions about who somebody is. They are answered and never stored."""
+"""The group `authentication.k8s.io`: identity reviews, which are answered but never stored."""
 
 from __future__ import annotations
 

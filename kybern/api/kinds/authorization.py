@@ -1,4 +1,4 @@
-"""The group `authorization.k8s.io`: questions about who may do what. They are answered and never stored."""
+"""The group `authorization.k8s.io`: access reviews, which are answered but never stored."""
 
 from __future__ import annotations
 

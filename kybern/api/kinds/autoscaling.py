@@ -1,4 +1,4 @@
-"""The group `autoscaling`: how many replicas a workload needs. Version 2 is stored, version 1 knows CPU alone."""
+"""The group `autoscaling`: HorizontalPodAutoscalers. Version 2 is stored; version 1 only supports CPU."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from kybern.api.kinds.kind import STATUS, Document, Kind, Resource
 from kybern.api.printers.base import AGE, NAME, NONE, UNKNOWN, UNSET, Cell, Column, number, table
 from kybern.api.validation import autoscaling as validation
 
-# What a version 1 object carries of version 2's metrics and behavior, so that nothing is lost on the way.
+# Annotations that preserve version 2's metrics and behavior in a version 1 object.
 _METRICS = "autoscaling.alpha.kubernetes.io/metrics"
 _BEHAVIOR = "autoscaling.alpha.kubernetes.io/behavior"
-# What it tells of the status besides, and nobody can write.
+# Read-only annotations with the rest of the status.
 _TOLD = {
     "autoscaling.alpha.kubernetes.io/conditions": "conditions",
     "autoscaling.alpha.kubernetes.io/current-metrics": "currentMetrics",
@@ -128,7 +128,7 @@ def _from_v1(document: Document) -> Document:
 
 
 def _read(text: str, kind: type[list[Document]] | type[Document]) -> Any:
-    """What an annotation holds; nothing when somebody wrote something else into it."""
+    """The decoded value of an annotation; empty if it is malformed."""
     try:
         value = msgspec.json.decode(text) if text else None
     except msgspec.DecodeError:

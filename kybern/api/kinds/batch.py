@@ -1,4 +1,4 @@
-"""The group `batch`: work that ends."""
+"""The group `batch`: Jobs and CronJobs."""
 
 from __future__ import annotations
 

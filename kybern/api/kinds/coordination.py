@@ -1,4 +1,4 @@
-"""The group `coordination.k8s.io`: who leads, and which nodes live."""
+"""The group `coordination.k8s.io`: Leases, for leader election and node heartbeats."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from kybern.api.validation import cluster, config, endpoints, network, pod_parts
 
 
 def _keep_finalizers(new: Document, old: Mapping[str, Any]) -> None:
-    """The finalizers of a namespace's spec are taken away through the subresource `finalize` alone."""
+    """The finalizers in a namespace's spec can only be removed through the `finalize` subresource."""
     _take_finalizers(new, old)
 
 

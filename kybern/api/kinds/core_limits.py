@@ -1,4 +1,4 @@
-"""The core group's limits: what a namespace may use, and what its pods use when they say nothing."""
+"""The core group's ResourceQuotas and LimitRanges."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ RESOURCE_QUOTAS = Resource(
 
 
 def _default_limits(document: Document) -> None:
-    """What containers get when they say nothing follows from what they may have at most and at least."""
+    """A container's default limits and requests fall back to the maximum and minimum."""
     for item in (document.get("spec") or {}).get("limits") or ():
         if item.get("type") != "Container":
             continue
@@ -81,7 +81,7 @@ def _limit_range(document: Mapping[str, Any], out: Causes) -> None:
         if not kind:
             out.append(required(f"{path}.type"))
         elif kind in seen:
-            out.append(invalid(f"{path}.type", kind, "may be stated once"))
+            out.append(invalid(f"{path}.type", kind, "may only be specified once"))
         elif "/" in kind:
             out += [invalid(f"{path}.type", kind, w) for w in names.qualified(kind)]
         seen.add(kind)
@@ -97,7 +97,7 @@ def _limit_range(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def _order(item: Mapping[str, Any], path: str, out: Causes) -> None:
-    """What is at most may not be less than what is at least, nor than the defaults in between."""
+    """The minimum, the defaults and the maximum must be in ascending order."""
     for at, low in enumerate(_AMOUNTS):
         for high in _AMOUNTS[at + 1 :]:
             for name, value in (item.get(low) or {}).items():

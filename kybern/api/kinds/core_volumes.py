@@ -21,7 +21,7 @@ LOCAL_FINALIZER = "kybern.io/local-directory"
 
 
 def _node_of(it: Mapping[str, Any]) -> str:
-    """The node whose directory a volume of the built-in provisioner is; nodes select theirs by it."""
+    """The node that holds a volume of the built-in provisioner. Nodes select their volumes by it."""
     if (it["metadata"].get("annotations") or {}).get(PROVISIONED_BY) != PROVISIONER:
         return ""
     required = (((it.get("spec") or {}).get("nodeAffinity") or {}).get("required") or {}).get("nodeSelectorTerms") or ()

@@ -1,4 +1,4 @@
-"""The group `discovery.k8s.io`: who answers behind a Service."""
+"""The group `discovery.k8s.io`: EndpointSlices."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The group `apiextensions.k8s.io`: definitions of further kinds. What they define is made in `kybern.api.custom`."""
+"""The group `apiextensions.k8s.io`: CustomResourceDefinitions. `kybern.api.custom` builds their kinds."""
 
 from __future__ import annotations
 

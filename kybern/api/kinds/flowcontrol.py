@@ -1,4 +1,4 @@
-"""The group `flowcontrol.apiserver.k8s.io`: who waits when many ask at once."""
+"""The group `flowcontrol.apiserver.k8s.io`: priority and fairness of requests."""
 
 from __future__ import annotations
 

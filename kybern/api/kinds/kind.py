@@ -1,8 +1,8 @@
-"""What a kind of object is, for everybody who handles objects without knowing their kind.
+"""Describes a kind of object to generic code.
 
-A `Resource` names a kind in one API version; its `definition` holds what is particular to the kind: defaults, rules,
-first status, columns. The machinery asks these and never compares kinds. Built-in kinds are entries in this package's
-modules, one module per API group; custom resources are made at run time. Look kinds up in a `Registry`.
+A `Resource` names a kind in one API version. Its `definition` holds the kind-specific behavior: defaults, validation,
+initial status and columns. Built-in kinds are entries in this package, one module per API group; custom resources are
+built at run time. Look kinds up in a `Registry`.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ ALL_VERBS = ("create", "delete", "deletecollection", "get", "list", "patch", "up
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A part of what is wanted that is changed through a subresource alone, by documents of the whole object."""
+    """A part of the spec that can only be changed through a subresource, which takes the whole object."""
 
-    # Gives the next state, so far a copy of the old one, what the client's document has of this part; in place.
+    # Copies this part from the client's document into the next state, in place.
     take: Callable[[Document, Mapping[str, Any]], None]
-    # The rules of such a change, in place of those for changes of the object.
+    # Replaces the kind's own `validate_change` for such an update.
     validate_change: ChangeRule
 
 
@@ -68,41 +68,41 @@ def _change_nothing(*_: Any) -> None:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Kind:
-    """What is particular to a kind. Documents are those of the version that is stored.
+    """The kind-specific behavior. Documents are in the storage version.
 
-    Rules get the document and the list that they add complaints to; rules of changes get the new and the old document.
+    A rule receives the document and a list to append errors to; an update rule also receives the old document.
     """
 
     # Sets the unset fields that have a default, in place; called on every write, so it is idempotent.
     default: Callable[[Document], None] = _change_nothing
-    # Rules for every object, for new ones alone, for changes, and for changes of the status.
+    # Rules for every write, for creates, for updates, and for status updates.
     validate: Rule = _change_nothing
     validate_new: Rule = _change_nothing
     validate_change: ChangeRule = _change_nothing
     validate_status: ChangeRule = _change_nothing
-    # Rules that may take long, for every state of an object: they get the new document, the old one if there is one,
-    # and the most that they may cost (`kybern.api.cel`).
+    # Potentially slow rules, run on every write. They receive the new document, the old one if any, and a cost limit
+    # (`kybern.api.cel`).
     costly_rules: Callable[[Document, Document | None, int], Causes] | None = None
-    # The status of a new object whose status is isolated, None for none. Without it the client's own is kept.
+    # Returns the initial status, if any, where the status is isolated. If unset, the client's status is kept.
     first_status: Callable[[Mapping[str, Any]], Document | None] | None = _empty
     # Whether annotations may be written along with the status, as clients of the older kinds do.
     status_annotations: bool = True
     # Completes a client's new document from the old one, in place, before it is defaulted.
     carry_over: Callable[[Document, Mapping[str, Any]], None] = _change_nothing
-    # What the beginning of its deletion changes in an object, in place.
+    # Updates an object in place when its deletion starts.
     begin_deletion: Callable[[Document], None] = _change_nothing
     # Whether a deleted object without finalizers still has something to wait for.
     held: Callable[[Mapping[str, Any]], bool] = lambda _: False
     # Whether an update (PUT) of a missing object creates it.
     create_on_update: bool = False
-    # What names of objects must be.
+    # Validates object names.
     name: Callable[[str], tuple[str, ...]] = names.subdomain
-    # How field selectors read a field whose value does not stand under its own path.
+    # Getters for selectable fields whose value is not at the field's own path.
     fields: Mapping[str, Callable[[Mapping[str, Any]], str]] = field(default_factory=dict)
     # Rewrites a field selector for the stored version, where that has other names for the fields.
     stored_fields: Callable[[str], str] = str
-    # Where the subresource `scale` finds wanted and actual replicas, and the text of the selector of what is scaled;
-    # without the last it is the label selector under `spec.selector`.
+    # The paths of desired replicas, actual replicas and selector string for the `scale` subresource. Without the third,
+    # the label selector at `spec.selector` is used.
     scale: tuple[str, str, str | None] = ("spec.replicas", "status.replicas", None)
     # The table's columns and cells; None for name and age.
     printer: Printer | None = None
@@ -112,7 +112,7 @@ PLAIN = Kind()
 
 
 class Conversion(Protocol):
-    """How documents of a version that is not stored come from the one that is, and go there."""
+    """Converts documents between a served version and the storage version."""
 
     @property
     def stored(self) -> Resource:
@@ -142,24 +142,24 @@ class Resource:
     categories: tuple[str, ...] = ()
     verbs: tuple[str, ...] = ALL_VERBS
     subresources: tuple[Subresource, ...] = ()
-    # Whether `status` is written through its subresource alone, and by that nothing else is.
+    # Whether `status` can only be written through its subresource, which in turn writes nothing else.
     status_isolated: bool = False
     # Whether metadata.generation counts changes of everything but metadata and status.
     has_generation: bool = False
-    # DELETE answers with the object for some kinds and with a Status for the rest (KUBERNETES_API point 7).
+    # Whether DELETE returns the object instead of a Status.
     delete_returns_object: bool = False
     # Fields beyond metadata.name and metadata.namespace that field selectors may name.
     selectable_fields: tuple[str, ...] = ()
-    # Seconds that a deleted object may take to end when neither request nor object says so; None: deleted at once.
+    # Whether deletion has a grace period.
     graceful: bool = False
     aliases: tuple[str, ...] = field(default=())
     # The CustomResourceDefinition that it comes from, as `uid/generation`; empty for built-in kinds.
     defined_by: str = ""
-    # Objects are made when they are asked for and stored nowhere.
+    # Whether objects are computed on request instead of stored.
     computed: bool = False
-    # What every client of a deprecated version is warned of.
+    # The warning for clients of a deprecated version.
     deprecation: str = field(default="", compare=False)
-    # What is particular to the kind. Two resources of the same names are equal, whatever they define.
+    # Not compared: resources with the same names are equal.
     definition: Kind = field(default=PLAIN, compare=False, repr=False)
     # Makes the schema of kinds that have no published definition.
     schema: Callable[[], Schema] | None = field(default=None, compare=False, repr=False)
@@ -214,9 +214,9 @@ class Registry:
         return self._by_kind.get((api_version, kind))
 
     def stored(self) -> Iterator[Resource]:
-        """The resources in the one version each in which their objects are stored.
+        """The storage version of each stored resource.
 
-        Questions (access reviews) are answered and stored nowhere; they can be created alone. Figures are computed.
+        This excludes reviews and metrics, which are never stored.
         """
         return (r for r in self if r.conversion is None and "list" in r.verbs and not r.computed)
 

@@ -1,4 +1,4 @@
-"""The group `metrics.k8s.io`: what nodes and pods use now. Objects are made when they are asked for, and not stored."""
+"""The group `metrics.k8s.io`: current resource usage of nodes and pods, computed on request."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ GROUP = "metrics.k8s.io"
 
 _USAGE: Document = {
     "type": "object",
-    "description": "What is used, by resource: cpu in cores, memory (the working set) in bytes.",
+    "description": "Usage by resource: cpu in cores, memory (the working set) in bytes.",
     "additionalProperties": {"type": "string"},
 }
 _MEASURED: Document = {
-    "timestamp": {"type": "string", "format": "date-time", "description": "When the use was read."},
-    "window": {"type": "string", "description": "Over which time before that the use of CPU is the mean."},
+    "timestamp": {"type": "string", "format": "date-time", "description": "When the usage was sampled."},
+    "window": {"type": "string", "description": "The interval over which CPU usage is averaged."},
 }
 _CONTAINERS: Document = {
     "type": "array",
-    "description": "What each running container uses.",
+    "description": "The usage of each running container.",
     "items": {"type": "object", "properties": {"name": {"type": "string"}, "usage": _USAGE}},
 }
 
 
 def _schema() -> Schema:
-    """Nothing of the kind is ever written, so nobody asks for more than what all objects have."""
+    """These objects are never written, so the common fields are enough."""
     text = Schema(SchemaType.STRING)
     about = {"apiVersion": text, "kind": text, "metadata": Schema(SchemaType.OBJECT, preserve_unknown=True)}
     return Schema(SchemaType.OBJECT, properties=about, preserve_unknown=True)

@@ -1,4 +1,4 @@
-"""The group `networking.k8s.io`: ways in from outside, and who may speak to whom."""
+"""The group `networking.k8s.io`: Ingresses, network policies and Service addresses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The group `policy`: how many pods may be missing at once."""
+"""The group `policy`: PodDisruptionBudgets."""
 
 from __future__ import annotations
 

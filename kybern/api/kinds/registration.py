@@ -1,4 +1,4 @@
-"""The group `apiregistration.k8s.io`: other API servers that want to answer under this one's address."""
+"""The group `apiregistration.k8s.io`: APIServices, which register extension API servers."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def _validate(document: Mapping[str, Any], out: Causes) -> None:
         if spec.get("insecureSkipTLSVerify") and spec.get("caBundle"):
             out.append(invalid("spec.insecureSkipTLSVerify", True, "may not be true if caBundle is present"))
     elif spec.get("caBundle") or spec.get("insecureSkipTLSVerify"):
-        out.append(invalid("spec.service", None, "caBundle and insecureSkipTLSVerify are for a service alone"))
+        out.append(invalid("spec.service", None, "caBundle and insecureSkipTLSVerify require a service"))
 
 
 def _first_status(document: Mapping[str, Any]) -> Document:
-    """What this server answers itself is available at once; other servers are asked first."""
+    """A local API is available immediately; an extension server is probed first."""
     return {} if (document.get("spec") or {}).get("service") else {"conditions": [dict(LOCAL)]}
 
 

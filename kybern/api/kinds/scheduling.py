@@ -1,4 +1,4 @@
-"""The groups `scheduling.k8s.io` and `node.k8s.io`: how important pods are, and by which runtime they run."""
+"""The groups `scheduling.k8s.io` and `node.k8s.io`: priority classes, pod groups and runtime classes."""
 
 from __future__ import annotations
 

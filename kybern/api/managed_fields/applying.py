@@ -1,4 +1,4 @@
-"""Server-side apply: a manager says what it wants, whole, and gets just that."""
+"""Server-side apply: merges a manager's full configuration into an object."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kybern.api.pruning import prune
 from kybern.api.schema import Schema
 from kybern.clock import rfc3339
 
-# Owner of what an object had before anybody's ownership was recorded.
+# Owns the fields that an object had before ownership was tracked.
 _BEFORE_FIRST_APPLY = "before-first-apply"
 
 
@@ -78,7 +78,7 @@ def apply(
     prune(schema, result)
     compared = compare(schema, live, result, ignored)
     if not fields and last is None and not compared.changed and not compared.removed:
-        # Nothing is said, so nobody comes to own anything.
+        # An empty configuration claims no fields.
         return result
     by_kubectl = manager == last_applied.MANAGER and not subresource
     inherited = last_applied.inherited(schema, live) if by_kubectl else {}

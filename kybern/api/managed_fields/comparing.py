@@ -24,14 +24,13 @@ UNOWNED: Mapping[str, frozenset[str]] = {
     ),
 }  # fmt: skip
 
-# Structs that are there in every object, even an empty one: a new object does not bring them, so nobody owns them as
-# such, only what is in them.
+# Structs that exist even in an empty object. Only their contents can be owned.
 _ALWAYS_THERE = frozenset({"metadata", "spec", "status", "strategy", "template", "containers"})
 
 
 @dataclass(slots=True)
 class Comparison:
-    """What differs between two documents: `changed` are new and changed fields; `removed` the tops of what is gone."""
+    """The difference between two documents: new or `changed` fields, and the roots of `removed` subtrees."""
 
     changed: Fields = field(default_factory=dict)
     removed: Fields = field(default_factory=dict)

@@ -33,7 +33,7 @@ def keys_of(schema: Schema, items: Sequence[Any]) -> list[ItemKey] | None:
 
 
 def strict_keys_of(schema: Schema, items: Sequence[Any]) -> list[ItemKey] | None:
-    """As `keys_of`, but items without a key are an error, and items of equal keys are not looked for.
+    """Like `keys_of`, but a missing key is an error and duplicates are not checked.
 
     Raises:
         MissingKeyError: when an item lacks a key; the text names the key.

@@ -13,7 +13,7 @@ from kybern.clock import rfc3339
 APPLY = "Apply"
 UPDATE = "Update"
 
-# So many managers may have updated an object; when there are more, the oldest are taken together.
+# The maximum number of update entries; beyond it, the oldest are merged.
 _MOST_UPDATERS = 10
 _ANCIENT = "ancient-changes"
 
@@ -21,7 +21,7 @@ Entry = dict[str, Any]
 
 
 class Manager(NamedTuple):
-    """Who owns fields, by what. Appliers are the same whatever API version they use."""
+    """Identifies an owner. For appliers, the API version is not part of the identity."""
 
     name: str
     operation: str
@@ -47,7 +47,7 @@ def manager_of(entry: Mapping[str, Any]) -> Manager:
 
 
 def current(live: Mapping[str, Any] | None, new: Mapping[str, Any], subresource: str) -> list[Entry]:
-    """The entries to go on from: those that a client sent, if they are in order, else those of the live object.
+    """The entries to start from: the client's if they are valid, otherwise the live object's.
 
     A client may set them, on the object itself; `[{}]` forgets all of them. Clients that know nothing of them, and
     leave them out or send an empty list, change nothing.
@@ -74,7 +74,7 @@ def _timeless(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def valid(entries: Any) -> bool:
-    """Whether a list of entries can be worked with."""
+    """Whether a list of entries is well-formed."""
     return isinstance(entries, list) and all(
         isinstance(e, dict)
         and e.get("operation") in (APPLY, UPDATE)

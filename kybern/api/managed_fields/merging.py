@@ -13,11 +13,11 @@ from kybern.api.schema import Schema, SchemaType
 
 
 class NotMergeableError(ValueError):
-    """The applied configuration names list items in a way that does not tell them apart; the text says where."""
+    """The applied configuration has ambiguous list items; the message says where."""
 
 
 def check(schema: Schema, applied: Mapping[str, Any], path: tuple[str, ...] = ()) -> None:
-    """Check that the items of keyed lists in an applied configuration have keys, each of its own.
+    """Check that every item of a keyed list has a unique key.
 
     Raises:
         NotMergeableError: when they do not.
@@ -74,7 +74,7 @@ def _merge_lists(schema: Schema, live: list[Any], applied: list[Any]) -> list[An
     bounds = _bounds({key: place for place, key in enumerate(live_keys)}, applied_keys)
     result: list[Any] = []
     for (key, item), bound in zip(wanted.items(), bounds, strict=True):
-        # Items of others stay in front of what they were in front of.
+        # Other managers' items keep their relative position.
         while left and left[0][0] < bound:
             result.append(copy_json(present[left.popleft()[1]]))
         result.append(merge(schema.items, present[key], item) if key in present else copy_json(item))
@@ -82,9 +82,9 @@ def _merge_lists(schema: Schema, live: list[Any], applied: list[Any]) -> list[An
 
 
 def _bounds(places: Mapping[ItemKey, int], applied: Sequence[ItemKey]) -> list[int]:
-    """Per applied item, the place in the live list that it stands at: its own, or that of the next one that has one.
+    """For each applied item, its position in the live list, or that of the next item that has one.
 
-    New items at the end stand behind everything.
+    New trailing items go last.
     """
     bound = len(places)
     result = []
@@ -95,7 +95,7 @@ def _bounds(places: Mapping[ItemKey, int], applied: Sequence[ItemKey]) -> list[i
 
 
 def remove(schema: Schema | None, value: Any, fields: Fields, owned: Fields) -> Any:
-    """Remove, in place, what a set names and no owner has: the value without it.
+    """Remove the fields in a set that no longer have an owner, in place, and return the value.
 
     Args:
         schema: Schema of the value.

@@ -29,7 +29,7 @@ def is_member(node: Fields) -> bool:
 
 
 def union(left: Fields, right: Fields) -> Fields:
-    """What is in either set."""
+    """The union of two sets."""
     result: Fields | None = None
     for key, node in right.items():
         present = left.get(key)
@@ -111,7 +111,7 @@ def without_subtrees(fields: Fields, roots: Fields) -> Fields:
 
 
 def intersection(left: Fields, right: Fields) -> Fields:
-    """What is in both sets."""
+    """The intersection of two sets."""
     result: Fields = {}
     for key, node in left.items():
         other = right.get(key)

@@ -11,7 +11,7 @@ from kybern.api.managed_fields.entries import UPDATE, Entry, Manager
 from kybern.api.schema import Schema
 from kybern.clock import rfc3339
 
-# Written through its subresource alone, so writes of the object itself own nothing of it.
+# Only written through its subresource, so a write to the object itself owns none of it.
 _STATUS = frozenset({"status"})
 _NONE: frozenset[str] = frozenset()
 

@@ -30,7 +30,7 @@ def apply_patch(schema: Schema, current: dict[str, Any], patch: Any, type: Patch
     try:
         return _apply(schema, current, patch, type)
     except RecursionError:
-        raise bad_request("the patch is nested too deep") from None
+        raise bad_request("the patch is nested too deeply") from None
 
 
 def _apply(schema: Schema, current: dict[str, Any], patch: Any, type: PatchType) -> dict[str, Any]:  # noqa: A002
@@ -41,8 +41,8 @@ def _apply(schema: Schema, current: dict[str, Any], patch: Any, type: PatchType)
     if type is PatchType.MERGE:
         return merge(copy_json(current), copy_json(patch))
     if type is PatchType.STRATEGIC:
-        # What kind the patch says it is of does not count, as in Kubernetes: clients name that of the object when they
-        # patch its scale.
+        # As in Kubernetes, the patch's own kind is ignored: some clients name the workload's kind when patching its
+        # scale.
         content = {key: value for key, value in patch.items() if key not in ("apiVersion", "kind")}
         return merge_strategically(schema, copy_json(current), copy_json(content))
     raise ValueError(f"{type} is not applied to a document")

@@ -16,7 +16,7 @@ _MOST_COPIED = 3 * 1024 * 1024
 
 
 def apply_operations(document: dict[str, Any], patch: Any) -> dict[str, Any]:
-    """The document after the operations; the given one is used up.
+    """The document after the operations; the input may be modified.
 
     Raises:
         StatusError: 400 when the patch is not a list of operations, 413 when it is too large, 422 when an operation
@@ -36,17 +36,17 @@ def apply_operations(document: dict[str, Any], patch: Any) -> dict[str, Any]:
                 if copied > _MOST_COPIED:
                     raise too_large(f"the copy operations of the patch add up to more than {_MOST_COPIED} bytes")
             result = jsonpatch.JsonPatch([operation]).apply(result, in_place=True)
-        # The library's own texts show whole documents, so ours take their place.
+        # The library's messages contain whole documents, so we replace them.
         except jsonpatch.JsonPatchTestFailed:
-            raise _refused(f"{where}: testing path {operation['path']} failed: it has another value") from None
+            raise _refused(f"{where}: testing path {operation['path']} failed: the value differs") from None
         except (jsonpatch.JsonPatchConflict, jsonpatch.JsonPointerException):
-            raise _refused(f"{where}: {operation['op']} {_paths(operation)}: no such place in the object") from None
+            raise _refused(f"{where}: {operation['op']} {_paths(operation)}: the path does not exist") from None
         except (jsonpatch.InvalidJsonPatch, KeyError, TypeError, AttributeError, ValueError):
             raise bad_request(
                 f"{where} is not valid: it must be an object with op, path and what the op needs"
             ) from None
     if not isinstance(result, dict):
-        raise _refused("the JSON patch leaves no object")
+        raise _refused("the result of the JSON patch is not an object")
     return result
 
 

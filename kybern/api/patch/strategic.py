@@ -23,12 +23,12 @@ _RETAIN_KEYS = "$retainKeys"
 _DELETE_FROM = "$deleteFromPrimitiveList/"
 _ORDER = "$setElementOrder/"
 
-# Values that list keys have when an item does not say.
+# Defaults for list keys that an item omits.
 KEY_DEFAULTS = {"protocol": "TCP"}
 
 
 def merge_strategically(schema: Schema | None, target: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]:
-    """Merge a patch into a document, in place where possible; both are used up.
+    """Merge a patch into a document. Both arguments may be modified.
 
     Raises:
         StatusError: 400 when a directive is not of its form, 422 when an item has no key to merge by.
@@ -175,7 +175,7 @@ class _ItemMerger:
             self._items[at] = merge_strategically(self._schema, self._items[at], item)
 
     def _find(self, item: dict[str, Any], plain: list[Any]) -> int | None:
-        """Where the item is that a patch item means.
+        """The position of the item that a patch item refers to.
 
         Ports are told apart by two fields, port and protocol, but clients merge by the port alone. So an item is met
         by its merge key as long as that says which one; only when the patch or the list holds several of that key do

@@ -1,4 +1,4 @@
-"""Who one is."""
+"""The table for `kubectl auth whoami`."""
 
 from __future__ import annotations
 

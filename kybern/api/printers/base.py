@@ -21,7 +21,7 @@ Cell = str | int
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column's head. Priority 0 is always shown, 1 with `-o wide`."""
+    """A column header. Priority 0 is always shown, 1 only with `-o wide`."""
 
     name: str
     type: str = "string"
@@ -45,12 +45,12 @@ AGE = Column("Age", description="Time since the object was created.")
 
 
 def wide(name: str, type_: str = "string") -> Column:
-    """A column that `-o wide` alone shows."""
+    """A column that is only shown with `-o wide`."""
     return Column(name, type_, priority=1)
 
 
 def number(name: str) -> Column:
-    """A column of whole numbers."""
+    """An integer column."""
     return Column(name, "integer")
 
 
@@ -78,7 +78,7 @@ def printer(kind: type[T], columns: tuple[Column, ...], cells: Callable[[T, date
 
 
 def table(columns: tuple[Column, ...], cells: Callable[[Mapping[str, Any], datetime], Sequence[Cell]]) -> Printer:
-    """A printer of documents as they are, for kinds that no code of ours has a view of; NAME and AGE are theirs."""
+    """A printer for raw documents, for kinds without a typed view. It fills in NAME and AGE itself."""
 
     def row(data: bytes, now: datetime) -> Row:
         document: dict[str, Any] = msgspec.json.decode(data)
@@ -151,5 +151,5 @@ def some(texts: Sequence[str], most: int = 3) -> str:
 
 
 def joined(texts: Iterable[str]) -> str:
-    """The texts with commas between, or `<none>`."""
+    """The strings joined by commas, or `<none>`."""
     return ",".join(texts) or NONE

@@ -1,4 +1,4 @@
-"""Pods: `kubectl get pods` shows in one word what goes on in all containers; that word is found here."""
+"""The pod table, including the one-word status that sums up all containers."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def summarize(pod: Pod) -> Summary:
     of_sidecars = Summary("")
     initializing = _init_containers(pod, sidecars, found, of_sidecars)
     if not initializing or _condition(pod, "Initialized"):
-        # Init containers are history by now: only sidecars go on counting.
+        # Init containers have finished by now; only sidecars still count.
         found.restarts, found.last_restart = of_sidecars.restarts, of_sidecars.last_restart
         _containers(pod, found)
     if pod.deleting and pod.status.reason == "NodeLost":
@@ -79,7 +79,7 @@ def _first_reason(status: PodStatus) -> str:
 
 
 def _init_containers(pod: Pod, sidecars: set[str], found: Summary, of_sidecars: Summary) -> bool:
-    """Whether one of them is not through yet; says in `found` which and why."""
+    """Whether any is still unfinished. Records which one and why in `found`."""
     for at, status in enumerate(pod.status.init_container_statuses):
         found.count(status)
         sidecar = status.name in sidecars

@@ -11,7 +11,7 @@ COLUMNS = (wide("Containers"), wide("Images"), wide("Selector"))
 
 
 def cells(template: Mapping[str, Any], chosen: Mapping[str, Any] | None) -> tuple[str, str, str]:
-    """What belongs into `COLUMNS`."""
+    """The cells for `COLUMNS`."""
     containers = (template.get("spec") or {}).get("containers") or ()
     names = joined(str(c.get("name", "")) for c in containers)
     return names, joined(str(c.get("image", "")) for c in containers), selector(chosen)

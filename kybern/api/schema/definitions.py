@@ -85,7 +85,7 @@ def resolve_name(name: str) -> str:
 
 
 def read(name: str) -> dict[str, Any]:
-    """A definition as it was published. The result is the caller's own.
+    """A fresh copy of a published definition.
 
     Raises:
         KeyError: when there is none of that name.

@@ -28,7 +28,7 @@ _SPECIAL: Mapping[str, Schema] = {
     _EXTENSIONS + "JSONSchemaPropsOrStringArray": Schema(SchemaType.ANY),
 }
 
-# A schema, or something that is none: `items: [...]`, `additionalProperties: true`.
+# These hold either a schema or something else: `items: [...]`, `additionalProperties: true`.
 _PERHAPS_SCHEMAS = frozenset({_EXTENSIONS + "JSONSchemaPropsOrArray", _EXTENSIONS + "JSONSchemaPropsOrBool"})
 
 _ZERO_SCALARS = frozenset({"string", "bytes", "bool", "int32", "int64"})
@@ -83,7 +83,7 @@ def _definition(name: str) -> Schema:
 
 
 def _fill(node: Schema, raw: Mapping[str, Any]) -> None:
-    """Set what a JSON Schema says of an object, in place."""
+    """Fill in a node from an object's JSON Schema."""
     node.required = frozenset(raw.get("required", ()))
     node.atomic = raw.get("x-kubernetes-map-type") == "atomic"
     if "additionalProperties" in raw:
@@ -96,7 +96,7 @@ def _fill(node: Schema, raw: Mapping[str, Any]) -> None:
 
 
 def _zero_scalars(definition: str) -> frozenset[str]:
-    """The scalars of a definition whose zero Kubernetes does not tell from their absence.
+    """The scalar fields of a definition whose zero value Kubernetes treats as absent.
 
     The definitions do not say it; the table of Protobuf fields does, by what it marks as optional or always written.
     """

@@ -1,4 +1,4 @@
-"""One node of a schema: what is known of a value at some place of a document."""
+"""A schema node, which describes the value at one place in a document."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class ListType(StrEnum):
 
 @dataclass(slots=True, eq=False, repr=False)
 class Schema:
-    """What is known of a value. Nodes are shared between kinds and must not be changed once they are loaded.
+    """Describes a value. Nodes are shared between kinds and must not be modified once loaded.
 
     An object has either `properties` (a struct) or `additional` (a map); with `preserve_unknown` it may hold anything.
     Nodes compare by identity; two places of the same definition may have nodes of their own that share `properties`.
@@ -66,7 +66,7 @@ class Schema:
     description: str = ""
     # Name of the definition that the node stands for; empty for anonymous nodes.
     definition: str = ""
-    # What kybern.api.schema.strict has made of the node; None before that.
+    # The cached type from kybern.api.schema.strict; None until it is built.
     strict: Any = None
 
     def __repr__(self) -> str:

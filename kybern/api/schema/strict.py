@@ -1,4 +1,4 @@
-"""The fast answer to "is this document in order?": a schema as msgspec types.
+"""A fast check of whether a document is already normalized, using msgspec types built from its schema.
 
 Most documents have no unknown field, no null, no wrong type, and their quantities and times are already in canonical
 form. msgspec finds that out in C. Only documents that fail here are walked in Python, which repairs them and names
@@ -41,12 +41,11 @@ _QUANTITY_TYPE = Annotated[str, msgspec.Meta(pattern=_QUANTITY)]
 
 
 class _True:
-    """The type of switches that are not stored when they are off; msgspec has no literal for True."""
+    """The type of booleans that are omitted when false; msgspec has no literal for True."""
 
 
 _TRUE = _True()
-# Types of the values that a field has when its zero is not stored. A number below zero is refused here and looked at
-# closer, for want of a type for "not zero".
+# Types for fields whose zero value is omitted. There is no "non-zero" type, so negative numbers take the slow path.
 _NOT_ZERO: Mapping[tuple[SchemaType, str], Any] = {
     (SchemaType.STRING, ""): Annotated[str, msgspec.Meta(min_length=1)],
     (SchemaType.STRING, "byte"): Annotated[bytes, msgspec.Meta(min_length=1)],
@@ -65,7 +64,7 @@ class _NoTypeError(Exception):
 
 
 def conforms(schema: Schema, document: Any) -> bool:
-    """Whether a document surely needs no repair and breaks no rule of the schema. False means: look closer."""
+    """Whether a document is certainly valid and normalized. False means that the full walk has to decide."""
     expected = schema.strict or strict_type(schema)
     if expected is _NO_TYPE:
         return False

@@ -24,7 +24,7 @@ class DeploymentStrategy(View):
 
 
 class DeploymentSpec(View):
-    """What a Deployment wants. `template` stays JSON: it is compared and copied whole."""
+    """The desired state of a Deployment. `template` stays JSON because it is compared and copied whole."""
 
     replicas: int = 1
     selector: dict[str, Any] | None = None
@@ -37,7 +37,7 @@ class DeploymentSpec(View):
 
 
 class DeploymentStatus(View):
-    """What a Deployment has."""
+    """The observed state of a Deployment."""
 
     observed_generation: int = 0
     replicas: int = 0
@@ -57,7 +57,7 @@ class Deployment(Object):
 
 
 class ReplicaSetSpec(View):
-    """What a ReplicaSet wants."""
+    """The desired state of a ReplicaSet."""
 
     replicas: int = 1
     selector: dict[str, Any] | None = None
@@ -66,7 +66,7 @@ class ReplicaSetSpec(View):
 
 
 class ReplicaSetStatus(View):
-    """What a ReplicaSet has."""
+    """The observed state of a ReplicaSet."""
 
     observed_generation: int = 0
     replicas: int = 0

@@ -8,7 +8,7 @@ from kybern.api.types.base import Condition, Object, View
 
 
 class CertificateRequestSpec(View):
-    """Who asks for which certificate. `request`: a PEM request in base64."""
+    """The requester and the requested certificate. `request` is a base64-encoded PEM request."""
 
     request: str = ""
     signer_name: str = ""
@@ -34,5 +34,5 @@ class CertificateRequest(Object):
     status: CertificateRequestStatus = msgspec.field(default_factory=CertificateRequestStatus)
 
     def has(self, condition: str) -> bool:
-        """Whether a condition of that type is there."""
+        """Whether a condition of that type is present."""
         return any(c.type == condition for c in self.status.conditions)

@@ -10,7 +10,7 @@ from kybern.api.types.base import Condition, Object, View
 
 
 class Taint(View):
-    """What keeps pods that do not tolerate it off a node."""
+    """Keeps pods off a node unless they tolerate it."""
 
     key: str
     value: str = ""
@@ -19,12 +19,12 @@ class Taint(View):
     time_added: datetime | None = None
 
 
-# On a node whose machine the cloud has not told about yet: it takes no pods.
+# Keeps pods off a node until the cloud provider has initialized it.
 CLOUD_UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
 
 
 class NodeSpec(View):
-    """What a node is meant to be."""
+    """The desired state of a node."""
 
     pod_cidr: str = msgspec.field(default="", name="podCIDR")
     pod_cidrs: tuple[str, ...] = msgspec.field(default=(), name="podCIDRs")
@@ -61,7 +61,7 @@ class ContainerImage(View):
 
 
 class NodeStatus(View):
-    """What a node has. Quantities stay text; kybern.api.quantity reads them."""
+    """The observed state of a node. Quantities stay strings; kybern.api.quantity parses them."""
 
     capacity: dict[str, str] = {}
     allocatable: dict[str, str] = {}
@@ -69,7 +69,7 @@ class NodeStatus(View):
     addresses: tuple[NodeAddress, ...] = ()
     images: tuple[ContainerImage, ...] = ()
     daemon_endpoints: DaemonEndpoints = msgspec.field(default_factory=DaemonEndpoints)
-    # What its agent can do that older ones cannot.
+    # Features of the node's agent that older agents lack.
     declared_features: tuple[str, ...] = ()
 
 
@@ -81,12 +81,12 @@ class Node(Object):
 
     @property
     def internal_ip(self) -> str:
-        """The address that other hosts of the cluster reach it by; empty when it has not said so yet."""
+        """The address at which other hosts reach the node; empty until it is reported."""
         return next((a.address for a in self.status.addresses if a.type == "InternalIP"), "")
 
     @property
     def ready(self) -> bool:
-        """Whether its agent says, and said lately enough, that it can run pods."""
+        """Whether its agent has recently reported that it can run pods."""
         return any(c.type == "Ready" and c.true for c in self.status.conditions)
 
 

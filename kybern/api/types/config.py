@@ -14,7 +14,7 @@ class ConfigMap(Object):
 
 
 class Secret(Object):
-    """What only its readers may see; values are base64. Never logged: its representation leaves them out."""
+    """Confidential data, base64-encoded. The repr omits the values, so they are never logged."""
 
     type: str = ""
     data: dict[str, str] = {}

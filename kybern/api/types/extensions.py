@@ -8,7 +8,7 @@ from kybern.api.types.base import Condition, Object, View
 
 
 class Names(View):
-    """What a kind is called."""
+    """The names of a custom kind."""
 
     plural: str = ""
     singular: str = ""
@@ -19,7 +19,7 @@ class Names(View):
 
 
 class Version(View):
-    """A version of a kind; its schema is no part of the view."""
+    """A version of a kind, without its schema."""
 
     name: str
     served: bool = False
@@ -27,7 +27,7 @@ class Version(View):
 
 
 class DefinitionSpec(View):
-    """What is defined."""
+    """The group, scope, names and versions of a custom kind."""
 
     group: str = ""
     scope: str = ""
@@ -36,7 +36,7 @@ class DefinitionSpec(View):
 
 
 class DefinitionStatus(View):
-    """What has become of it."""
+    """The conditions and accepted names of a definition."""
 
     conditions: tuple[Condition, ...] = ()
     accepted_names: Names = msgspec.field(default_factory=Names)
@@ -61,7 +61,7 @@ class ServiceReference(View):
 
 
 class APIServiceSpec(View):
-    """Who answers for a group-version: this server, unless a Service is named."""
+    """A group-version, served locally unless a Service is named."""
 
     group: str = ""
     version: str = ""

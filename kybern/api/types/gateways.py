@@ -190,7 +190,7 @@ class Gateway(Reported):
 
 
 class GatewayClassSpec(View):
-    """Who serves the class."""
+    """The controller that implements the class."""
 
     controller_name: str = ""
 

@@ -23,13 +23,13 @@ class ServiceBackend(View):
 
 
 class IngressBackend(View):
-    """Who answers; `service` is absent when it is something else."""
+    """The target of requests; `service` is absent for a resource backend."""
 
     service: ServiceBackend | None = None
 
 
 class IngressPath(View):
-    """Requests to a path, as a whole or as the beginning."""
+    """An exact path or a path prefix, and its backend."""
 
     backend: IngressBackend
     path: str = "/"
@@ -57,7 +57,7 @@ class IngressTls(View):
 
 
 class IngressSpec(View):
-    """What of HTTP leads to which Services."""
+    """Rules that route HTTP requests to Services."""
 
     ingress_class_name: str | None = None
     default_backend: IngressBackend | None = None
@@ -79,7 +79,7 @@ class Ingress(Object):
 
 
 class IngressClassSpec(View):
-    """Who serves the class."""
+    """The controller that implements the class."""
 
     controller: str = ""
 
@@ -96,7 +96,7 @@ OWN_CONTROLLER = "kybern.io/ingress"
 SERVING = "kybern.io/ingress"
 # Labels with the ports of a node's proxy, by protocol.
 PORT_LABELS = {"HTTP": "kybern.io/ingress-http-port", "HTTPS": "kybern.io/ingress-https-port"}
-# How a class says that it stands for Ingresses that name none.
+# Marks the default class for Ingresses that name none.
 DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
 _OLD_NAME = "kubernetes.io/ingress.class"
 

@@ -47,7 +47,7 @@ class ServiceSpec(View):
     load_balancer_source_ranges: tuple[str, ...] = ()
     session_affinity: str = "None"
     session_affinity_config: SessionAffinityConfig | None = None
-    # Whose load balancer it is; the cluster's own when absent.
+    # The load balancer implementation; the built-in one when absent.
     load_balancer_class: str | None = None
     # The address that is asked for.
     load_balancer_ip: str = msgspec.field(default="", name="loadBalancerIP")
@@ -59,11 +59,11 @@ class ServiceSpec(View):
 
     @property
     def headless(self) -> bool:
-        """Whether it has no address of its own on purpose."""
+        """Whether the Service is headless."""
         return self.cluster_ip == "None"
 
 
-# A word in `Node.status.declaredFeatures`: the node leads no port to a Service that PortStatus has an error for.
+# An entry in `Node.status.declaredFeatures`: the node does not route ports whose PortStatus has an error.
 PORT_ERRORS = "LoadBalancerPortErrors"
 # Type of the condition of Services with such ports.
 PORTS_ERROR = "LoadBalancerPortsError"
@@ -98,7 +98,7 @@ class LoadBalancerStatus(View):
 
 
 class ServiceStatus(View):
-    """What a Service has."""
+    """The observed state of a Service."""
 
     load_balancer: LoadBalancerStatus = msgspec.field(default_factory=LoadBalancerStatus)
     conditions: tuple[Condition, ...] = ()

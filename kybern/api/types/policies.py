@@ -33,14 +33,14 @@ class PolicyPeer(View):
 
 
 class IngressRule(View):
-    """Who may come in by which ports; an empty list stands for all."""
+    """Allowed sources and ports; an empty list allows all."""
 
     ports: tuple[PolicyPort, ...] = ()
     peers: tuple[PolicyPeer, ...] = msgspec.field(default=(), name="from")
 
 
 class EgressRule(View):
-    """Where pods may go to, and to which ports there; an empty list stands for all."""
+    """Allowed destinations and ports; an empty list allows all."""
 
     ports: tuple[PolicyPort, ...] = ()
     peers: tuple[PolicyPeer, ...] = msgspec.field(default=(), name="to")

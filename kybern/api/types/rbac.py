@@ -10,7 +10,7 @@ from kybern.api.types.base import Object, View
 
 
 class PolicyRule(View):
-    """What a role allows: verbs on resources, or on paths that are no resources. `*` stands for all."""
+    """Allows verbs on resources or on non-resource URLs. `*` matches everything."""
 
     verbs: tuple[str, ...] = ()
     api_groups: tuple[str, ...] = ()
@@ -46,7 +46,7 @@ class RoleRef(View):
 
 
 class BindingSubject(View):
-    """Who gets it. `kind`: `User`, `Group` or `ServiceAccount`."""
+    """The subject of a binding: a `User`, `Group` or `ServiceAccount`."""
 
     kind: str = ""
     name: str = ""

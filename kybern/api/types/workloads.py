@@ -12,7 +12,7 @@ from kybern.api.types.base import Condition, Object, View
 
 
 class ControllerRevision(Object):
-    """A template as it was once; `revision` counts them."""
+    """A numbered snapshot of a template."""
 
     data: dict[str, Any] = {}
     revision: int = 0
@@ -39,14 +39,14 @@ class Ordinals(View):
 
 
 class ClaimRetention(View):
-    """`Retain` or `Delete`: what becomes of the claims with the set, and with single pods."""
+    """Whether to `Retain` or `Delete` claims when the set is deleted or scaled down."""
 
     when_deleted: str = "Retain"
     when_scaled: str = "Retain"
 
 
 class StatefulSetSpec(View):
-    """What a StatefulSet wants. Templates stay JSON."""
+    """The desired state of a StatefulSet. Templates stay JSON."""
 
     replicas: int = 1
     selector: dict[str, Any] | None = None
@@ -62,7 +62,7 @@ class StatefulSetSpec(View):
 
 
 class StatefulSetStatus(View):
-    """What a StatefulSet has."""
+    """The observed state of a StatefulSet."""
 
     observed_generation: int = 0
     replicas: int = 0
@@ -90,7 +90,7 @@ class DaemonStrategy(View):
 
 
 class DaemonSetSpec(View):
-    """What a DaemonSet wants."""
+    """The desired state of a DaemonSet."""
 
     selector: dict[str, Any] | None = None
     template: dict[str, Any] = {}
@@ -100,7 +100,7 @@ class DaemonSetSpec(View):
 
 
 class DaemonSetStatus(View):
-    """What a DaemonSet has."""
+    """The observed state of a DaemonSet."""
 
     observed_generation: int = 0
     desired_number_scheduled: int = 0
@@ -121,7 +121,7 @@ class DaemonSet(Object):
 
 
 class JobSpec(View):
-    """What a Job wants. Policies stay JSON."""
+    """The desired state of a Job. Policies stay JSON."""
 
     parallelism: int = 1
     completions: int | None = None
@@ -141,7 +141,7 @@ class JobSpec(View):
 
 
 class Uncounted(View):
-    """Uids of pods that ended, whose finalizer may still be there, and that the counts do not hold yet."""
+    """Uids of finished pods that are not counted yet and may still have their finalizer."""
 
     succeeded: tuple[str, ...] = ()
     failed: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""The rules that objects must keep, kind by kind, with Kubernetes' wording where it is known.
+"""Validation rules by kind, with Kubernetes' wording where it is known.
 
 Validation comes after decoding, pruning and defaulting: types are right, unknown fields are gone, defaults are set.
 A kind names its rules in its definition (`kybern.api.kinds`).
@@ -20,7 +20,7 @@ __all__ = ["validate", "validate_status"]
 def validate(
     resource: Resource, new: dict[str, Any], old: dict[str, Any] | None, part: Part | None = None
 ) -> list[Cause]:
-    """What is wrong with a new object (`old` is None), or with a change of one; empty when nothing is.
+    """The validation errors of a new object (`old` is None) or of an update.
 
     The object must be decoded, pruned, checked and defaulted. `part` is what was changed through a subresource.
     """
@@ -39,7 +39,7 @@ def validate(
 
 
 def validate_status(resource: Resource, new: dict[str, Any], old: dict[str, Any]) -> list[Cause]:
-    """What is wrong with a change of an object's status."""
+    """The validation errors of a status update."""
     out: Causes = []
     metadata.validate_update(new.get("metadata") or {}, old.get("metadata") or {}, out)
     resource.definition.validate_status(new, old, out)

@@ -24,7 +24,7 @@ _MUTATIONS = {"ApplyConfiguration": "applyConfiguration", "JSONPatch": "jsonPatc
 
 
 def webhooks(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about the webhooks of a configuration."""
+    """Validate the webhooks of a configuration."""
     seen: set[str] = set()
     for index, webhook in enumerate(document.get("webhooks") or ()):
         path, name = f"webhooks[{index}]", webhook.get("name") or ""
@@ -59,7 +59,7 @@ def _webhook(webhook: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def validate_client(client: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about how a webhook is reached: by URL or by Service."""
+    """Validate how a webhook is reached: by URL or by Service."""
     url, service = client.get("url"), client.get("service")
     if (url is None) == (service is None):
         out.append(required(path, "exactly one of url or service is required"))
@@ -108,7 +108,7 @@ def _conditions(conditions: Any, path: str, out: Causes) -> None:
 
 
 def policy(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about an admission policy."""
+    """Validate an admission policy."""
     spec = document.get("spec") or {}
     one_of("spec.failurePolicy", spec.get("failurePolicy"), _FAILURE, out)
     match = spec.get("matchConstraints")
@@ -167,7 +167,7 @@ def _match(match: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def binding(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about the binding of an admission policy."""
+    """Validate the binding of an admission policy."""
     spec = document.get("spec") or {}
     if not spec.get("policyName"):
         out.append(required("spec.policyName"))

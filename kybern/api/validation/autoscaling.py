@@ -38,7 +38,7 @@ def autoscaler(document: Mapping[str, Any], out: Causes) -> None:
     for index, metric in enumerate(metrics):
         _metric(metric, f"spec.metrics[{index}]", out)
     if least == 0 and not any(m.get("type") in _WITHOUT_PODS for m in metrics):
-        # Where there are no pods, their use says nothing about how many are needed.
+        # Per-pod metrics cannot scale a workload up from zero.
         detail = "must specify at least one Object or External metric to support scaling to zero replicas"
         out.append(forbidden("spec.metrics", detail))
     for direction in ("scaleUp", "scaleDown"):

@@ -33,12 +33,12 @@ _COUNTS = (
 )  # fmt: skip
 # A CronJob's Jobs are named after it, with eleven characters more.
 _CRON_NAME = 52
-# So many pods of an indexed Job at once when it may have more than 100,000 indexes.
+# The maximum parallelism of an indexed Job with more than 100,000 indexes.
 _MOST_INDEXED = 100_000
 
 
 def job(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Job."""
+    """Validate a Job."""
     spec = document.get("spec") or {}
     _job_spec(spec, "spec", out)
     if spec.get("selector") is None and spec.get("manualSelector"):
@@ -130,7 +130,7 @@ _SCHEDULING = ("nodeSelector", "tolerations", "schedulingGates", "affinity")
 
 
 def job_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a change of what a Job's pods were made from; where they run may change while it is suspended."""
+    """Reject changes to a Job's pod template, except for scheduling constraints while it is suspended."""
     now, then = new.get("spec") or {}, old.get("spec") or {}
     for field in _FIXED:
         before, after = then.get(field), now.get(field)
@@ -151,7 +151,7 @@ def _but_scheduling(template: Mapping[str, Any] | None) -> Any:
 
 
 def job_status(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Job's status."""
+    """Validate a Job's status."""
     status, before = new.get("status") or {}, old.get("status") or {}
     for field in ("active", "succeeded", "failed", "ready", "terminating"):
         non_negative(f"status.{field}", status.get(field), out)
@@ -163,7 +163,7 @@ def job_status(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> N
 
 
 def cron_job(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a CronJob."""
+    """Validate a CronJob."""
     spec, name = document.get("spec") or {}, (document.get("metadata") or {}).get("name") or ""
     if len(name) > _CRON_NAME:
         out.append(too_long("metadata.name", _CRON_NAME))

@@ -24,7 +24,7 @@ _SHORTEST = 600
 
 
 def request(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a CertificateSigningRequest."""
+    """Validate a CertificateSigningRequest."""
     spec = document.get("spec") or {}
     signer(spec.get("signerName") or "", "spec.signerName", out)
     try:
@@ -50,7 +50,7 @@ def parsed(spec: Mapping[str, Any]) -> x509.CertificateSigningRequest:
     """The request itself, whose signature shows that its author has the key.
 
     Raises:
-        ValueError: when it is none.
+        ValueError: when it is malformed.
     """
     try:
         found = x509.load_pem_x509_csr(base64.b64decode(spec.get("request") or ""))
@@ -63,7 +63,7 @@ def parsed(spec: Mapping[str, Any]) -> x509.CertificateSigningRequest:
 
 
 def signer(name: str, path: str, out: Causes) -> None:
-    """Complain about the name of a signer."""
+    """Validate the name of a signer."""
     domain, slash, rest = name.partition("/")
     if not name:
         out.append(required(path))
@@ -79,13 +79,13 @@ def signer(name: str, path: str, out: Causes) -> None:
 
 
 def request_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about another request in the place of the first."""
+    """Reject changes to the request."""
     if new.get("spec") != old.get("spec"):
         out.append(forbidden("spec", "updates to certificatesigningrequest spec are forbidden"))
 
 
 def request_status(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about decisions that contradict each other or are taken back, and about another certificate."""
+    """Reject contradictory or withdrawn decisions, and changes to the certificate."""
     status, before = new.get("status") or {}, old.get("status") or {}
     types = [c.get("type") for c in status.get("conditions") or ()]
     known = [c.get("type") for c in before.get("conditions") or ()]

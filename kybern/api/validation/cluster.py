@@ -11,7 +11,7 @@ from kybern.api.validation.scheduling import validate_taints
 
 
 def namespace(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Namespace."""
+    """Validate a Namespace."""
     for index, name in enumerate((document.get("spec") or {}).get("finalizers") or ()):
         path = f"spec.finalizers[{index}]"
         out += [invalid(path, name, w) for w in names.qualified(name)]
@@ -20,7 +20,7 @@ def namespace(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def node(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Node."""
+    """Validate a Node."""
     spec = document.get("spec") or {}
     validate_taints(spec.get("taints") or (), "spec.taints", out)
     ranges = spec.get("podCIDRs") or ()
@@ -33,7 +33,7 @@ def node(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def node_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about changes of what is set once in a node's life."""
+    """Reject changes to a node's write-once fields."""
     spec, before = new.get("spec") or {}, old.get("spec") or {}
     for field in ("podCIDR", "podCIDRs", "providerID"):
         if before.get(field) and spec.get(field) != before[field]:
@@ -42,7 +42,7 @@ def node_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> 
 
 
 def lease(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Lease."""
+    """Validate a Lease."""
     spec = document.get("spec") or {}
     seconds = spec.get("leaseDurationSeconds")
     if seconds is not None and seconds <= 0:
@@ -51,7 +51,7 @@ def lease(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def event(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about an Event: it lies in the namespace of what it is about, or in `default`."""
+    """Validate an Event, which must be in the namespace of its subject, or in `default`."""
     namespace_of_event = (document.get("metadata") or {}).get("namespace") or ""
     about = (document.get("involvedObject") or {}).get("namespace") or ""
     path = "involvedObject.namespace"
@@ -64,7 +64,7 @@ def event(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def binding(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Binding, the body that puts a pod onto a node."""
+    """Validate a Binding, the body that puts a pod onto a node."""
     target = document.get("target") or {}
     if target.get("kind") not in (None, "", "Node"):
         detail = 'must be empty or "Node"'

@@ -17,7 +17,7 @@ _FROZEN = "field is immutable when `immutable` is set"
 
 
 def config_map(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a ConfigMap."""
+    """Validate a ConfigMap."""
     text, binary = document.get("data") or {}, document.get("binaryData") or {}
     size = 0
     for field, values in (("data", text), ("binaryData", binary)):
@@ -32,7 +32,7 @@ def config_map(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def config_map_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a change of what was made immutable."""
+    """Reject changes to immutable data."""
     _immutable(new, old, ("data", "binaryData"), out)
 
 
@@ -60,7 +60,7 @@ _ACCOUNT_NAME = "kubernetes.io/service-account.name"
 
 
 def secret(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Secret."""
+    """Validate a Secret."""
     data = document.get("data") or {}
     size = 0
     for key, value in data.items():
@@ -95,7 +95,7 @@ def _is_json(encoded: str) -> bool:
 
 
 def secret_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a changed type, and about a change of what was made immutable."""
+    """Reject changes to the type and to immutable data."""
     if new.get("type") != old.get("type"):
         out.append(invalid("type", new.get("type"), IMMUTABLE))
     _immutable(new, old, ("data",), out)

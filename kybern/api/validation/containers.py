@@ -42,7 +42,7 @@ _FIELDS = frozenset(
 
 
 def validate_all(spec: Mapping[str, Any], path: str, volumes: frozenset[str], out: Causes) -> None:
-    """Complain about the containers of a pod spec."""
+    """Validate the containers of a pod spec."""
     seen: set[str] = set()
     host_ports: set[tuple[str, str, int]] = set()
     regular = spec.get("containers") or ()
@@ -88,7 +88,7 @@ def _init_rules(container: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def _ephemeral_rules(container: Mapping[str, Any], path: str, targets: frozenset[str], out: Causes) -> None:
-    """Ephemeral containers come into a pod that runs: nothing is planned or kept running for them."""
+    """Ephemeral containers join a running pod, so they get no resources, probes or restarts."""
     target = container.get("targetContainerName")
     if target and target not in targets:
         out.append(not_found(f"{path}.targetContainerName", target))
@@ -198,7 +198,7 @@ def _variable(variable: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def validate_source(kind: str, source: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about a reference to a field, a resource, or a key of a ConfigMap or Secret."""
+    """Validate a reference to a field, a resource, or a key of a ConfigMap or Secret."""
     match kind:
         case "fieldRef":
             validate_field_reference(source, path, _FIELDS, out)
@@ -216,7 +216,7 @@ def validate_source(kind: str, source: Mapping[str, Any], path: str, out: Causes
 
 
 def validate_field_reference(source: Mapping[str, Any], path: str, fields: frozenset[str], out: Causes) -> None:
-    """Complain about a reference to a field of the pod that cannot be referred to."""
+    """Reject a reference to a field of the pod that cannot be referred to."""
     field = source.get("fieldPath")
     if not field:
         out.append(required(f"{path}.fieldPath"))
@@ -248,7 +248,7 @@ def _variables_from(source: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def validate_resources(resources: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about requests and limits that are not resources, below zero, or at odds with each other."""
+    """Reject requests and limits that are not resources, below zero, or at odds with each other."""
     limits, requests = resources.get("limits") or {}, resources.get("requests") or {}
     validate_amounts(limits, f"{path}.limits", out)
     validate_amounts(requests, f"{path}.requests", out)
@@ -267,7 +267,7 @@ def validate_resources(resources: Mapping[str, Any], path: str, out: Causes) -> 
 
 
 def validate_amounts(amounts: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about amounts of what is no resource, or of less than nothing."""
+    """Reject unknown resource names and negative amounts."""
     for name, value in amounts.items():
         _amount(name, value, f"{path}[{name}]", out)
 
@@ -352,7 +352,7 @@ def _devices(
 
 
 def relative_path(value: str, path: str, out: Causes) -> None:
-    """Complain about a path that leaves the directory it is relative to."""
+    """Reject a path that leaves the directory it is relative to."""
     if value.startswith("/"):
         out.append(invalid(path, value, "must be a relative path"))
     if ".." in value.split("/"):

@@ -28,7 +28,7 @@ _MOST_PORTS = 20000
 
 
 def endpoint_slice(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about an EndpointSlice."""
+    """Validate an EndpointSlice."""
     kind = document.get("addressType")
     one_of("addressType", kind, _ADDRESS_TYPES, out)
     endpoints = document.get("endpoints") or ()
@@ -41,7 +41,7 @@ def endpoint_slice(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def endpoint_slice_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a changed address type."""
+    """Reject a changed address type."""
     if new.get("addressType") != old.get("addressType"):
         out.append(invalid("addressType", new.get("addressType"), IMMUTABLE))
 
@@ -75,7 +75,7 @@ def _address(address: str, kind: str, path: str, out: Causes) -> None:
 
 
 def _reachable(parsed: ipaddress.IPv4Address | ipaddress.IPv6Address, address: str, path: str, out: Causes) -> None:
-    """Complain about addresses that lead to the asking host itself, or to none."""
+    """Reject host-local and unspecified addresses."""
     if parsed.is_unspecified:
         out.append(invalid(path, address, f"may not be unspecified ({address})"))
     if parsed.is_loopback:
@@ -105,7 +105,7 @@ def _slice_ports(ports: Sequence[Mapping[str, Any]], out: Causes) -> None:
 
 
 def endpoints(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about Endpoints."""
+    """Validate Endpoints."""
     for number, subset in enumerate(document.get("subsets") or ()):
         path = f"subsets[{number}]"
         addresses, not_ready = subset.get("addresses") or (), subset.get("notReadyAddresses") or ()

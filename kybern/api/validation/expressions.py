@@ -1,4 +1,4 @@
-"""Expressions of admission: what they may read, and whether they can be compiled."""
+"""Compiles and validates the expressions of admission policies and match conditions."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ def compiled(text: str, result: str = "") -> Program:
     """A compiled expression; each write evaluates the same ones.
 
     Raises:
-        CompileError: when it is none.
+        CompileError: when it is malformed.
     """
     return cel.compile_expression(text, VARIABLES, result)
 
 
 def validate(text: str, path: str, out: Causes, result: str = "") -> None:
-    """Complain about an expression that cannot be compiled, or is of another type."""
+    """Reject an expression that cannot be compiled, or is of another type."""
     try:
         compiled(text, result)
     except CompileError as error:

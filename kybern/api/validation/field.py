@@ -1,4 +1,4 @@
-"""Complaints about fields, in Kubernetes' words."""
+"""Field errors, in Kubernetes' wording."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def duplicate(path: str, value: Any) -> Cause:
 
 
 def not_found(path: str, value: Any) -> Cause:
-    """The value refers to something that is not there."""
+    """The value refers to something that does not exist."""
     return Cause(path, f"Not found: {show(value)}", CauseType.NOT_FOUND)
 
 
@@ -61,19 +61,19 @@ def too_many(path: str, count: int, limit: int) -> Cause:
 
 
 def non_negative(path: str, value: Any, out: Causes) -> None:
-    """Complain about a number below zero; absent is fine."""
+    """Reject a number below zero; absent is fine."""
     if value is not None and value < 0:
         out.append(invalid(path, value, "must be greater than or equal to 0"))
 
 
 def in_range(path: str, value: int, low: int, high: int, out: Causes) -> None:
-    """Complain about a number outside of a range."""
+    """Reject a number outside of a range."""
     if not low <= value <= high:
         out.append(invalid(path, value, f"must be between {low} and {high}, inclusive"))
 
 
 def one_of(path: str, value: Any, supported: frozenset[str], out: Causes, *, needed: bool = True) -> None:
-    """Complain about a value that is not known, or absent though needed."""
+    """Reject a value that is not known, or absent though needed."""
     if not value:
         if needed:
             out.append(required(path))
@@ -82,6 +82,6 @@ def one_of(path: str, value: Any, supported: frozenset[str], out: Causes, *, nee
 
 
 def same_spec(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about any change of an object's spec."""
+    """Reject any change of an object's spec."""
     if new.get("spec") != old.get("spec"):
         out.append(invalid("spec", new.get("spec"), IMMUTABLE))

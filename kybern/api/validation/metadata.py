@@ -16,7 +16,7 @@ NameRule = Callable[[str], tuple[str, ...]]
 
 
 def validate(resource: Resource, metadata: Mapping[str, Any], out: Causes) -> None:
-    """Complain about metadata that breaks a rule."""
+    """Reject metadata that breaks a rule."""
     _names(resource.definition.name, metadata, out)
     if resource.namespaced:
         namespace = metadata.get("namespace")
@@ -49,7 +49,7 @@ def _names(rule: NameRule, metadata: Mapping[str, Any], out: Causes) -> None:
 
 
 def validate_labels(values: Mapping[str, str] | None, path: str, out: Causes) -> None:
-    """Complain about labels whose key or value breaks a rule."""
+    """Reject labels whose key or value breaks a rule."""
     for key, value in (values or {}).items():
         if wrong := names.qualified(key):
             out += [invalid(path, key, w) for w in wrong]
@@ -58,7 +58,7 @@ def validate_labels(values: Mapping[str, str] | None, path: str, out: Causes) ->
 
 
 def validate_annotations(values: Mapping[str, str] | None, path: str, out: Causes) -> None:
-    """Complain about annotations whose key breaks a rule, or that are too large."""
+    """Reject annotations whose key breaks a rule, or that are too large."""
     if not values:
         return
     size = 0
@@ -107,7 +107,7 @@ def _finalizers(finalizers: Sequence[str], out: Causes) -> None:
 
 
 def validate_update(metadata: Mapping[str, Any], before: Mapping[str, Any], out: Causes) -> None:
-    """Complain about changes of metadata that cannot change."""
+    """Reject changes of metadata that cannot change."""
     for key in ("name", "namespace", "uid", "creationTimestamp"):
         if before.get(key) and metadata.get(key) != before[key]:
             out.append(invalid(f"metadata.{key}", metadata.get(key), IMMUTABLE))

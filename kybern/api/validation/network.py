@@ -31,7 +31,7 @@ _MOST_AFFINITY_SECONDS = 86400
 
 
 def service(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Service."""
+    """Validate a Service."""
     spec = document.get("spec") or {}
     kind = spec.get("type") or "ClusterIP"
     headless = spec.get("clusterIP") == "None"
@@ -183,7 +183,7 @@ def _policies(spec: Mapping[str, Any], kind: str, out: Causes) -> None:
 
 
 def service_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about changed addresses: they stay with a Service as long as it has any."""
+    """Reject changed addresses: they stay with a Service as long as it has any."""
     spec, before = new.get("spec") or {}, old.get("spec") or {}
     if "ExternalName" in (spec.get("type"), before.get("type")):
         return

@@ -16,7 +16,7 @@ _POLICY_TYPES = frozenset({"Ingress", "Egress"})
 
 
 def ingress(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about an Ingress."""
+    """Validate an Ingress."""
     spec = document.get("spec") or {}
     if not spec.get("rules") and not spec.get("defaultBackend"):
         out.append(invalid("spec", dict(spec), "either `defaultBackend` or `rules` must be specified"))
@@ -78,7 +78,7 @@ def _backend(backend: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def network_policy(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a NetworkPolicy."""
+    """Validate a NetworkPolicy."""
     spec = document.get("spec") or {}
     selectors.validate(spec.get("podSelector"), "spec.podSelector", out)
     for index, kind in enumerate(spec.get("policyTypes") or ()):

@@ -39,7 +39,7 @@ _BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]*-----END CERTI
 
 
 def certificates(text: str) -> list[x509.Certificate]:
-    """The certificates in a PEM text; what stands between its blocks is ignored.
+    """The certificates in a PEM string; text between the blocks is ignored.
 
     Raises:
         ValueError: when there are none, or there is any other block, such as a private key.
@@ -61,7 +61,7 @@ def _is_authority(certificate: x509.Certificate) -> bool:
 
 
 def bundle(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a ClusterTrustBundle."""
+    """Validate a ClusterTrustBundle."""
     spec, name = document.get("spec") or {}, document["metadata"].get("name", "")
     prefix = ""
     if spec.get("signerName"):
@@ -85,14 +85,14 @@ def bundle(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def bundle_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a bundle that goes to another signer."""
+    """Reject a bundle that goes to another signer."""
     after, before = ((it.get("spec") or {}).get("signerName", "") for it in (new, old))
     if after != before:
         out.append(invalid("spec.signerName", after, IMMUTABLE))
 
 
 def terms(asked: Mapping[str, Any], annotations: str, path: str, out: Causes) -> None:
-    """Complain about what a request takes over from a pod's volume; `annotations` is their field there."""
+    """Validate the fields that a request copies from a pod's volume; `annotations` names the annotations field."""
     signer(asked.get("signerName") or "", f"{path}.signerName", out)
     seconds = asked.get("maxExpirationSeconds", DEFAULT_SECONDS)
     in_range(f"{path}.maxExpirationSeconds", seconds, _SHORTEST, _LONGEST, out)
@@ -119,7 +119,7 @@ def _key_type(key: CertificatePublicKeyTypes) -> str:
 
 
 def request(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a new PodCertificateRequest."""
+    """Validate a new PodCertificateRequest."""
     spec = document.get("spec") or {}
     terms(spec, "unverifiedUserAnnotations", "spec", out)
     fields = (f"{kind}{part}" for kind in ("pod", "serviceAccount", "node") for part in ("Name", "UID"))
@@ -138,7 +138,7 @@ def outcome(document: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def request_status(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a second answer, and about a certificate that is not what was asked for."""
+    """Reject a second decision, or a certificate that does not match the request."""
     status = new.get("status") or {}
     if outcome(old):
         if status != old["status"]:

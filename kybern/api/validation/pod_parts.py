@@ -1,4 +1,4 @@
-"""Parts of a pod that change through subresources of their own: containers for debugging, and amounts of resources."""
+"""The parts of a pod that have their own subresources: ephemeral containers and resource amounts."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kybern.api.metadata import qos_class
 from kybern.api.types.pods import MIRROR
 from kybern.api.validation.field import Causes, forbidden, invalid
 
-# Set by the node on what stands for a pod out of one of its files.
+# Set by the node on mirror pods.
 
 
 def take_ephemeral(result: dict[str, Any], new: Mapping[str, Any]) -> None:
@@ -23,7 +23,7 @@ def take_ephemeral(result: dict[str, Any], new: Mapping[str, Any]) -> None:
 
 
 def validate_ephemeral(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Ephemeral containers are added; those that are there stay as they are."""
+    """Ephemeral containers can be added, but not changed or removed."""
     if _is_mirror(old):
         out[:] = [forbidden("", "static pods do not support ephemeral containers")]
         return
@@ -54,13 +54,13 @@ def take_resources(result: dict[str, Any], new: Mapping[str, Any]) -> None:
 
 
 def validate_resources(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Processor and memory may change, as long as the pod's class of service does not."""
+    """CPU and memory may change, as long as the pod's QoS class does not."""
     spec, before = new.get("spec") or {}, old.get("spec") or {}
     if _is_mirror(old):
         out[:] = [forbidden("", "static pods cannot be resized")]
         return
     if before.get("resources"):
-        out.append(forbidden("spec.resources", "pods with resources of their own cannot be resized"))
+        out.append(forbidden("spec.resources", "pods with pod-level resources cannot be resized"))
     if qos_class(spec) != qos_class(before):
         out.append(invalid("spec", qos_class(spec), "Pod QOS Class may not change as a result of resizing"))
     for field in ("containers", "initContainers"):
@@ -93,5 +93,5 @@ def _is_mirror(pod: Mapping[str, Any]) -> bool:
 
 
 def _told(container: Mapping[str, Any]) -> dict[str, Any]:
-    """Without what some clients write and others leave out: `tty: false` says nothing."""
+    """Drop zero values such as `tty: false`, which only some clients send."""
     return {key: value for key, value in container.items() if value is not False}

@@ -1,6 +1,6 @@
-"""What may change in a pod that exists: little, since its containers run.
+"""The few changes that are allowed in an existing pod.
 
-`spec.nodeName` is not among it: pods are bound through their `binding` subresource, whose handler does not ask here.
+`spec.nodeName` is not one of them: it is set through the `binding` subresource, which skips these rules.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _RULE = (
 
 
 def validate(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about changes of a pod's spec that are not allowed."""
+    """Reject changes of a pod's spec that are not allowed."""
     spec, before = new.get("spec") or {}, old.get("spec") or {}
     mirrors = [((it.get("metadata") or {}).get("annotations") or {}).get(MIRROR) for it in (new, old)]
     if mirrors[0] != mirrors[1]:
@@ -38,7 +38,7 @@ def validate(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> Non
         _while_gated(changed, before, out)
     if before.get("terminationGracePeriodSeconds", 0) < 0 and changed.get("terminationGracePeriodSeconds") == 1:
         changed["terminationGracePeriodSeconds"] = before["terminationGracePeriodSeconds"]
-    # Whatever may change is as before by now.
+    # All mutable fields have been reset to their old values by now.
     fields = sorted(k for k in changed.keys() | before.keys() if changed.get(k) != before.get(k))
     if fields:
         out.append(forbidden("spec", f"{_RULE}; changed: {', '.join(f'spec.{f}' for f in fields)}"))
@@ -101,7 +101,7 @@ def _without_seconds(toleration: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _while_gated(changed: dict[str, Any], before: Mapping[str, Any], out: Causes) -> None:
-    """A pod that is held back from scheduling may still be told more narrowly where to run."""
+    """The placement of a pod with scheduling gates may still be narrowed."""
     now, then = changed.get("nodeSelector") or {}, before.get("nodeSelector") or {}
     if any(now.get(k) != v for k, v in then.items()):
         detail = "only additions are allowed (no mutations or deletions)"

@@ -33,18 +33,18 @@ _SYSCTL = re.compile(r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]
 
 
 def pod(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Pod."""
+    """Validate a Pod."""
     validate_spec(document.get("spec") or {}, "spec", out)
 
 
 def new_pod(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about what a Pod may have, but not from the start."""
+    """Reject fields that can only be added to an existing Pod."""
     if (document.get("spec") or {}).get("ephemeralContainers"):
         out.append(forbidden("spec.ephemeralContainers", "cannot be set on create"))
 
 
 def validate_template(template: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about a pod template."""
+    """Validate a pod template."""
     given = template.get("metadata") or {}
     metadata.validate_labels(given.get("labels"), f"{path}.metadata.labels", out)
     metadata.validate_annotations(given.get("annotations"), f"{path}.metadata.annotations", out)
@@ -55,7 +55,7 @@ def validate_template(template: Mapping[str, Any], path: str, out: Causes) -> No
 
 
 def validate_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about what a pod wants."""
+    """Validate a pod spec."""
     known = volumes.validate_all(spec, path, out)
     containers.validate_all(spec, path, known, out)
     one_of(f"{path}.restartPolicy", spec.get("restartPolicy"), _RESTART_POLICIES, out)

@@ -18,7 +18,7 @@ _COUNTS = ("initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThr
 
 
 def validate(container: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about the probes and hooks of a container."""
+    """Validate the probes and hooks of a container."""
     for field in ("livenessProbe", "readinessProbe", "startupProbe"):
         probe = container.get(field)
         if probe is not None:
@@ -83,7 +83,7 @@ def _http_get(action: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def port_reference(port: int | str | None, path: str, out: Causes) -> None:
-    """Complain about a port that is neither a number nor a name."""
+    """Reject a port that is neither a number nor a name."""
     if isinstance(port, str):
         out += [invalid(path, port, w) for w in names.port_name(port)]
     else:

@@ -14,13 +14,13 @@ _SUBJECTS = ("ServiceAccount", "User", "Group")
 
 
 def role(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Role."""
+    """Validate a Role."""
     for index, rule in enumerate(document.get("rules") or ()):
         _rule(rule, f"rules[{index}]", out, namespaced=True)
 
 
 def cluster_role(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a ClusterRole."""
+    """Validate a ClusterRole."""
     for index, rule in enumerate(document.get("rules") or ()):
         _rule(rule, f"rules[{index}]", out, namespaced=False)
     aggregation = document.get("aggregationRule")
@@ -53,12 +53,12 @@ def _rule(rule: Mapping[str, Any], path: str, out: Causes, *, namespaced: bool) 
 
 
 def role_binding(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a RoleBinding."""
+    """Validate a RoleBinding."""
     _binding(document, ("Role", "ClusterRole"), out)
 
 
 def cluster_role_binding(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a ClusterRoleBinding."""
+    """Validate a ClusterRoleBinding."""
     _binding(document, ("ClusterRole",), out)
     for index, subject in enumerate(document.get("subjects") or ()):
         if subject.get("kind") == "ServiceAccount" and not subject.get("namespace"):
@@ -95,6 +95,6 @@ def _subject(subject: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def binding_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a binding that would give another role to its subjects."""
+    """Reject a binding that would give another role to its subjects."""
     if new.get("roleRef") != old.get("roleRef"):
         out.append(invalid("roleRef", new.get("roleRef"), "cannot change roleRef"))

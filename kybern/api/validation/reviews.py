@@ -1,4 +1,4 @@
-"""Rules for questions about access and tokens."""
+"""Rules for access reviews and token reviews."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _ATTRIBUTES = ("nonResourceAttributes", "resourceAttributes")
 
 
 def access(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a question that is about nothing, or about two things."""
+    """Require either resource or non-resource attributes."""
     spec = document.get("spec") or {}
     given = [a for a in _ATTRIBUTES if spec.get(a) is not None]
     if len(given) == 2:
@@ -23,7 +23,7 @@ def access(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def subject_access(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a question about nobody."""
+    """Require a user or a group."""
     access(document, out)
     spec = document.get("spec") or {}
     if not spec.get("user") and not spec.get("groups"):
@@ -31,7 +31,7 @@ def subject_access(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def local_subject_access(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a question that goes beyond its namespace."""
+    """Reject a review that goes beyond its namespace."""
     subject_access(document, out)
     spec, namespace = document.get("spec") or {}, (document.get("metadata") or {}).get("namespace")
     if spec.get("nonResourceAttributes") is not None:
@@ -43,12 +43,12 @@ def local_subject_access(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def rules(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a question for rules without a namespace."""
+    """Reject a review for rules without a namespace."""
     if not (document.get("spec") or {}).get("namespace"):
         out.append(required("spec.namespace", "no namespace on request"))
 
 
 def token(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a question about no token."""
+    """Require a token."""
     if not (document.get("spec") or {}).get("token"):
         out.append(required("spec.token"))

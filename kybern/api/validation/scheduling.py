@@ -27,7 +27,7 @@ _NODE_POLICIES = frozenset({"Honor", "Ignore"})
 
 
 def validate(spec: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about what a pod spec says of where the pod may run."""
+    """Validate the scheduling constraints of a pod spec."""
     selector = spec.get("nodeSelector")
     if selector:
         selectors.validate_map(selector, f"{path}.nodeSelector", out)
@@ -69,7 +69,7 @@ def _toleration(toleration: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def validate_taints(taints: Sequence[Mapping[str, Any]], path: str, out: Causes) -> None:
-    """Complain about the taints of a node."""
+    """Validate the taints of a node."""
     seen: set[tuple[str, str]] = set()
     for index, taint in enumerate(taints):
         at = f"{path}[{index}]"
@@ -100,7 +100,7 @@ _PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
 def node_selector(selector: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about a NodeSelector."""
+    """Validate a NodeSelector."""
     at, terms = f"{path}.nodeSelectorTerms", selector.get("nodeSelectorTerms") or ()
     if not terms:
         out.append(required(at, "must have at least one node selector term"))

@@ -12,7 +12,7 @@ _OPERATORS = frozenset({"In", "NotIn", "Exists", "DoesNotExist"})
 
 
 def validate(selector: Mapping[str, Any] | None, path: str, out: Causes) -> None:
-    """Complain about a label selector; absent is fine."""
+    """Validate a label selector; absent is fine."""
     if not selector:
         return
     validate_map(selector.get("matchLabels") or {}, f"{path}.matchLabels", out)
@@ -21,7 +21,7 @@ def validate(selector: Mapping[str, Any] | None, path: str, out: Causes) -> None
 
 
 def validate_map(labels: Mapping[str, str], path: str, out: Causes) -> None:
-    """Complain about a selector that is a plain map."""
+    """Validate a selector that is a plain map."""
     for key, value in labels.items():
         out += [invalid(path, key, w) for w in names.qualified(key)]
         out += [invalid(path, value, w) for w in names.label_value(value)]

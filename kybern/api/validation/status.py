@@ -16,7 +16,7 @@ _COUNTS = (
 
 
 def pod(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Pod's status."""
+    """Validate a Pod's status."""
     status, before = new.get("status") or {}, old.get("status") or {}
     one_of("status.phase", status.get("phase"), _PHASES, out, needed=False)
     non_negative("status.observedGeneration", status.get("observedGeneration"), out)
@@ -48,7 +48,7 @@ def _no_resurrection(status: Mapping[str, Any], before: Mapping[str, Any], out: 
 
 
 def workload(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about the status of a Deployment or ReplicaSet."""
+    """Validate the status of a Deployment or ReplicaSet."""
     del old
     status = new.get("status") or {}
     for field in _COUNTS:
@@ -63,7 +63,7 @@ def workload(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> Non
 
 
 def node(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Node's status."""
+    """Validate a Node's status."""
     del old
     seen: set[tuple[Any, Any]] = set()
     for index, address in enumerate((new.get("status") or {}).get("addresses") or ()):

@@ -14,7 +14,7 @@ _MODES = frozenset({"ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWrite
 _VOLUME_MODES = frozenset({"Filesystem", "Block"})
 _POLICIES = frozenset({"Retain", "Delete", "Recycle"})
 _BINDING = frozenset({"Immediate", "WaitForFirstConsumer"})
-# What a PersistentVolume says beside where its data is.
+# The fields of a PersistentVolume other than its source.
 _COMMON = frozenset({
     "accessModes", "capacity", "claimRef", "mountOptions", "nodeAffinity", "persistentVolumeReclaimPolicy",
     "storageClassName", "volumeAttributesClassName", "volumeMode",
@@ -33,7 +33,7 @@ def _access_modes(modes: Any, path: str, out: Causes) -> None:
 
 
 def volume(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a PersistentVolume."""
+    """Validate a PersistentVolume."""
     spec = document.get("spec") or {}
     _access_modes(spec.get("accessModes"), "spec.accessModes", out)
     capacity = spec.get("capacity") or {}
@@ -57,7 +57,7 @@ def volume(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a PersistentVolume whose data would be elsewhere."""
+    """Reject changes to a PersistentVolume's source, mode and node affinity."""
     now, then = new.get("spec") or {}, old.get("spec") or {}
     sources = [{k: v for k, v in s.items() if k not in _COMMON} for s in (now, then)]
     if sources[0] != sources[1]:
@@ -76,12 +76,12 @@ def _class_name(spec: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def claim(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a PersistentVolumeClaim."""
+    """Validate a PersistentVolumeClaim."""
     claim_spec(document.get("spec") or {}, "spec", out)
 
 
 def claim_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
-    """Complain about what a claim, or a template of claims, asks for."""
+    """Validate the spec of a claim or claim template."""
     _access_modes(spec.get("accessModes"), f"{path}.accessModes", out)
     selectors.validate(spec.get("selector"), f"{path}.selector", out)
     requests = (spec.get("resources") or {}).get("requests") or {}
@@ -93,7 +93,7 @@ def claim_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def claim_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a change of a claim other than what binds or enlarges it."""
+    """Reject changes to a claim other than binding or expanding it."""
     now, then = dict(new.get("spec") or {}), dict(old.get("spec") or {})
     if not then.get("volumeName"):
         then.pop("volumeName", None)
@@ -112,14 +112,14 @@ def claim_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) ->
         out.append(forbidden("spec", detail))
     if wanted != had:
         if (old.get("status") or {}).get("phase") != "Bound":
-            out.append(forbidden("spec.resources.requests.storage", "only a bound claim can be enlarged"))
+            out.append(forbidden("spec.resources.requests.storage", "only a bound claim can be expanded"))
         elif quantity.of(wanted) < quantity.of(had):
             detail = "field can not be less than previous value"
             out.append(forbidden("spec.resources.requests.storage", detail))
 
 
 def storage_class(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a StorageClass."""
+    """Validate a StorageClass."""
     if not document.get("provisioner"):
         out.append(required("provisioner"))
     else:
@@ -131,7 +131,7 @@ def storage_class(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def storage_class_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a change of what volumes were made with."""
+    """Reject changes to the fields that volumes were provisioned with."""
     for field in ("parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"):
         if new.get(field) != old.get(field):
             out.append(forbidden(field, "updates to " + field + " are forbidden."))

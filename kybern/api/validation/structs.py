@@ -18,7 +18,7 @@ from kybern.api.validation.struct_rules import FIELDS, FIXED, WHOLE
 
 @dataclass(slots=True)
 class _Plan:
-    """What is checked of a value, or of each item if it is a list."""
+    """The checks for a value, or for each item of a list."""
 
     checks: tuple[Check, ...] = ()
     fixed: tuple[str, ...] = ()
@@ -26,7 +26,7 @@ class _Plan:
 
 
 def validate(schema: Schema, new: Mapping[str, Any], old: Mapping[str, Any] | None, out: Causes) -> None:
-    """Complain about the structs of an object. What is as in `old` passes, so stored objects stay writable."""
+    """Validate the structs of an object. Unchanged values pass, so stored objects stay writable."""
     _visit(_plan_of_kind(schema), new, old, "", out)
 
 

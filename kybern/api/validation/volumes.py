@@ -32,7 +32,7 @@ _MOST_TOKEN_SECONDS = 1 << 32
 
 
 def validate_all(spec: Mapping[str, Any], path: str, out: Causes) -> frozenset[str]:
-    """Complain about the volumes of a pod spec; returns their names."""
+    """Validate the volumes of a pod spec; returns their names."""
     seen: set[str] = set()
     for index, volume in enumerate(spec.get("volumes") or ()):
         at = f"{path}.volumes[{index}]"

@@ -27,7 +27,7 @@ _STRATEGIES = frozenset({"Recreate", "RollingUpdate"})
 
 
 def deployment(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a Deployment."""
+    """Validate a Deployment."""
     spec = document.get("spec") or {}
     non_negative("spec.replicas", spec.get("replicas"), out)
     _selector_and_template(spec, "deployment", out)
@@ -40,7 +40,7 @@ def deployment(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def replica_set(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a ReplicaSet."""
+    """Validate a ReplicaSet."""
     spec = document.get("spec") or {}
     non_negative("spec.replicas", spec.get("replicas"), out)
     non_negative("spec.minReadySeconds", spec.get("minReadySeconds"), out)
@@ -53,7 +53,7 @@ _RETENTION = frozenset({"Retain", "Delete"})
 
 
 def stateful_set(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a StatefulSet."""
+    """Validate a StatefulSet."""
     spec = document.get("spec") or {}
     for field in ("replicas", "minReadySeconds", "revisionHistoryLimit"):
         non_negative(f"spec.{field}", spec.get(field), out)
@@ -86,7 +86,7 @@ _CHANGEABLE = (
 
 
 def stateful_set_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a change of what identifies a StatefulSet's pods and their data."""
+    """Reject changes to the fields that identify a StatefulSet's pods and their data."""
     now, then = ({k: v for k, v in (d.get("spec") or {}).items() if k not in _CHANGEABLE} for d in (new, old))
     if now != then:
         listed = ", ".join(f"'{f}'" for f in _CHANGEABLE[:-1]) + f" and '{_CHANGEABLE[-1]}'"
@@ -94,7 +94,7 @@ def stateful_set_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Cau
 
 
 def daemon_set(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a DaemonSet."""
+    """Validate a DaemonSet."""
     spec = document.get("spec") or {}
     for field in ("minReadySeconds", "revisionHistoryLimit"):
         non_negative(f"spec.{field}", spec.get(field), out)
@@ -113,7 +113,7 @@ def daemon_set(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def replication_controller(document: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a ReplicationController, whose selector is a plain map."""
+    """Validate a ReplicationController, whose selector is a plain map."""
     spec = document.get("spec") or {}
     for field in ("replicas", "minReadySeconds"):
         non_negative(f"spec.{field}", spec.get(field), out)
@@ -125,7 +125,7 @@ def replication_controller(document: Mapping[str, Any], out: Causes) -> None:
 
 
 def immutable_selector(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Complain about a changed selector: the objects that it selected would be left alone."""
+    """Reject a changed selector, which would orphan the selected objects."""
     now, then = (new.get("spec") or {}).get("selector"), (old.get("spec") or {}).get("selector")
     if now != then:
         out.append(invalid("spec.selector", now, IMMUTABLE))
@@ -173,7 +173,7 @@ def _matches(selector: Mapping[str, Any] | None, labels: Mapping[str, str]) -> b
 
 
 def _long_running(spec: Mapping[str, Any], kind: str, out: Causes) -> None:
-    """Pods that are kept at a number are never done."""
+    """Replicated pods must run indefinitely."""
     policy = spec.get("restartPolicy")
     if policy and policy != "Always":
         out.append(not_supported("spec.template.spec.restartPolicy", policy, ["Always"]))
@@ -212,7 +212,7 @@ def _rolling_update(rolling: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def number_or_percent(value: int | str, path: str, out: Causes) -> None:
-    """Complain about what is neither a count nor a percentage."""
+    """Require a count or a percentage."""
     if isinstance(value, str):
         out += [invalid(path, value, w) for w in names.percent(value)]
     else:

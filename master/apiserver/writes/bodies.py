@@ -26,7 +26,7 @@ Read = TypeVar("Read")
 
 
 async def aside(data: bytes, read: Callable[[], Read]) -> Read:
-    """What a function reads out of a body; in a thread when that may take long, as with large objects in YAML."""
+    """Decode a body, in a thread if that may be slow, as with large YAML documents."""
     if len(data) < _LONG_YAML or data.startswith((b"{", b"[", b"k8s\0")):
         # JSON and Protobuf are quick.
         return read()
@@ -60,7 +60,7 @@ def conform(
     *,
     partial: bool = False,
 ) -> tuple[str, ...]:
-    """Prune a document, in place; returns what to warn of.
+    """Prune a document in place and return the warnings.
 
     Raises:
         StatusError: 400 when a field has a wrong type, or is unknown and the client wants strictness; 422 when a
@@ -106,7 +106,7 @@ def check_options(options: WriteOptions) -> None:
 
 
 def check_name(target: Target, document: Document) -> None:
-    """Refuse a body that is about another object than the path.
+    """Reject a body that names a different object than the path.
 
     Raises:
         StatusError: 400 when name or namespace differ.
@@ -122,10 +122,10 @@ def check_name(target: Target, document: Document) -> None:
 
 
 def check_size(value: bytes) -> bytes:
-    """The canonical bytes, if the store takes as many.
+    """Return the encoded object if it is within the store's size limit.
 
     Raises:
-        StatusError: 413 when there are too many.
+        StatusError: 413 when it is too large.
     """
     if len(value) > _MOST_BYTES:
         raise errors.too_large(f"the object has {len(value)} bytes; at most {_MOST_BYTES} can be stored")

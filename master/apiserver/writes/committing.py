@@ -32,7 +32,7 @@ Guards = list[tuple[bytes, int]]
 
 @dataclass(slots=True)
 class Next:
-    """What a write makes of an object: its next document, None for an object that is to be removed."""
+    """The result of a write: the next document, and whether to remove the object."""
 
     document: Document
     remove: bool = False
@@ -61,7 +61,7 @@ class Committer:
     # --- new objects
 
     async def create(self, target: Target, document: Document, guards: Guards, options: WriteOptions) -> bytes | None:
-        """Store a new object. None when a guard has moved: whoever set it must look again.
+        """Store a new object. Returns None if a guard has changed, in which case admission must run again.
 
         Raises:
             StatusError: 409 when there is one of that name, or the fence no longer holds; 422 when a shared value that
@@ -202,7 +202,7 @@ class Committer:
         return await self._machinery.storage.read(target.resource, target.namespace, target.name)
 
     async def _newer(self, target: Target, current: Entry) -> Entry | None:
-        """The object as of now, if it is not what is known of it."""
+        """The stored object, if it is newer than the known one."""
         latest = await self._read(target)
         if latest is None:
             raise errors.not_found(target.resource.plural, target.resource.group, target.name)
@@ -223,7 +223,7 @@ class Committer:
     async def _learn(
         self, resource: Resource, document: Document, outcome: Outcome, chosen: frozenset[Claim], taken: Taken
     ) -> None:
-        """After a lost race for a value: what was asked for is refused, what was chosen is chosen again."""
+        """After a lost race, reject a requested value or prepare to pick another one."""
         asked = outcome.taken - chosen
         if asked:
             raise taken_error(resource, document, asked)

@@ -1,4 +1,4 @@
-"""Rules of objects that may take long: they leave the event loop when they do."""
+"""Runs potentially slow validation, off the event loop when necessary."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Document = dict[str, Any]
 
 
 async def check(resource: Resource, new: Document, old: Document | None) -> None:
-    """Hold the next state of an object to the costly rules of its kind.
+    """Validate the next state of an object against its kind's expensive rules.
 
     Raises:
         StatusError: 422 when it breaks one, or when they cost too much.

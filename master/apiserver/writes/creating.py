@@ -22,9 +22,9 @@ from master.interface import Body, Target, User, WriteOptions, Written
 
 Document = dict[str, Any]
 
-# So often another name is made up when the one that was is taken.
+# How many generated names to try.
 _NAMES = 8
-# So often a namespace may change under a create.
+# How many attempts to make if the namespace changes during a create.
 _GUARDED = 5
 
 
@@ -46,10 +46,10 @@ class Creator:
     async def store(
         self, user: User, target: Target, document: Document, options: WriteOptions, *, track: bool = True
     ) -> bytes:
-        """Store a new object; tries further names when the first that was made up is taken.
+        """Store a new object, retrying with another name if a generated one is taken.
 
         Args:
-            user: Who asks.
+            user: The requesting user.
             target: Resource and namespace.
             document: The object, pruned.
             options: Options of the write.
@@ -81,7 +81,7 @@ class Creator:
         )
         apply_defaults(resource, document)
         if track:
-            # Before admission, whose additions are nobody's: who applies the object later may say otherwise.
+            # Track before admission, so that its additions have no owner and a later apply can override them.
             self._track(user, target, document, options)
         for _ in range(_GUARDED):
             guards = await self._complete(user, target, document, options)
@@ -89,10 +89,10 @@ class Creator:
             if stored is not None:
                 return stored
         name = document["metadata"]["name"]
-        raise errors.conflict(resource.plural, resource.group, name, "its namespace changes all the time")
+        raise errors.conflict(resource.plural, resource.group, name, "its namespace keeps changing")
 
     async def _complete(self, user: User, target: Target, document: Document, options: WriteOptions) -> Guards:
-        """Admit, default what that has added, and validate, in place.
+        """Admit, default and validate the object, in place.
 
         Returns:
             What must not change until the object is stored.

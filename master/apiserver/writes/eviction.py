@@ -86,7 +86,7 @@ class Evictor:
         return True
 
     async def _mark(self, entry: Entry) -> int | None:
-        """Say in the pod's status why it goes: a Job's failure policy, for one, does not count this as a failure.
+        """Record the eviction in the pod's status, where a Job's failure policy can see it.
 
         Returns the pod's revision after that; None when somebody else has changed it.
         """
@@ -137,7 +137,7 @@ class Evictor:
                 return
             if (await self._machinery.storage.commit(Change(budget.key, budget.revision, encode(after)))).done:
                 return
-        raise _too_many(found[0].name, "it changes all the time")
+        raise _too_many(found[0].name, "too many concurrent updates")
 
     async def _recount(self, budget: Document, target: Target) -> None:
         """Refuse unless enough healthy pods really remain: the status is stale while no controller runs."""

@@ -67,13 +67,13 @@ class Updater:
     async def patch(
         self, user: User, target: Target, kind: PatchType, data: bytes, options: WriteOptions, *, force: bool
     ) -> Written:
-        """Change a part of an object; starts over when somebody else was quicker."""
+        """Patch an object, retrying after a conflict."""
         patch, complaints = await bodies.aside(data, lambda: bodies.read_patch(kind, data))
         if kind is PatchType.APPLY:
             return await self._apply(user, target, patch, complaints, options, force=force)
         resource, schema, inner = target.resource, load(target.resource), versions.working(target)
         if kind is PatchType.STRATEGIC and resource.defined_by:
-            # Their schemas do not say what such a patch goes by.
+            # Custom schemas have no patch strategies.
             supported = ["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"]
             raise errors.unsupported_media_type("application/strategic-merge-patch+json", supported)
         warnings: tuple[str, ...] = ()
@@ -158,7 +158,7 @@ class Updater:
     async def _next(
         self, user: User, target: Target, new: Document, old: Document, options: WriteOptions, *, track: bool = True
     ) -> Next:
-        """What a client's whole document makes of the object; the document is used up."""
+        """The next state for a client's full document, which is modified in the process."""
         check_preconditions(target, new.get("metadata") or {}, old["metadata"])
         if target.subresource in _STATUSES:
             new = prepare_status_update(new, old, resource=target.resource)
@@ -184,7 +184,7 @@ class Updater:
         resource = target.resource
         apply_defaults(resource, new)
         if track:
-            # Before admission, whose additions are nobody's.
+            # Track before admission, so that its additions have no owner.
             track_update(
                 load(resource),
                 old,
@@ -251,7 +251,7 @@ def _part(target: Target) -> Part | None:
 
 
 def check_preconditions(target: Target, given: Mapping[str, Any], actual: Mapping[str, Any]) -> None:
-    """Refuse a change of another object, or of another state of it, than the client means.
+    """Check the uid and resourceVersion that the client sent against the stored object.
 
     Raises:
         StatusError: 409, naming what is not as expected.

@@ -1,1 +1,1 @@
-"""Other API servers that answer under this one's address: what APIServices with a Service ask for."""
+"""API aggregation: proxies requests to the extension servers that APIServices register."""

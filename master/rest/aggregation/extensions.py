@@ -1,4 +1,4 @@
-"""Which other API servers there are, whether they answer, and what they serve.
+"""Tracks extension API servers, their availability and their resources.
 
 Follows APIServices, asks each server that one names for its resources, and writes the condition `Available`.
 """
@@ -29,7 +29,7 @@ from master.storage.lookup import Lookup
 
 log = logging.getLogger(__name__)
 
-# Who asks an extension server for what it serves.
+# The user for discovery requests to extension servers.
 _ASKING = User("system:kube-aggregator", (SYSTEM_MASTERS, AUTHENTICATED))
 _ANSWER_SECONDS = 5.0
 # How often a server that answers is asked again.
@@ -41,12 +41,12 @@ PASSED = ("Passed", "all checks passed")
 
 @dataclass(slots=True)
 class Extension:
-    """What is known of the server behind one group-version."""
+    """The state of the server behind one group-version."""
 
     name: str
     uid: str
     spec: Mapping[str, Any]
-    # The resources that it told of when it answered last; None before it has.
+    # The resources from its last successful discovery; None before the first.
     resources: list[Document] | None = None
     # Hash and bytes of its OpenAPI document.
     openapi: tuple[str, bytes] | None = None
@@ -73,8 +73,8 @@ class Extension:
 class Extensions:
     """The extension servers of a cluster, as one API server sees them. Run it in a task.
 
-    `own` says whether this server could answer for a group-version as well. It does so while the extension server does
-    not: a metrics-server that never comes up takes no figures away.
+    `own` says whether this server can serve a group-version too. It does so while the extension server is down, so a
+    broken metrics-server does not take metrics away.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class Extensions:
         self._clock = clock
         self._known: dict[tuple[str, str], Extension] = {}
         self._changed = asyncio.Event()
-        # Moves whenever discovery or OpenAPI would tell something else.
+        # Incremented whenever discovery or OpenAPI changes.
         self.generation = 0
         lookup.follow(API_SERVICES, self._heard)
         for resource in (SERVICES, ENDPOINTS):
@@ -171,9 +171,9 @@ class Extensions:
                 await self._look(extension)
                 await self._say(extension)
             except StatusError as error:
-                log.info("the condition of %s is not written: %s", extension.name, error)
+                log.info("cannot write the condition of %s: %s", extension.name, error)
             except Exception:
-                # One server's odd answer must not end the care for the others.
+                # One server's bad response must not stop the checks of the others.
                 log.exception("looking after %s failed", extension.name)
             if extension.available:
                 backoff.reset()
@@ -208,7 +208,7 @@ class Extensions:
             self.generation += 1
 
     def _missing(self, extension: Extension) -> tuple[str, str] | None:
-        """What lacks before anybody can be asked, in Kubernetes' words."""
+        """Why the server cannot be contacted yet, in Kubernetes' wording."""
         namespace, name = extension.service
         service = self._lookup.cached(SERVICES, namespace, name)
         if service is None:
@@ -241,7 +241,7 @@ class Extensions:
         return await self._ask(self._behind(path), path, user)
 
     async def delete(self, user: User, path: str) -> None:
-        """As `get`, for a DELETE."""
+        """Send a DELETE for a path below `/apis/GROUP/VERSION` on behalf of a user."""
         await self._ask(self._behind(path), path, user, "DELETE")
 
     def _behind(self, path: str) -> Extension:
@@ -289,7 +289,7 @@ class Extensions:
 def lacking(
     namespace: str, name: str, port: int, service: Mapping[str, Any], endpoints: Mapping[str, Any] | None
 ) -> tuple[str, str] | None:
-    """Reason and message for a Service that nobody can be asked behind; None for one with endpoints."""
+    """The reason and message for an unreachable Service; None if it has endpoints."""
     ports = (service.get("spec") or {}).get("ports") or ()
     chosen = next((p for p in ports if p.get("port") == port), None)
     if chosen is None:

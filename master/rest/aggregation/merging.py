@@ -15,7 +15,7 @@ Document = dict[str, Any]
 
 
 def own(registry: Registry, extensions: Iterable[Extension]) -> Registry:
-    """What this server answers for itself: an extension server takes its whole group-version."""
+    """The locally served resources; an extension server takes over its whole group-version."""
     taken = {e.group_version for e in extensions}
     return Registry(r for r in registry if (r.group, r.version) not in taken) if taken else registry
 
@@ -43,7 +43,7 @@ def group(registry: Registry, extensions: Sequence[Extension], name: str) -> Doc
 
 
 def aggregated_groups(registry: Registry, extensions: Sequence[Extension]) -> Document:
-    """As `discovery.aggregated_groups`; what a silent server told last is marked as stale."""
+    """Aggregated discovery for all servers. The entries of an unavailable one are marked stale."""
     document = discovery.aggregated_groups(own(registry, extensions))
     groups = {g["metadata"]["name"]: g for g in document["items"]}
     for extension in extensions:
@@ -71,7 +71,7 @@ def aggregated_resources(group_name: str, version: str, listed: Iterable[Mapping
         scope = "Namespaced" if entry.get("namespaced") else "Cluster"
         verbs = entry.get("verbs") or []
         if subresource:
-            # An object may be served by its subresources alone.
+            # A resource may be served only through its subresources.
             parent = found.setdefault(plural, {"resource": plural, "scope": scope, "verbs": []})
             told = {"subresource": subresource, "responseKind": kind, "verbs": verbs}
             parent.setdefault("subresources", []).append(told)

@@ -1,4 +1,4 @@
-"""Requests that another API server answers: which ones, who may make them, and what the log and the queues see."""
+"""Recognizes, authorizes and forwards requests for extension API servers."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Passing:
         self._way = way
 
     def extension(self, raw_path: str) -> Extension | None:
-        """Who answers for a path; None when this server does."""
+        """The extension server for a path; None if it is served locally."""
         if not self._extensions.busy or not raw_path.lstrip("/").startswith("apis"):
             return None
         path = elsewhere(raw_path)
@@ -38,7 +38,7 @@ class Passing:
         """Find out what a request is about, and whether its user may do that.
 
         Raises:
-            StatusError: 403 when he may not; 400, 404 or 405 when there can be no such path or method.
+            StatusError: 403 when not authorized; 400, 404 or 405 for an invalid path or method.
         """
         if any(unquote(part) in (".", "..") for part in request.rel_url.raw_path.split("/")):
             # A server that cleans paths would answer about another object than the one that was asked for here.
@@ -54,7 +54,7 @@ class Passing:
         )
         seen.lasting = verb == "watch" or "upgrade" in request.headers.get("Connection", "").lower()
         seen.verb, seen.namespace, seen.name = verb, path.namespace, path.name
-        # Figures are kept per resource, so a client must not be able to make up any number of them.
+        # Metrics are labelled by resource, so clients must not be able to invent resource names.
         names = {r["name"] for r in extension.resources or ()}
         if path.plural in names or any(name.startswith(f"{path.plural}/") for name in names):
             seen.resource = target.resource
@@ -65,11 +65,11 @@ class Passing:
         """The extension server's answer.
 
         Raises:
-            StatusError: 503 when it is known not to answer: nobody waits for it.
+            StatusError: 503 immediately if the server is known to be down.
         """
         if not extension.available:
             reason, message = extension.state
-            raise errors.unavailable(f"the API server behind {extension.name} does not answer now: {message or reason}")
+            raise errors.unavailable(f"the API server behind {extension.name} is not responding: {message or reason}")
         return await self._way.pass_on(extension.spec, user, request)
 
 

@@ -1,4 +1,4 @@
-"""The way to an extension server: to a pod behind its Service, as this API server, in the name of who asks.
+"""Connects to a pod behind an extension server's Service, on behalf of the requesting user.
 
 The server checks our client certificate against what the ConfigMap `extension-apiserver-authentication` says, and then
 believes the headers (Kubernetes calls this an authenticating front proxy).
@@ -29,9 +29,9 @@ from master.rest.connection import Sessions
 from master.rest.proxies import Exchange, Guise, OneConnection, Proxies
 
 _MOST_ANSWER = 16 * 1024 * 1024
-# Only we say who asks; whom the client acts as is decided already.
+# Only we may set identity headers; impersonation has already been resolved.
 _REPLACED = ("x-remote-", "impersonate-")
-# What may stand in the name of a header; other characters of a key are percent-encoded.
+# The characters allowed in a header name; others are percent-encoded.
 _TOKEN = "!#$&'*+-.^_`|~"  # noqa: S105 - a set of characters
 _MOST_CONTEXTS = 64
 
@@ -49,10 +49,10 @@ class Way:
         self._contexts: dict[tuple[str, bool, Stamp], ssl.SSLContext] = {}
 
     async def ask(self, spec: Spec, user: User, path: str, method: str = "GET") -> bytes:
-        """The body of the answer to a request that has none.
+        """Send a request without a body and return the response body.
 
         Raises:
-            StatusError: when it is no success; whatever a lost connection raises.
+            StatusError: for an error response. Connection errors propagate.
         """
         host = _host(spec)
         url = URL(f"https://{host}{path}", encoded=True)
@@ -69,7 +69,7 @@ class Way:
             async for piece in answer.content.iter_any():
                 body += piece
                 if len(body) > _MOST_ANSWER:
-                    raise unavailable(f"its answer is longer than {_MOST_ANSWER >> 20} MiB")
+                    raise unavailable(f"its response is larger than {_MOST_ANSWER >> 20} MiB")
             if answer.status not in (200, 202, 204):
                 raise unavailable(f"it answers {answer.status}: {bytes(body[:200]).decode(errors='replace')}")
             return bytes(body)
@@ -89,7 +89,7 @@ class Way:
             else:
                 response = await exchange.run(wire)
         if response is None:
-            raise ConnectionResetError("the client is gone, or the server stops")
+            raise ConnectionResetError("the client disconnected or the server is stopping")
         return response
 
     @asynccontextmanager
@@ -124,7 +124,7 @@ def _host(spec: Spec) -> str:
 
 
 def told(user: User) -> list[tuple[str, str]]:
-    """The headers that say who asks."""
+    """The headers that identify the user."""
     headers = [("X-Remote-User", user.name), *(("X-Remote-Group", group) for group in user.groups)]
     if user.uid:
         headers.append(("X-Remote-Uid", user.uid))

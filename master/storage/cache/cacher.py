@@ -23,12 +23,12 @@ from master.storage.store import Storage
 
 log = logging.getLogger(__name__)
 
-# How often watchers hear how far the cache is, in seconds.
+# The interval between bookmarks, in seconds.
 BOOKMARK_INTERVAL = 5.0
 # Longest wait for a revision that a read asks for, and how often the store is asked for its progress meanwhile.
 FRESH_TIMEOUT = 5.0
 PROGRESS_INTERVAL = 0.1
-# Keys per question when the cache is filled.
+# The page size when filling the cache.
 _PAGE = 2000
 # Changes between two checks of the memory that all histories take together.
 _TRIM_EVERY = 100
@@ -60,7 +60,7 @@ class Cacher:
         self._caches.setdefault(cache.prefix, cache)
 
     async def grow(self, resource: Resource) -> None:
-        """Keep a resource's objects while the cache runs already; returns when those that are stored are there.
+        """Add a resource to the running cache, and wait until its stored objects are loaded.
 
         Raises:
             StatusError: when the store does not answer.
@@ -81,7 +81,7 @@ class Cacher:
             self._apply(change for change in missed if change.value.mod_revision > revision)
 
     async def _stored(self, cache: ResourceCache) -> tuple[list[Entry], int]:
-        """The stored objects of a resource, and the revision as of which they are."""
+        """The stored objects of a resource, and the revision at which they were read."""
         found: list[Entry] = []
         start, revision = cache.prefix, 0
         while True:
@@ -114,7 +114,7 @@ class Cacher:
         return cache
 
     def follow(self, resource: Resource, listener: Listener) -> None:
-        """Tell somebody of every change of a resource's objects, before anybody else can see it."""
+        """Notify a listener of every change to a resource's objects, before any reader can see it."""
         self.add(resource)
         self._caches[keys.resource_prefix(resource)].listeners.append(listener)
 
@@ -187,7 +187,7 @@ class Cacher:
                     filled = True
                 await self._watch(backoff)
             except Compacted as error:
-                log.warning("the watch cache has missed changes (%s), filling it anew", error)
+                log.warning("the watch cache has missed changes (%s), reloading it", error)
                 filled = False
             except (StoreUnavailable, StatusError) as error:
                 wait = backoff.next()
@@ -238,7 +238,7 @@ class Cacher:
             if change.deleted:
                 cache.unreadable.pop(change.value.key, None)
             elif change.value.key in cache.unreadable:
-                # It is there, so nobody must take it for gone.
+                # The object exists, so it must not appear to be deleted.
                 continue
             cache.apply(change.value.key, entry, change.value.mod_revision, now)
             if next(self._changes) % _TRIM_EVERY == 0:

@@ -66,7 +66,7 @@ class ResourceCache:
         return self.entries.get(keys.object_key(self.resource, namespace, name))
 
     def check(self) -> None:
-        """Make sure that lists are whole: who misses an object in one believes that there is none.
+        """Make sure that lists are complete, since clients treat a missing object as deleted.
 
         Raises:
             UnreadableError: when some object cannot be decrypted.
@@ -75,13 +75,13 @@ class ResourceCache:
             raise UnreadableError(error.message)
 
     def select(self, selection: Selection, after: bytes = b"") -> Iterator[Entry]:
-        """The selected objects in the order of their keys, those behind the key `after` alone."""
+        """The selected objects after the key `after`, in key order."""
         for entry in self._candidates(selection, after):
             if selection.everything or selection.matches(entry):
                 yield entry
 
     def count(self, selection: Selection, after: bytes) -> int:
-        """How many objects of the selection's namespace lie behind a key."""
+        """The number of objects after a key in the selection's namespace."""
         prefix = keys.namespace_prefix(self.resource, selection.namespace)
         return self.entries.bisect_left(prefix_end(prefix)) - self.entries.bisect_right(after)
 
@@ -103,7 +103,7 @@ class ResourceCache:
     # --- watching
 
     def watch(self, selection: Selection, since: int, revision: int) -> Watcher:
-        """Begin to watch; changes after `since` that are known already are there at once.
+        """Start a watch, replaying the known changes after `since`.
 
         Raises:
             StatusError: 410 when changes after `since` are no longer kept.
@@ -130,7 +130,7 @@ class ResourceCache:
                 del self._watchers_at[watched]
 
     def watchers(self) -> Iterator[Watcher]:
-        """Everyone who watches."""
+        """All active watchers."""
         yield from self._watchers
         for there in self._watchers_at.values():
             yield from there
@@ -182,9 +182,9 @@ class ResourceCache:
         return {v for v in (before, after) if v}
 
     def reset(self, entries: Iterable[Entry], revision: int) -> None:
-        """Begin anew from a list; watches end, since nobody knows what happened in between."""
+        """Replace the contents with a fresh list. Watches end, because they may have missed changes."""
         for watcher in list(self.watchers()):
-            watcher.end(errors.expired("the watch cache has been filled anew; list again"))
+            watcher.end(errors.expired("the watch cache was reloaded; list again"))
         before, self.entries = self.entries, SortedDict((e.key, e) for e in entries)
         for listener in self.listeners:
             for entry in before.values():

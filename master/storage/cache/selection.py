@@ -41,7 +41,7 @@ class Selection:
 
 
 def select(resource: Resource, namespace: str, labels: str, field_text: str) -> Selection:
-    """The selection that a request's texts describe.
+    """Parse the selectors of a request.
 
     Raises:
         StatusError: 400 when a selector cannot be read.

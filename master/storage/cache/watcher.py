@@ -11,7 +11,7 @@ from kybern.client.interface import EventType, WatchEvent
 from master.storage.cache.selection import Selection
 from master.storage.entry import Entry
 
-# So many changes may wait for a client; one that is slower is told to list again rather than fill the memory.
+# The maximum backlog per client. A slower one has to list again, which bounds memory.
 MOST_WAITING = 20_000
 # About the bytes of the Python objects around a change's document.
 _OVERHEAD = 600
@@ -66,11 +66,11 @@ class Watcher:
             return
         self._waiting.append(event)
         if len(self._waiting) > MOST_WAITING:
-            self.end(expired(f"the watch is too slow: more than {MOST_WAITING} changes wait for it; list again"))
+            self.end(expired(f"the watch is too slow: more than {MOST_WAITING} changes are pending; list again"))
         self._wake.set()
 
     def bookmark(self, revision: int) -> None:
-        """Nothing that has not been offered happened up to `revision`, and it is time to say so."""
+        """Schedule a bookmark: every change up to `revision` has been offered."""
         self._revision = revision
         self._bookmark_due = True
         self._wake.set()

@@ -118,10 +118,10 @@ async def test_a_watcher_that_is_too_slow_is_ended(api: Api, monkeypatch: pytest
 async def test_watches_outlive_an_outage_of_the_store(api: Api, store: MemoryStore) -> None:
     async with api.watch(resources.CONFIG_MAPS) as seen:
         store.set_down(True)
-        with pytest.raises(StatusError, match="the store does not answer now") as caught:
+        with pytest.raises(StatusError, match="the store is not responding") as caught:
             await api.create(resources.CONFIG_MAPS, config_map("lost"))
         assert caught.value.code == 503
-        with pytest.raises(StatusError, match="the store does not answer now"):
+        with pytest.raises(StatusError, match="the store is not responding"):
             await api.list(resources.CONFIG_MAPS)
         # What the cache has can still be asked for.
         assert await api.names(resources.NAMESPACES, resource_version="0") == ["default"]
@@ -143,7 +143,7 @@ async def test_a_gap_in_the_stores_history_ends_watches_and_fills_the_cache_anew
             await api.create(resources.CONFIG_MAPS, config_map("one"))
             await api.create(resources.CONFIG_MAPS, config_map("two"))
             store.compact()
-            with pytest.raises(StatusError, match="filled anew"):
+            with pytest.raises(StatusError, match="was reloaded"):
                 await seen.event()
         assert before < follow.revision
         assert await other.names(resources.CONFIG_MAPS) == ["one", "two"]

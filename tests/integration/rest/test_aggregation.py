@@ -217,7 +217,7 @@ async def test_discovery_tells_of_both_and_survives_a_silent_server(world: World
     await world.register()
     assert await world.condition("EndpointsNotFound") == 'cannot find endpoints for service/taster in "team"'
     # Nobody waits for it, and everything else is as ever.
-    assert "does not answer now" in (await world.get(f"{BASE}/fruits", 503))["message"]
+    assert "is not responding" in (await world.get(f"{BASE}/fruits", 503))["message"]
     form = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
 
     async def told() -> Any:

@@ -79,7 +79,7 @@ async def test_a_change_is_followed_from_its_request(served: Served) -> None:
     assert sum(part["seconds"] for part in found["steps"]) == pytest.approx(found["seconds"], abs=0.01)
     waiting = await api.get(TIMELINE, {"kind": "pod", "name": "large"})
     assert [part["step"] for part in waiting["steps"]] == ["scheduler"]
-    with pytest.raises(StatusError, match="not of a Node"):
+    with pytest.raises(StatusError, match="not for a Node"):
         await api.get(TIMELINE, {"kind": "node", "name": "n1"})
 
 

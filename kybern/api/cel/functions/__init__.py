@@ -5,7 +5,7 @@ from kybern.api.cel.functions.signatures import NAMESPACES, Functions, Overload,
 
 __all__ = ["ADDED", "KNOWN", "NAMESPACES", "Functions", "Overload", "no_overload"]
 
-# Those that Kubernetes adds; who checks types must be told of them.
+# Kubernetes' additions, which must be declared to the type checker.
 _TABLES = (texts, lists, network, quantities, versions, access)
 ADDED: Functions = read(table.FUNCTIONS for table in _TABLES)
 KNOWN: Functions = {**ADDED, **read((standard.FUNCTIONS,))}

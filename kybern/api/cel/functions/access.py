@@ -9,7 +9,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """What is asked. `account` is the service account that is asked about in place of the user."""
+    """An authorization query. `account` is a service account to check instead of the user."""
 
     account: tuple[str, str] | None = None
     path: str = ""
@@ -87,7 +87,7 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "ResourceCheck.subresource(string): ResourceCheck": _narrowed("subresource"),
     "ResourceCheck.namespace(string): ResourceCheck": _narrowed("namespace"),
     "ResourceCheck.name(string): ResourceCheck": _narrowed("name"),
-    # Selectors narrow what is asked; roles know nothing of them.
+    # RBAC ignores selectors.
     "ResourceCheck.fieldSelector(string): ResourceCheck": lambda check, _: check,
     "ResourceCheck.labelSelector(string): ResourceCheck": lambda check, _: check,
     "PathCheck.check(string): Decision": _checked,

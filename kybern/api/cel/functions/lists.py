@@ -1,4 +1,4 @@
-"""Lists: `isSorted`, `sum`, `min`, `max`, `indexOf`, sets, and what orders and cuts them."""
+"""List functions: `isSorted`, `sum`, `min`, `max`, `indexOf`, sets, sorting and slicing."""
 
 from __future__ import annotations
 

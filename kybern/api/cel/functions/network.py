@@ -13,10 +13,10 @@ _LINK_LOCAL_GROUPS = {4: ip_network("224.0.0.0/24"), 6: ip_network("ff02::/16")}
 
 
 def parse_url(text: str) -> Url:
-    """The URL in a text: an absolute one, or an absolute path.
+    """Parse an absolute URL or an absolute path.
 
     Raises:
-        EvaluationError: when it is none.
+        EvaluationError: when it is malformed.
     """
     try:
         parts = urlsplit(text)
@@ -42,7 +42,7 @@ def parse_ip(text: str) -> Ip:
     """The address in a text.
 
     Raises:
-        EvaluationError: when it is none, has a zone, or is an IPv4 address in the clothes of an IPv6 one.
+        EvaluationError: when it is malformed, has a zone, or is an IPv4-mapped IPv6 address.
     """
     try:
         address = ip_address(text)
@@ -57,7 +57,7 @@ def parse_cidr(text: str) -> Cidr:
     """The network in a text.
 
     Raises:
-        EvaluationError: when it is none.
+        EvaluationError: when it is malformed.
     """
     address, slash, bits = text.partition("/")
     if not slash or not bits.isdigit() or (bits != "0" and bits[0] == "0"):

@@ -15,7 +15,7 @@ def parse(text: str) -> Quantity:
     """The quantity in a text.
 
     Raises:
-        EvaluationError: when it is none.
+        EvaluationError: when it is malformed.
     """
     try:
         return Quantity(quantity.parse(text))

@@ -14,7 +14,7 @@ from kybern.api.cel.values import Cidr, EvaluationError, Format, Ip, Optional, Q
 
 Table = Mapping[str, Callable[..., Any]]
 
-# What a signature calls a type, and what its values are here.
+# The Python types for each type name in a signature.
 CLASSES: Mapping[str, type] = {
     "null": type(None), "bool": bool, "int": int, "uint": UInt, "double": float, "string": str, "bytes": bytes,
     "list": list, "map": dict, "timestamp": datetime, "duration": timedelta, "type": TypeName, "Optional": Optional,

@@ -162,7 +162,7 @@ def _non_zero(value: Any) -> Optional:
     return NONE if zero else Optional(value)
 
 
-# CEL's own: who checks types knows them already.
+# Standard functions, which the type checker already knows.
 FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     **{f"{kind}.size(): int": len for kind in ("string", "bytes", "list", "map")},
     **{f"size({kind}): int": len for kind in ("string", "bytes", "list", "map")},

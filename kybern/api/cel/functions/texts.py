@@ -1,4 +1,4 @@
-"""Texts: search, split, replace, regular expressions, `format`, and the names that Kubernetes knows the rules of."""
+"""String functions: search, split, replace, regular expressions, `format`, and Kubernetes' name formats."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import Any
 from kybern.api import formats, names, patterns
 from kybern.api.cel.values import NONE, EvaluationError, Format, Optional, TypeName, moment, number, seconds
 
-# As many characters as a function may make; no object could hold them.
+# The longest string that a function may build.
 _MOST = 4 << 20
 
 
 def _bounded(length: int) -> None:
     if length > _MOST:
-        raise EvaluationError(f"a text of {length} characters is longer than {_MOST}")
+        raise EvaluationError(f"a string of {length} characters is longer than {_MOST}")
 
 
 def _join(parts: Sequence[Any], separator: str = "") -> str:

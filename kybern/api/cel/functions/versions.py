@@ -26,17 +26,17 @@ class Semver:
     before: tuple[str, ...] = ()
 
     def order(self) -> tuple[Any, ...]:
-        """What versions are compared by."""
+        """The sort key."""
         # Numbers come before words, fewer parts before more, and none at all last.
         parts = tuple((0, int(p), "") if p.isdigit() else (1, 0, p) for p in self.before)
         return (self.major, self.minor, self.patch, not self.before, parts)
 
 
 def parse(text: str, normalize: bool = False) -> Semver:
-    """The version in a text. `normalize` also takes `v1.2` and `01.2.0`.
+    """Parse a version. With `normalize`, `v1.2` and `01.2.0` are accepted too.
 
     Raises:
-        EvaluationError: when it is none.
+        EvaluationError: when it is malformed.
     """
     found = _FORM.fullmatch(_normal(text) if normalize else text)
     if found is None or any(p.isdigit() and p != "0" and p[0] == "0" for p in (found[4] or "").split(".")):

@@ -117,7 +117,7 @@ def test_no_value(text, message):
         ("self.a.frobnicate()", "undeclared reference to 'frobnicate' (in container '')"),
         ("'a' + 1", "found no matching overload for '_+_' applied to '(string, int)'"),
         ("1", "rule must evaluate to bool, not int"),
-        ("'" + "a" * 70_000 + "'", "an expression may have 65536 characters"),
+        ("'" + "a" * 70_000 + "'", "the limit is 65536"),
     ],
 )
 def test_no_expression(text, message):

@@ -49,10 +49,10 @@ async def test_of_metadata_only_labels_and_annotations_change():
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        (lambda r: None, "another request"),
-        (lambda r: {**r, "uid": "x"}, "another request"),
+        (lambda r: None, "wrong uid"),
+        (lambda r: {**r, "uid": "x"}, "wrong uid"),
         (lambda r: {**r, "result": {"status": "Failure", "message": "no way"}}, "no way"),
-        (lambda r: {**r, "convertedObjects": []}, "not as many came back"),
+        (lambda r: {**r, "convertedObjects": []}, "a different number came back"),
         (lambda r: {**r, "convertedObjects": [OLD]}, "came back as x.org/v1"),
         (lambda r: {**r, "convertedObjects": [{**NEW, "metadata": {"name": "z"}}]}, "must not change"),
     ],
@@ -68,5 +68,5 @@ async def test_answers_that_are_not_taken(change, message):
 
 
 async def test_without_a_way_there_is_no_answer():
-    with pytest.raises(StatusError, match="no way to webhooks"):
+    with pytest.raises(StatusError, match="cannot call webhooks"):
         await Webhooks().convert(HOW, "x.org/v2", [OLD])

@@ -8,7 +8,8 @@ built at run time. Look kinds up in a `Registry`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from kybern.api import names
@@ -184,6 +185,18 @@ class Resource:
 
     def __str__(self) -> str:
         return self.qualified
+
+    # Every request compares resources many times; the generated methods would read all fields each time.
+    def __eq__(self, other: object) -> bool:
+        return self is other or (
+            isinstance(other, Resource) and self.plural == other.plural and _compared(self) == _compared(other)
+        )
+
+    def __hash__(self) -> int:
+        return hash(self.plural)
+
+
+_compared = attrgetter(*(it.name for it in fields(Resource) if it.compare))
 
 
 class Registry:

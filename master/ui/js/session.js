@@ -4,7 +4,7 @@ import { signal } from "../vendor/preact.js";
 const TOKEN = "kybern.token";
 const CERTIFICATE = "kybern.certificate";
 
-/** The user as the server sees him ({username, groups}), or null while nobody is logged in. */
+/** The user as the server reports it ({username, groups}), or null while nobody is logged in. */
 export const user = signal(null);
 /** Why the login page is shown, when it is not the first time. */
 export const notice = signal("");

@@ -40,7 +40,7 @@ async def test_scale_restart_and_roll_back(browse: Opened, cluster: Shown) -> No
     await page.locator("dialog").get_by_role("button", name="Scale").click()
     await expect(page.locator("main")).to_contain_text("2 of 2 ready")
     await press(page, "Restart")
-    await expect(page.get_by_role("status").last).to_contain_text("restarts")
+    await expect(page.get_by_role("status").last).to_contain_text("is restarting")
     template = read(cluster, resources.DEPLOYMENTS, "shop")["spec"]["template"]
     assert "kubectl.kubernetes.io/restartedAt" in template["metadata"]["annotations"]
     await press(page, "Roll back")
@@ -125,7 +125,7 @@ async def test_logs_and_a_terminal(browse: Opened, cluster: Shown) -> None:
     await expect(page.locator("[data-lines]")).to_have_attribute("data-lines", "11")
     assert await window.complaints() == []
     window.refusals.add(400)
-    await page.get_by_label("Earlier container").check()
+    await page.get_by_label("Previous container").check()
     await expect(page.get_by_role("alert")).to_contain_text("previous terminated container not found")
     await page.get_by_role("link", name="Terminal").click()
     await expect(page.locator(".xterm-rows")).to_be_visible()

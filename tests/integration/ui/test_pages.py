@@ -17,7 +17,7 @@ PHONE = {"viewport": {"width": 390, "height": 780}, "color_scheme": "dark", "has
 
 # What is to be seen where.
 PAGES = {
-    "/": ["a look", "Latest warnings", EVIL],
+    "/": ["attention", "Latest warnings", EVIL],
     "/workloads": ["web", "broken", "nightly"],
     "/events": [EVIL],
     "/kinds": ["Deployment"],
@@ -25,11 +25,11 @@ PAGES = {
     "/list/pods": ["web-"],
     "/list/widgets.example.org": ["Colour"],
     "/show/pods/default/POD": ["Containers", "Running"],
-    "/show/nodes/-/n1": ["Promised to pods", "Conditions"],
+    "/show/nodes/-/n1": ["Requested by pods", "Conditions"],
     "/show/deployments.apps/default/web": ["3 of 3 ready", EVIL],
     "/show/cronjobs.batch/default/nightly": ["0 3 * * *"],
-    "/show/services/default/web": ["Who answers (3 of 3)"],
-    "/show/persistentvolumeclaims/default/data": ["1Gi wanted"],
+    "/show/services/default/web": ["Ready endpoints (3 of 3)"],
+    "/show/persistentvolumeclaims/default/data": ["1Gi requested"],
     "/show/configmaps/default/settings": [EVIL],
     "/show/secrets/default/key": ["password"],
     "/show/deployments.apps/default/broken?tab=events": [EVIL],
@@ -124,7 +124,7 @@ async def test_a_timeline_is_offered_to_those_who_would_get_it(browse: Opened, c
 async def test_changes_show_by_themselves(browse: Opened, cluster: Shown) -> None:
     window = await browse()
     page = await window.open("/list/configmaps?ns=default&q=live")
-    await expect(page.locator("main")).to_contain_text("Nothing fits the filter")
+    await expect(page.locator("main")).to_contain_text("Nothing matches the filter")
     client = cluster.world.client
     await client.create(resources.CONFIG_MAPS, {"metadata": {"name": "live-1"}}, "default")
     row = page.get_by_role("link", name="live-1")
@@ -136,7 +136,7 @@ async def test_changes_show_by_themselves(browse: Opened, cluster: Shown) -> Non
 async def test_keys_are_enough(browse: Opened) -> None:
     window = await browse()
     page = await window.open("/")
-    await expect(page.locator("main h1")).to_contain_text("a look")
+    await expect(page.locator("main h1")).to_contain_text("attention")
     await page.keyboard.press(":")
     await page.keyboard.type("deploy")
     await page.keyboard.press("Enter")

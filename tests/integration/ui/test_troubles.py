@@ -101,7 +101,7 @@ async def test_all_is_well_only_after_the_whole_list_and_despite_a_long_job(brow
     page = await window.open("/?ns=kube-public")
     await asked.wait()
     await expect(page.locator(".tile", has_text="Nodes")).to_contain_text("2 of 2")
-    await expect(page.locator(".tile", has_text="Workloads")).to_contain_text("1 on the way")
+    await expect(page.locator(".tile", has_text="Workloads")).to_contain_text("1 in progress")
     await expect(page.get_by_role("heading", level=1)).to_have_text("Looking…")
     rest.set()
     await expect(page.get_by_role("heading", level=1)).to_have_text("All is well")

@@ -15,7 +15,7 @@ export function General({ object }) {
 export function Metadata({ object: { metadata } }) {
   const owners = (metadata.ownerReferences ?? []).map((owner) => html`<${Owner} key=${owner.uid} owner=${owner} namespace=${metadata.namespace} /> `);
   return html`<${Card} title="Metadata">
-    <${Facts} of=${[["Part of", owners.length ? owners : ""], ["Created", new Date(metadata.creationTimestamp).toLocaleString()], ["Finalizers", metadata.finalizers?.join(", ")]]} />
+    <${Facts} of=${[["Owned by", owners.length ? owners : ""], ["Created", new Date(metadata.creationTimestamp).toLocaleString()], ["Finalizers", metadata.finalizers?.join(", ")]]} />
     <${Pairs} title="Labels" of=${metadata.labels} /><${Pairs} title="Annotations" of=${metadata.annotations} />
   <//>`;
 }
@@ -39,7 +39,7 @@ export function Conditions({ object }) {
   const told = object.status?.conditions ?? [];
   if (!Array.isArray(told) || !told.length) return null;
   return html`<${Card} title="Conditions" wide><table class="plain">
-    <thead><tr><th scope="col">Condition</th><th scope="col">Is</th><th scope="col">Since</th><th scope="col">Message</th></tr></thead>
+    <thead><tr><th scope="col">Condition</th><th scope="col">Status</th><th scope="col">Since</th><th scope="col">Message</th></tr></thead>
     <tbody>${told.map((one) => html`<tr key=${one.type}>
       <th scope="row">${one.type}</th><td><${Badge} tone=${toneOfCondition(one)} word=${one.status} /></td>
       <td><${Age} time=${one.lastTransitionTime} /></td><td>${one.message || one.reason}</td>

@@ -14,11 +14,11 @@ export function NodeSummary({ object }) {
   const pods = useList(byId.value.get("pods"), { fields, whole: true }).all.value.map((row) => row.object);
   const info = status.nodeInfo ?? {};
   return html`
-    <${Card} title="Promised to pods"><${Promised} pods=${pods} allocatable=${status.allocatable ?? {}} /><//>
+    <${Card} title="Requested by pods"><${Promised} pods=${pods} allocatable=${status.allocatable ?? {}} /><//>
     <${Usage} kind="nodes" namespace="" name=${metadata.name} />
     <${Card} title="Host"><${Facts} of=${[
       ["Addresses", (status.addresses ?? []).map((one) => one.address).join(", ")],
-      ["Pod range", spec.podCIDR],
+      ["Pod CIDR", spec.podCIDR],
       ["System", info.osImage],
       ["Kernel", info.kernelVersion],
       ["Runtime", info.containerRuntimeVersion],

@@ -40,13 +40,13 @@ export function PodSummary({ object }) {
   return html`
     <${Card} title="Containers" wide><${Containers} pod=${object} /><//>
     <${Usage} kind="pods" namespace=${metadata.namespace} name=${metadata.name} />
-    <${Card} title="Place"><${Facts} of=${[
+    <${Card} title="Details"><${Facts} of=${[
       ["Node", spec.nodeName && html`<a href=${linkTo("nodes", "", spec.nodeName)}>${spec.nodeName}</a>`],
       ["Address", (status.podIPs ?? []).map((one) => one.ip).join(", ")],
       ["Service account", spec.serviceAccountName],
       ["Priority", spec.priorityClassName],
-      ["Quality", status.qosClass],
-      ["Restarts", spec.restartPolicy],
+      ["QoS class", status.qosClass],
+      ["Restart policy", spec.restartPolicy],
     ]} /><${Volumes} pod=${object} /><//>
     <${Conditions} object=${object} /><${Metadata} object=${object} />`;
 }
@@ -55,16 +55,16 @@ function Containers({ pod: { spec, status = {} } }) {
   const told = new Map([...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])].map((one) => [one.name, one]));
   const all = [...(spec.initContainers ?? []).map((one) => ({ ...one, first: true })), ...spec.containers];
   return html`<table class="plain">
-    <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col">Restarts</th><th scope="col">Image</th><th scope="col">Ports</th><th scope="col">Wants, at most</th></tr></thead>
+    <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col">Restarts</th><th scope="col">Image</th><th scope="col">Ports</th><th scope="col">Requests / limits</th></tr></thead>
     <tbody>${all.map((one) => {
       const now = told.get(one.name);
       const state = stateOf(now ?? {});
       const before = now?.lastState?.terminated;
       return html`<tr key=${one.name}>
-        <th scope="row">${one.name}${one.first && html` <span class="small">first</span>`}</th>
+        <th scope="row">${one.name}${one.first && html` <span class="small">init</span>`}</th>
         <td><${Badge} ...${state} /> ${state.time && html`<${Age} time=${state.time} />`}${state.why && html`<span class="why">${state.why}</span>`}</td>
-        <td>${now?.restartCount ?? 0}${before && html`<span class="why">last: ${before.reason} (${before.exitCode}), <${Age} time=${before.finishedAt} /> ago</span>`}</td>
-        <td class="breaks">${one.image}</td>
+        <td data-label="Restarts">${now?.restartCount ?? 0}${before && html`<span class="why">last: ${before.reason} (${before.exitCode}), <${Age} time=${before.finishedAt} /> ago</span>`}</td>
+        <td class="breaks" data-label="Image">${one.image}</td>
         <td>${(one.ports ?? []).map((port) => `${port.containerPort}/${port.protocol ?? "TCP"}`).join(", ")}</td>
         <td>${["cpu", "memory"].map((name) => limits(one, name)).filter(Boolean).join("; ")}</td>
       </tr>`;
@@ -73,7 +73,7 @@ function Containers({ pod: { spec, status = {} } }) {
 
 function limits({ resources = {} }, name) {
   const [least, most] = [resources.requests?.[name], resources.limits?.[name]];
-  return least || most ? `${name} ${least ?? "–"}, ${most ?? "–"}` : "";
+  return least || most ? `${name} ${least ?? "–"} / ${most ?? "–"}` : "";
 }
 
 const SOURCES = { configMap: ["configmaps", "name"], secret: ["secrets", "secretName"], persistentVolumeClaim: ["persistentvolumeclaims", "claimName"] };

@@ -11,13 +11,13 @@ export function ServiceSummary({ object }) {
   const { metadata, spec, status = {} } = object;
   const balancers = (status.loadBalancer?.ingress ?? []).map((one) => one.ip ?? one.hostname);
   return html`
-    <${Card} title="Reached at"><${Facts} of=${[
+    <${Card} title="Addresses"><${Facts} of=${[
       ["Type", spec.type],
       ["Name", `${metadata.name}.${metadata.namespace}.svc`],
-      ["Address", spec.clusterIP === "None" ? "its pods' own" : spec.externalName ?? spec.clusterIP],
-      ["From outside", [...balancers, ...(spec.externalIPs ?? [])].join(", ")],
+      ["Address", spec.clusterIP === "None" ? "None (headless)" : spec.externalName ?? spec.clusterIP],
+      ["External IPs", [...balancers, ...(spec.externalIPs ?? [])].join(", ")],
       ["Ports", html`<${Ports} ports=${spec.ports ?? []} />`],
-      ["Pods with", selectorOf(object)],
+      ["Selector", selectorOf(object)],
     ]} /><//>
     <${Metadata} object=${object} />
     ${spec.type !== "ExternalName" && html`<${Answering} service=${object} />`}`;
@@ -33,8 +33,8 @@ function Answering({ service: { metadata, spec } }) {
   const slices = useList(byId.value.get("endpointslices.discovery.k8s.io"), { namespace: metadata.namespace, labels, whole: true });
   const all = slices.all.value.flatMap(({ object }) => (object.endpoints ?? []).map((one) => ({ ...one, ports: object.ports ?? [] })));
   const ready = all.filter((one) => one.conditions?.ready !== false).length;
-  const nobody = spec.selector ? "No pod has its labels, so nobody answers." : "It has no selector, and nobody has given it addresses.";
-  return html`<${Card} title="Who answers (${ready} of ${all.length})" wide>
+  const nobody = spec.selector ? "No pod matches its selector." : "It has no selector and no manual endpoints.";
+  return html`<${Card} title="Ready endpoints (${ready} of ${all.length})" wide>
     ${!all.length ? html`<${Note} tone="busy">${slices.state.value === "loading" ? "Loading…" : nobody}<//>` : html`<table class="plain">
       <thead><tr><th scope="col">Address</th><th scope="col">State</th><th scope="col">Pod</th><th scope="col">Node</th></tr></thead>
       <tbody>${all.map((one) => html`<tr key=${one.addresses[0]}>
@@ -46,6 +46,6 @@ function Answering({ service: { metadata, spec } }) {
 }
 
 function State({ of }) {
-  if (of.terminating) return html`<${Badge} tone="busy" word="Ending" />`;
-  return of.ready === false ? html`<${Badge} tone="bad" word="Not ready" />` : html`<${Badge} tone="good" word="Answers" />`;
+  if (of.terminating) return html`<${Badge} tone="busy" word="Terminating" />`;
+  return of.ready === false ? html`<${Badge} tone="bad" word="Not ready" />` : html`<${Badge} tone="good" word="Ready" />`;
 }

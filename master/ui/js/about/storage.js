@@ -17,7 +17,7 @@ export function ClaimSummary({ object }) {
   return html`
     <${Card} title="Volume"><${Facts} of=${[
       ["Volume", spec.volumeName && html`<a href=${linkTo("persistentvolumes", "", spec.volumeName)}>${spec.volumeName}</a>`],
-      ["Size", status.capacity?.storage ?? `${spec.resources?.requests?.storage} wanted`],
+      ["Size", status.capacity?.storage ?? `${spec.resources?.requests?.storage} requested`],
       ["Class", classOf(spec)],
       ["Access", spec.accessModes?.join(", ")],
       ["Used by", users.length > 0 && html`<ul class="bare">${users.map((row) => html`<li key=${row.uid}><a href=${linkTo("pods", row.namespace, row.name)}>${row.name}</a></li>`)}</ul>`],
@@ -34,7 +34,7 @@ export function VolumeSummary({ object }) {
       ["Size", spec.capacity?.storage],
       ["Class", classOf(spec)],
       ["Access", spec.accessModes?.join(", ")],
-      ["When the claim goes", { Delete: "the data goes too", Retain: "the data stays" }[spec.persistentVolumeReclaimPolicy]],
+      ["Reclaim policy", { Delete: "Delete the data with the claim", Retain: "Retain the data" }[spec.persistentVolumeReclaimPolicy]],
       ["Path", spec.local?.path ?? spec.hostPath?.path],
       ["Message", status.message],
     ]} /><//>

@@ -24,6 +24,6 @@ function decode(value) {
   try {
     return new TextDecoder("utf-8", { fatal: true }).decode(data);
   } catch {
-    return `${bytes(data.length)} that are no text`;
+    return `${bytes(data.length)} of binary data`;
   }
 }

@@ -47,7 +47,7 @@ export function CronJobSummary({ object }) {
       ["Time zone", spec.timeZone],
       ["Last run", status.lastScheduleTime && html`<${Age} time=${status.lastScheduleTime} /> ago`],
       ["Last success", status.lastSuccessfulTime && html`<${Age} time=${status.lastSuccessfulTime} /> ago`],
-      ["When one still runs", spec.concurrencyPolicy],
+      ["Concurrency policy", spec.concurrencyPolicy],
     ]} /><//>
     <${Metadata} object=${object} />
     <${Card} title="Jobs (${rows.length})" wide>

@@ -18,11 +18,11 @@ export function Actions({ kind, object }) {
   const done = (text, what) => () => attempt(text, what);
   return html`<div class="actions">
     ${mayScale && html`<button onClick=${() => ask(`Scale ${name}`, ({ close }) => html`<${Scale} kind=${kind} object=${object} close=${close} />`)}>Scale</button>`}
-    ${rolled && html`<button onClick=${done(`${name} restarts, pod by pod.`, () => act.restart(kind, object))}>Restart</button>`}
+    ${rolled && html`<button onClick=${done(`${name} is restarting, pod by pod.`, () => act.restart(kind, object))}>Restart</button>`}
     ${rolled && html`<button onClick=${() => ask(`Roll back ${name}`, ({ close }) => html`<${RollBack} kind=${kind} object=${object} close=${close} />`)}>Roll back</button>`}
     ${mayPatch && kind.id === "nodes" && html`<${Cordon} kind=${kind} node=${object} done=${done} />`}
     ${mayPatch && kind.id === "cronjobs.batch" && html`
-      <button onClick=${done(`A job of ${name} has begun.`, () => act.runNow(kind, object))}>Run once</button>
+      <button onClick=${done(`A job of ${name} has started.`, () => act.runNow(kind, object))}>Run once</button>
       <button onClick=${done("", () => act.suspend(kind, object, !object.spec.suspend))}>${object.spec.suspend ? "Resume" : "Suspend"}</button>`}
     ${mayDelete && html`<button class="danger" onClick=${() => remove(kind, object)}>Delete</button>`}
   </div>`;
@@ -58,7 +58,7 @@ function RollBack({ kind, object, close }) {
   if (!kept) return html`<${Note}>Loading…<//>`;
   const back = async (one) => {
     close();
-    await attempt(`${object.metadata.name} goes back to revision ${one.revision}.`, one.back);
+    await attempt(`${object.metadata.name} is rolling back to revision ${one.revision}.`, one.back);
   };
   return html`<table class="plain">
     <thead><tr><th scope="col">Revision</th><th scope="col">Images</th><th scope="col">Age</th><th scope="col"><span class="hidden">Action</span></th></tr></thead>

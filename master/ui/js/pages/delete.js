@@ -28,8 +28,8 @@ function Delete({ kind, object, close }) {
   };
   return html`
     <div class="going">
-      ${!going && !failed && html`<${Note}>Looking what goes with it…<//>`}
-      ${failed && html`<${Note} tone="bad">What goes with it cannot be told: ${failed}<//>`}
+      ${!going && !failed && html`<${Note}>Looking for dependents…<//>`}
+      ${failed && html`<${Note} tone="bad">Its dependents could not be listed: ${failed}<//>`}
       ${going && html`<${Going} ...${going} />`}
       <${Remark} kind=${kind} object=${object} />
     </div>
@@ -38,7 +38,7 @@ function Delete({ kind, object, close }) {
 
 function Going({ found, unseen }) {
   return html`
-    ${found.length === 0 ? html`<p>Nothing else goes with it.</p>` : html`<p>With it go:</p>`}
+    ${found.length === 0 ? html`<p>Nothing else will be deleted.</p>` : html`<p>These will also be deleted:</p>`}
     <ul>${found.map(({ kind, rows }) => html`<li key=${kind.id}>
       <strong>${rows.length === 1 ? `1 ${kind.kind}` : `${rows.length.toLocaleString("en")} ${title(kind)}`}</strong>:${" "}
       ${rows.slice(0, SHOWN).map((row) => row.name).join(", ")}${rows.length > SHOWN && ` and ${plural(rows.length - SHOWN, "more")}`}
@@ -49,11 +49,11 @@ function Going({ found, unseen }) {
 function Remark({ kind, object }) {
   if (kind.id === "statefulsets.apps" && object.spec.volumeClaimTemplates?.length) {
     const goes = object.spec.persistentVolumeClaimRetentionPolicy?.whenDeleted === "Delete";
-    return html`<p>Its volume claims ${goes ? "go too, with their data" : "stay, with their data"}.</p>`;
+    return html`<p>Its volume claims ${goes ? "and their data will be deleted too" : "and their data will be kept"}.</p>`;
   }
   if (kind.id === "persistentvolumeclaims" && object.spec.volumeName) {
-    return html`<p>The class of its volume decides whether the data goes too.</p>`;
+    return html`<p>Its volume’s reclaim policy decides whether the data is deleted too.</p>`;
   }
   const owner = object.metadata.ownerReferences?.find((one) => one.controller);
-  return owner ? html`<p>${owner.kind} ${owner.name} may make a new one in its place.</p>` : null;
+  return owner ? html`<p>${owner.kind} ${owner.name} may create a replacement.</p>` : null;
 }

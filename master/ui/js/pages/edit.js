@@ -37,7 +37,7 @@ export function Edit({ kind, object }) {
     try {
       const query = { fieldValidation: "Strict", fieldManager: "kybern-dashboard", dryRun: dryRun ? "All" : "" };
       const saved = await call(pathOf(kind, namespace, name), { method: "PUT", body: text, type: "application/yaml", query });
-      if (dryRun) say("The server would take this.");
+      if (dryRun) say("The server would accept this.");
       else {
         base.current = write(saved);
         setText(base.current);
@@ -46,7 +46,7 @@ export function Edit({ kind, object }) {
     } catch (error) {
       const beside = marks(text, error);
       setFaults(beside);
-      setRefused(error.code === 409 ? "Somebody has changed it meanwhile. Take the new text, and change that." : beside.length ? "" : error.message);
+      setRefused(error.code === 409 ? "Somebody has changed it in the meantime. Load the latest version and edit that." : beside.length ? "" : error.message);
     }
     setBusy(false);
   }
@@ -58,7 +58,7 @@ export function Edit({ kind, object }) {
 
   return html`<div class="edit">
     <div class="list-bar"><span class="space"></span>
-      ${changed && html`<button onClick=${restore}>Take the server’s text</button>`}
+      ${changed && html`<button onClick=${restore}>Load the latest version</button>`}
       <button disabled=${!changed || busy || !may} onClick=${() => send(true)}>Check</button>
       <button class="primary" disabled=${!changed || busy || !may} onClick=${() => send(false)}>Save</button>
     </div>

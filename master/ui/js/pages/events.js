@@ -40,7 +40,7 @@ const COLUMNS = [
   { title: "Reason", get: (row) => row.reason },
   { title: "Object", get: (row) => `${row.of.kind}/${row.of.name}`, show: (row, text) => html`<${Subject} of=${row.of} text=${text} />`, minor: true },
   { title: "Message", get: (row) => row.message, grow: true },
-  { title: "Times", get: times, minor: true },
+  { title: "Count", get: times, minor: true },
 ];
 
 function Subject({ of, text }) {
@@ -59,5 +59,5 @@ export function Events() {
   const found = useMemo(() => filter(rows, q), [rows, q]);
   return html`<${ListBar} title="Events" count=${found.length} total=${rows.length} />
     <${ListNote} list=${list} />
-    <${EventTable} fill rows=${found} empty="Nothing has happened lately." />`;
+    <${EventTable} fill rows=${found} empty="No recent events." />`;
 }

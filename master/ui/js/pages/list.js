@@ -55,7 +55,7 @@ function Rows({ kind }) {
     <//>
     <${ListNote} list=${list} />
     ${columns.length > 0 && html`<${Grid} fill label=${title(kind)} columns=${columns} rows=${rows} link=${(row) => linkTo(kind, row.namespace, row.name)}
-      empty=${q ? "Nothing fits the filter." : `There are no ${title(kind).toLowerCase()}${namespace ? ` in ${namespace}` : ""}.`} />`}`;
+      empty=${q ? "Nothing matches the filter." : `There are no ${title(kind).toLowerCase()}${namespace ? ` in ${namespace}` : ""}.`} />`}`;
 }
 
 /** "Deployments": the kind's name in the plural, with its capitals. */
@@ -75,8 +75,8 @@ export function Kinds() {
     { title: "Kind", grow: true, get: (row) => row.kind.kind },
     { title: "Group", get: (row) => row.kind.group || "core" },
     { title: "Version", get: (row) => row.kind.version, minor: true },
-    { title: "Short", get: (row) => row.kind.short.join(", "), minor: true },
-    { title: "In a namespace", get: (row) => (row.kind.namespaced ? "yes" : "no"), minor: true },
+    { title: "Short names", get: (row) => row.kind.short.join(", "), minor: true },
+    { title: "Namespaced", get: (row) => (row.kind.namespaced ? "yes" : "no"), minor: true },
   ];
   const found = filter(rows, q);
   return html`<${ListBar} title="All kinds" count=${found.length} total=${rows.length} />

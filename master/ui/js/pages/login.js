@@ -17,7 +17,7 @@ export function Login() {
     try {
       await logIn(token);
     } catch (error) {
-      const unknown = token ? "This token is not valid here, or its time is up." : "This browser has shown no certificate that the cluster knows.";
+      const unknown = token ? "This token is not valid here, or it has expired." : "This browser presented no certificate that the cluster knows.";
       setFailed(error.code === 401 ? unknown : error.message);
       setBusy(false);
     }

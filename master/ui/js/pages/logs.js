@@ -32,8 +32,8 @@ export function Logs({ pod }) {
       <input type="search" id="filter" placeholder="Search   ( / )" aria-label="Search in the log" value=${typed} onInput=${(event) => setTyped(event.currentTarget.value)} />
       <span class="small" data-lines=${found.length}>${typed && `${found.length.toLocaleString("en")} of `}${lines.length.toLocaleString("en")} lines</span>
       <span class="space"></span>
-      <label><input type="checkbox" checked=${previous} onChange=${() => setPrevious(!previous)} /> Earlier container</label>
-      <label><input type="checkbox" checked=${times} onChange=${() => setTimes(!times)} /> Times</label>
+      <label><input type="checkbox" checked=${previous} onChange=${() => setPrevious(!previous)} /> Previous container</label>
+      <label><input type="checkbox" checked=${times} onChange=${() => setTimes(!times)} /> Timestamps</label>
       <button onClick=${() => save(pod, container, lines)}>Save</button>
     </div>
     ${error && html`<${Note} tone="bad">${error}<//>`}

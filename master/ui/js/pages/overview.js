@@ -50,7 +50,7 @@ export function Overview() {
       <${Tile} name="Services" rows=${found.services} to=${linkToList("services")} />
       <${Tile} name="Volume claims" rows=${found.claims} to=${linkToList("persistentvolumeclaims")} />
     </div>
-    ${!waiting && problems.length > 0 && html`<${Card} title="Needs a look" wide><${Problems} of=${problems} /><//>`}
+    ${!waiting && problems.length > 0 && html`<${Card} title="Needs attention" wide><${Problems} of=${problems} /><//>`}
     <${Card} title="Latest warnings" wide more=${html`<a href=${link(["events"])}>All events</a>`}>
       <${EventTable} rows=${latest(warnings)} empty="No warnings." />
     <//>`;
@@ -99,10 +99,10 @@ function worst({ nodes, workloads, pods, services, claims }) {
 
 function Verdict({ waiting, problems }) {
   if (waiting) return html`<div class="verdict"><h1>Looking…</h1></div>`;
-  if (!problems.length) return html`<div class="verdict good"><h1>All is well</h1><p>Everything that should run runs.</p></div>`;
+  if (!problems.length) return html`<div class="verdict good"><h1>All is well</h1><p>Everything is running as it should.</p></div>`;
   const bad = problems.filter((row) => row.judged.tone === "bad").length;
   return html`<div class="verdict ${bad ? "bad" : "busy"}">
-    <h1>${plural(problems.length, "thing needs", "things need")} a look</h1>
+    <h1>${plural(problems.length, "thing needs", "things need")} attention</h1>
   </div>`;
 }
 
@@ -112,8 +112,8 @@ function Tile({ name, rows, to }) {
   return html`<a class="tile" href=${to}>
     <span class="name">${name}</span>
     <span class="figure">${good.toLocaleString("en")}<span class="of"> of ${(good + busy + bad).toLocaleString("en")}</span></span>
-    <span class="small">${bad > 0 && html`<${Badge} tone="bad" word=${`${bad} not right`} />`} ${busy > 0 && html`<${Badge} tone="busy" word=${`${busy} on the way`} />`}
-      ${!bad && !busy && (good ? "all right" : "none")}</span>
+    <span class="small">${bad > 0 && html`<${Badge} tone="bad" word=${`${bad} unhealthy`} />`} ${busy > 0 && html`<${Badge} tone="busy" word=${`${busy} in progress`} />`}
+      ${!bad && !busy && (good ? "healthy" : "none")}</span>
   </a>`;
 }
 

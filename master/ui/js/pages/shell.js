@@ -43,7 +43,7 @@ export function Shell() {
       <${Namespace} />
       <span class="space"></span>
       <button class="quiet" title="Light or dark" aria-label="Light or dark" onClick=${nextColours}>◐</button>
-      <span class="who" title=${(user.value.groups ?? []).join(", ")}>${user.value.username}</span>
+      <span class="who" title=${[user.value.username, ...(user.value.groups ?? [])].join(", ")}>${user.value.username.replace(/^system:serviceaccount:/, "")}</span>
       <button class="quiet" onClick=${() => logOut()}>Log out</button>
     </header>
     <${Menu} place=${place} />

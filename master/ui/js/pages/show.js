@@ -65,5 +65,5 @@ function Tab({ open, kind, object, about, judged }) {
 
 function OwnEvents({ object }) {
   const { rows } = useEvents(object.metadata.namespace ?? "", object);
-  return html`<${EventTable} fill about rows=${rows} empty="Nothing has been said about it lately." />`;
+  return html`<${EventTable} fill about rows=${rows} empty="No recent events." />`;
 }

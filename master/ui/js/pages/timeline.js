@@ -28,7 +28,7 @@ export function Timeline({ kind, object: { metadata } }) {
   const { what, began, done, seconds, longest, chain, pods, notes } = told;
   return html`
     <${Card} title="Last change" wide>
-      <p>It ${what} at <time datetime=${began}>${new Date(began).toLocaleString()}</time>. ${done ? "That took" : "That is not done after"} <strong>${time(seconds)}</strong>.</p>
+      <p>It ${what} at <time datetime=${began}>${new Date(began).toLocaleString()}</time>. ${done ? "That took" : "It is still in progress after"} <strong>${time(seconds)}</strong>.</p>
       <${Bars} first="Step" whole=${seconds} rows=${steps(told).map(({ step, meaning, from, to }) => ({
         name: html`${step}${step === longest && html` <${Badge} tone="busy" word="longest" />`}<span class="why">${meaning}</span>`,
         key: step, from, to, said: time(to - from), marked: step === longest,

@@ -29,7 +29,7 @@ export function Usage({ kind, namespace, name }) {
   if (!served || !told) return null;
   const choice = html`<select aria-label="Time" value=${span} onChange=${(event) => setSpan(event.currentTarget.value)}>
     ${Object.entries(WINDOWS).map(([value, text]) => html`<option key=${value} value=${value}>${text}</option>`)}</select>`;
-  return html`<${Card} title="Use" wide more=${choice}>
+  return html`<${Card} title="Usage" wide more=${choice}>
     ${!item ? html`<p class="note">Nothing has been measured yet.</p>` : html`<div class="charts">${LINES.filter(([, field]) => item[field]?.some((one) => one !== null)).map(
       ([title, field, show]) => html`<${Chart} key=${field} title=${title} points=${item[field]} start=${told.start} step=${told.stepSeconds} show=${show} />`,
     )}</div>`}

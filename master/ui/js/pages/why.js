@@ -34,7 +34,7 @@ export function Cause({ known, ...about }) {
 
 function Finding({ of: { cause, next, lines } }) {
   return html`<p class="cause">${cause}</p>
-    ${lines.length > 0 && html`<pre class="text" tabindex="0" aria-label="What it wrote last">${lines.join("\n")}</pre>`}
+    ${lines.length > 0 && html`<pre class="text" tabindex="0" aria-label="Last log lines">${lines.join("\n")}</pre>`}
     <p class="next">${next.text}${next.command && html`: <code>${next.command}</code>
       <button class="quiet" onClick=${() => navigator.clipboard?.writeText(next.command).then(() => say("Copied."))}>Copy</button>`}</p>`;
 }

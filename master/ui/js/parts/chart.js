@@ -16,7 +16,7 @@ export function Chart({ title, points, start, step, show }) {
   };
   const now = last === null || last === undefined ? "unknown" : show(last);
   return html`<figure>
-    <figcaption>${title} <strong>${now}</strong> <span class="small">${time || `at most ${show(most)}`}</span></figcaption>
+    <figcaption>${title} <strong>${now}</strong> <span class="small">${time || `peak ${show(most)}`}</span></figcaption>
     <svg class="chart" role="img" aria-label="${title}: ${now} now, at most ${show(most)}" viewBox="0 0 ${points.length - 1} ${HEIGHT}" preserveAspectRatio="none"
         onPointerMove=${move} onPointerLeave=${() => setAt(null)}>
       ${runs(points).map(([from, run]) => html`<path key=${from} d=${line(from, run, most)} />`)}

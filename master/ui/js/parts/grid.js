@@ -113,7 +113,7 @@ function useWidths(columns, rows) {
 
 /** Growing columns keep some room, also where the others would take all of it. */
 function leastWidth(widths) {
-  return `calc(${[...widths.values()].map((width) => width?.slice(5, -1) ?? (phone.value ? "8rem" : "13rem")).join(" + ")})`;
+  return `calc(${[...widths.values()].map((width) => width?.slice(5, -1) ?? "13rem").join(" + ")})`;
 }
 
 function sort(rows, columns, order) {

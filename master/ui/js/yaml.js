@@ -5,7 +5,8 @@ import { LineCounter, parseAllDocuments, parseDocument, stringify } from "../ven
 export function write(object) {
   const { apiVersion, kind, metadata, ...rest } = object;
   const { managedFields, ...told } = metadata;
-  return stringify({ apiVersion, kind, metadata: told, ...rest }, { lineWidth: 0, aliasDuplicateObjects: false });
+  // The server reads YAML 1.1, in which an unquoted yes or on is a boolean.
+  return stringify({ apiVersion, kind, metadata: told, ...rest }, { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false });
 }
 
 /** The faults of a text as YAML: [{line, message}]; lines count from 1. */

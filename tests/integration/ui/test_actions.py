@@ -134,3 +134,14 @@ async def test_logs_and_a_terminal(browse: Opened, cluster: Shown) -> None:
     await page.keyboard.type("hello <b>you</b>")
     await expect(page.locator(".xterm-rows")).to_contain_text("hello <b>you</b>")
     assert cluster.agent.sizes
+
+
+async def test_editing_keeps_strings_that_look_like_other_values(browse: Opened, cluster: Shown) -> None:
+    data = {"on": "yes", "eula": "Y", "at": "12:30", "limit": "1_000", "mode": "0644", "edited": "before"}
+    await cluster.world.client.create(resources.CONFIG_MAPS, {"metadata": {"name": "odd"}, "data": data}, "default")
+    page = await (await browse()).open("/show/configmaps/default/odd?tab=yaml")
+    text = page.get_by_label("YAML of odd")
+    await text.fill((await text.input_value()).replace("before", "after"))
+    await press(page, "Save")
+    await expect(page.get_by_role("status").last).to_contain_text("is saved")
+    assert read(cluster, resources.CONFIG_MAPS, "odd")["data"] == {**data, "edited": "after"}

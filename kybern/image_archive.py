@@ -64,7 +64,7 @@ def config_of(instructions: Iterable[str]) -> dict[str, object]:
             case "USER":
                 config["User"] = rest
             case _:
-                raise ValueError(f"{line!r} is no instruction that is known here")
+                raise ValueError(f"{line!r} is not a supported instruction")
     return config | {"Env": env, "Labels": labels}
 
 

@@ -90,7 +90,7 @@ def verify(path: Path) -> str:
         if size <= DIGEST or size % BLOCK != DIGEST:
             raise BadSnapshot(
                 f"{path} is not a whole snapshot: {size} bytes are not blocks of {BLOCK} and a checksum",
-                "take another copy: it was cut, or is not of `snapshot save`",
+                "take another copy: it is truncated, or was not written by `snapshot save`",
             )
         with path.open("rb") as file:
             left = size - DIGEST

@@ -70,7 +70,7 @@ class Renewed(Generic[T]):
             except StartupError as error:
                 if now != self._complained_of:
                     self._complained_of = now
-                    log.warning("the certificate was not renewed, the one before is still used: %s", error)
+                    log.warning("the certificate was not renewed, the previous one is still in use: %s", error)
             else:
                 self._made_of = self._complained_of = now
         self._complain_of_its_end()
@@ -84,12 +84,12 @@ class Renewed(Generic[T]):
             raise StartupError(f"that in {path} expired at {until:%Y-%m-%d %H:%M} UTC")
         if (identity := identity_of(certificate)) != self._identity:
             raise StartupError(
-                f"that in {path} is of {identity.name!r} ({', '.join(identity.groups)}) now, not of "
-                f"{self._identity.name!r} ({', '.join(self._identity.groups)}); restart the daemon if that is meant"
+                f"{path} is for {identity.name!r} ({', '.join(identity.groups)}) now, not for "
+                f"{self._identity.name!r} ({', '.join(self._identity.groups)}); restart the daemon if that is intended"
             )
         value = self._make()
         self._until, self._near = _end(certificate)
-        log.info("the certificate in %s was renewed; it is good until %s UTC", path, f"{until:%Y-%m-%d %H:%M}")
+        log.info("the certificate in %s was renewed; it is valid until %s UTC", path, f"{until:%Y-%m-%d %H:%M}")
         return value
 
     def _complain_of_its_end(self) -> None:
@@ -97,7 +97,7 @@ class Renewed(Generic[T]):
             return
         self._near = now + _AGAIN
         log.warning(
-            "the certificate in %s is good until %s UTC only; see `kybern certs renew --help`",
+            "the certificate in %s expires at %s UTC; see `kybern certs renew --help`",
             self._tls.cert,
             f"{self._until:%Y-%m-%d %H:%M}",
         )

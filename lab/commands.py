@@ -19,7 +19,7 @@ def run(*command: str, check: bool = True, stdin: str = "", timeout: float = 60.
     except FileNotFoundError as error:
         raise LabError(f"the program {command[0]} is not installed", "`make up` installs what is missing") from error
     except subprocess.TimeoutExpired as error:
-        raise LabError(f"`{_shown(command)}` did not end within {timeout:.0f} s") from error
+        raise LabError(f"`{_shown(command)}` did not finish within {timeout:.0f} s") from error
     if check and done.returncode != 0:
         raise LabError(f"`{_shown(command)}` failed: {' '.join(done.stderr.split()) or done.returncode}")
     return done.stdout

@@ -37,7 +37,7 @@ def kill(lab: Lab, host: str, daemon: str, number: int) -> int:
     check(lab, host, daemon)
     process = lab.process(host, daemon)
     if process is None or not process.signal(number):
-        raise LabError(f"{daemon} on {host} does not run", f"`kybern-lab start {host} {daemon}` starts it")
+        raise LabError(f"{daemon} on {host} is not running", f"`kybern-lab start {host} {daemon}` starts it")
     if number == signal.SIGKILL:
         # Others see its connections end only now: what is measured from here on is theirs.
         daemons.stop(lab, host, daemon, number, 5.0)

@@ -19,7 +19,7 @@ def leaders(lab: Lab) -> dict[str, str]:
     """The leading hosts by daemon, of those that have one."""
 
     async def ask() -> dict[str, str]:
-        async with shown("asking who leads", Console(stderr=True)):
+        async with shown("finding the leader", Console(stderr=True)):
             return await _leaders(lab)
 
     return asyncio.run(ask())

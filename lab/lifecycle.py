@@ -72,7 +72,7 @@ def _existing(names: Names, wanted: LabFile, progress: Progress) -> Lab | None:
     taken = state.claims().get(names.lab)
     if taken is not None and taken.folder != str(folder):
         raise LabError(
-            f"there is a lab {names.lab} already, of {taken.folder}",
+            f"a lab named {names.lab} already exists in {taken.folder}",
             "choose another name with --name, or take that one down there",
         )
     if not teardown.leftovers(names, folder):

@@ -17,13 +17,13 @@ from lab.progress import Progress, require_root
 from lab.state import Lab
 
 app = typer.Typer(
-    help="A cluster of several hosts on this machine: the real daemons, on hosts out of network namespaces.",
+    help="Run a multi-host cluster on this machine: the real daemons, with a network namespace per host.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 
-NameOption = Annotated[str, typer.Option("--name", help="Which lab. Labs of different names do not touch each other.")]
+NameOption = Annotated[str, typer.Option("--name", help="Name of the lab. Labs are independent of each other.")]
 HostArgument = Annotated[str, typer.Argument(help="m1, n1 and so on; see `kybern-lab status`.")]
 DaemonArgument = Annotated[str, typer.Argument(help="store or master; node, docker or containerd.")]
 
@@ -31,16 +31,16 @@ DaemonArgument = Annotated[str, typer.Argument(help="store or master; node, dock
 @app.command()
 def up(
     masters: Annotated[
-        int | None, typer.Option(help="How many masters, each with a store member. Default: 3, or what is up.")
+        int | None, typer.Option(help="Number of masters, each with a store member. Default: 3, or as running.")
     ] = None,
     nodes: Annotated[
-        int | None, typer.Option(help="How many nodes, each with a Docker engine. Default: 2, or what is up.")
+        int | None, typer.Option(help="Number of nodes, each with a Docker engine. Default: 2, or as running.")
     ] = None,
     store: Annotated[
-        str, typer.Option(help="What the masters run on: kybern, or etcd (Debian's). Default: kybern, or what is up.")
+        str, typer.Option(help="The masters' store: kybern, or etcd (Debian's). Default: kybern, or as running.")
     ] = "",
     runtime: Annotated[
-        str, typer.Option(help="What the nodes run pods with: docker, or containerd. Default: docker, or what is up.")
+        str, typer.Option(help="Container runtime: docker or containerd. Default: docker, or as running.")
     ] = "",
     name: NameOption = names.DEFAULT,
 ) -> None:
@@ -53,9 +53,9 @@ def up(
 
 @app.command("demo")
 def show_demo(
-    masters: Annotated[int, typer.Option(help="How many masters.")] = 3,
-    nodes: Annotated[int, typer.Option(help="How many nodes; at least one.", min=1)] = 2,
-    runtime: Annotated[str, typer.Option(help="What the nodes run pods with: docker, or containerd.")] = "",
+    masters: Annotated[int, typer.Option(help="Number of masters.")] = 3,
+    nodes: Annotated[int, typer.Option(help="Number of nodes; at least one.", min=1)] = 2,
+    runtime: Annotated[str, typer.Option(help="Container runtime: docker or containerd.")] = "",
     name: NameOption = names.DEFAULT,
 ) -> None:
     """Bring a lab up, run examples/hello.yaml on it, and ask it. This is `make up`."""
@@ -69,7 +69,7 @@ def down(name: NameOption = names.DEFAULT) -> None:
     _root("taking a lab down")
     removed = lifecycle.down(names.check(name), Progress())
     if removed.nothing:
-        typer.echo(f"There was nothing of a lab {name}.")
+        typer.echo(f"There is no lab named {name}.")
         return
     counts = {"containers": removed.containers, "processes": removed.processes, "mounts": removed.mounts}
     counts |= {"cgroups": removed.cgroups, "namespaces and links": len(removed.network)}
@@ -101,7 +101,7 @@ def env(name: NameOption = names.DEFAULT) -> None:
 def cut(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
     """Pull a host's cable."""
     faults.cut(_open(name, "cutting a host off"), host)
-    typer.echo(f"{host} is cut off; `kybern-lab heal {host}` heals it")
+    typer.echo(f"{host} is cut off; `kybern-lab heal {host}` reconnects it")
 
 
 @app.command()
@@ -113,7 +113,7 @@ def heal(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
 
 @app.command()
 def kill(
-    host: Annotated[str, typer.Argument(help="A host; or leader:store or leader:master for the present leader.")],
+    host: Annotated[str, typer.Argument(help="A host; or leader:store or leader:master for the current leader.")],
     daemon: Annotated[str, typer.Argument(help="store, master, node, docker, containerd; none with leader:...")] = "",
     signal: Annotated[str, typer.Option("--signal", "-s", help="Number or name: 9, TERM, STOP, CONT.")] = "KILL",
     name: NameOption = names.DEFAULT,
@@ -141,8 +141,8 @@ def start(host: HostArgument, daemon: DaemonArgument, name: NameOption = names.D
 def logs(
     host: HostArgument,
     daemon: DaemonArgument,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Go on as it grows.")] = False,
-    tail: Annotated[int, typer.Option(help="How many lines; -1 for all.")] = -1,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Follow the log.")] = False,
+    tail: Annotated[int, typer.Option(help="Number of lines; -1 for all.")] = -1,
     name: NameOption = names.DEFAULT,
 ) -> None:
     """Print a daemon's log."""

@@ -57,5 +57,5 @@ def check(lab: str) -> Names:
         LabError: when it cannot be called so.
     """
     if not _NAME.fullmatch(lab):
-        raise LabError(f"{lab!r} cannot be a lab's name: lower case letters, digits and '-', at most 32 of them")
+        raise LabError(f"{lab!r} is not a valid lab name: lower case letters, digits and '-', at most 32 of them")
     return Names(lab)

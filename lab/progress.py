@@ -52,4 +52,4 @@ def require_root(what: str, user: int) -> None:
         LabError: when it is not root.
     """
     if user != 0:
-        raise LabError(f"{what} needs root: it makes network namespaces", "run it with sudo")
+        raise LabError(f"{what} needs root: it creates network namespaces", "run it with sudo")

@@ -121,7 +121,7 @@ def _kill_all(names: Names) -> None:
         for process in members:
             process.signal(signal.SIGKILL)
         processes.wait_ended(members, 1.0)
-    raise LabError(f"process {members[0].pid} of the lab cannot be ended", "run `kybern-lab down` again")
+    raise LabError(f"process {members[0].pid} of the lab cannot be killed", "run `kybern-lab down` again")
 
 
 def _is_ours(process: Process) -> bool:

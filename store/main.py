@@ -41,7 +41,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog=NAME,
         description="One member of Kybern's store: etcd v3 on a Raft group.",
-        epilog=f"Instead of running the member: {NAME} restore, recover or join --help.",
+        epilog=f"For offline commands, see {NAME} restore, recover or join --help.",
     )
     parser.add_argument("--config", type=Path, default=Path("/etc/kybern/store.yaml"), help="default: %(default)s")
     options = parser.parse_args(words)
@@ -70,7 +70,7 @@ def check(config: StoreConfig) -> None:
         )
     if identity.name != config.name:
         raise daemon.StartupError(
-            f"the certificate {config.tls.cert} is that of {identity.name!r}, but this member's name is {config.name!r}"
+            f"the certificate {config.tls.cert} is for {identity.name!r}, but this member's name is {config.name!r}"
         )
 
 

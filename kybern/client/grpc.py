@@ -148,11 +148,11 @@ class _Masters:
             except StatusError as error:
                 if not self._away:
                     self._away = True
-                    log.warning("%s; watches go on as soon as one is", error)
+                    log.warning("%s; watches resume when one is", error)
                 continue
             if self._away:
                 self._away = False
-                log.info("the API server %s is reached again", found.address)
+                log.info("the API server %s is reachable again", found.address)
             return found
 
     async def _renew(self) -> None:

@@ -62,7 +62,7 @@ def read_access(files: Sequence[Path], context: str = "") -> Access:
         raise KubeconfigError(f"{cluster_file}: cluster {chosen.get('cluster')}: server is not set")
     if "exec" in user or "auth-provider" in user:
         field = "exec" if "exec" in user else "auth-provider"
-        hint = "`kubectl get --raw` asks the same with it"
+        hint = "`kubectl get --raw` can make the same request"
         raise KubeconfigError(f"{user_file}: user {chosen.get('user')}: {field} is not supported here; {hint}")
     return Access(
         server=str(cluster["server"]).rstrip("/"),

@@ -57,7 +57,7 @@ def _words(fields: Fields, key: str) -> list[str] | None:
     if isinstance(value, list):
         return [str(word) for word in value]
     if isinstance(value, dict):
-        raise fields.wrong(key, value, "a text or a list of words")
+        raise fields.wrong(key, value, "a string or a list of strings")
     try:
         return shlex.split(str(value))
     except ValueError as error:
@@ -79,7 +79,7 @@ def _environment(pod: Pod) -> None:
         if path.is_file():
             values |= env_file(path, variables, raw=entry.text("format") == "raw")
         elif required:
-            pod.note("env_file", f"{path} is not there: its variables are missing")
+            pod.note("env_file", f"{path} does not exist, so its variables are missing")
     values |= fields.pairs("environment")
     filled = {n: variables.get(n) if v is None else v for n, v in values.items()}
     secret: dict[str, str] = {}
@@ -88,7 +88,7 @@ def _environment(pod: Pod) -> None:
         if value is None:
             continue
         if names.environment(name):
-            pod.note("environment", f"{name!r} cannot be the name of a variable")
+            pod.note("environment", f"{name!r} is not a valid variable name")
         elif _SECRET.search(name) and value and not names.config_key(name):
             secret[name] = value
             reference = {"name": f"{pod.label}-environment", "key": name}
@@ -125,7 +125,7 @@ def _security(pod: Pod) -> None:
     if groups := fields.texts("group_add"):
         ids = [int(g) for g in groups if g.isdecimal()]
         if len(ids) < len(groups):
-            pod.note("group_add", "groups are given by number here: names are those of the image alone")
+            pod.note("group_add", "use numeric group IDs: names are only known inside the image")
         if ids:
             pod.spec.setdefault("securityContext", {})["supplementalGroups"] = ids
     if sysctl := fields.pairs("sysctls"):
@@ -158,7 +158,7 @@ def _user(pod: Pod) -> None:
     if group.isdecimal():
         context["runAsGroup"] = int(group)
     if not name.isdecimal() or (group and not group.isdecimal()):
-        pod.note("user", f"{user}: write the number (`id -u {name}` in the image tells it); it runs as the image says")
+        pod.note("user", f"{user}: use the numeric ID (`id -u {name}` in the image); the image's user applies")
     if context:
         pod.container.setdefault("securityContext", {}).update(context)
 
@@ -173,7 +173,7 @@ def _resources(pod: Pod) -> None:
     _amounts(limits, cpus, fields.size("mem_limit"))
     _amounts(requests, None, fields.size("mem_reservation"))
     if fields.take("cpu_shares") is not None:
-        pod.note("cpu_shares", "say how much it needs: `deploy.resources.reservations.cpus`")
+        pod.note("cpu_shares", "request CPU with `deploy.resources.reservations.cpus`")
     fields.take("pids_limit")
     deploy = fields.section("deploy")
     resources = deploy.section("resources")
@@ -238,9 +238,7 @@ def surroundings(pod: Pod) -> None:
     if (grace := fields.duration("stop_grace_period")) is not None:
         spec["terminationGracePeriodSeconds"] = max(math.ceil(grace), 1)
     if (signal := fields.text("stop_signal")) and signal not in ("SIGTERM", "TERM", "15"):
-        pod.note(
-            "stop_signal", f"{signal}: write STOPSIGNAL {signal} into the image; pods get what it says, or SIGTERM"
-        )
+        pod.note("stop_signal", f"{signal}: set STOPSIGNAL {signal} in the image; otherwise pods get SIGTERM")
     for key, field in (("pid", "hostPID"), ("ipc", "hostIPC")):
         value = fields.text(key)
         if value == "host":
@@ -261,14 +259,16 @@ def _hosts(pod: Pod) -> None:
     if host := fields.text("hostname"):
         first = host.partition(".")[0].lower()
         if names.label(first):
-            pod.note("hostname", f"{host!r} is no name of a host; the pod's name takes its place")
+            pod.note("hostname", f"{host!r} is not a valid hostname; the pod's name is used")
         else:
             spec["hostname"] = first
     fields.take("domainname")
     hosts: dict[str, list[str]] = {}
     for name, address in fields.pairs("extra_hosts").items():
         if address is None or names.ip_address(address.strip("[]")):
-            pod.note("extra_hosts", f"{name}: {address or 'without address'} is no address; name one of the hosts' own")
+            pod.note(
+                "extra_hosts", f"{name}: {address or 'without address'} is not an IP address; use a host's address"
+            )
         else:
             hosts.setdefault(address.strip("[]"), []).append(name)
     if hosts:
@@ -283,5 +283,5 @@ def _labels(pod: Pod, found: Mapping[str, Any]) -> None:
     """Compose's labels hold any text, as annotations do."""
     wrong = [name for name in found if names.qualified(name.lower())]
     if wrong:
-        pod.note("labels", f"{', '.join(wrong[:5])}: no such name is possible for an annotation")
+        pod.note("labels", f"{', '.join(wrong[:5])}: not a valid annotation name")
     pod.annotations |= {name: value or "" for name, value in found.items() if name not in wrong}

@@ -80,13 +80,13 @@ def _say_of_all(building: Building) -> None:
     for name, profiles in project.inactive.items():
         building.notes.add(name, "profiles", f"left out: it runs with --profile {' or --profile '.join(profiles)}")
     for variable in project.missing:
-        building.notes.add("", f"${{{variable}}}", "the variable is not set: it is an empty text")
+        building.notes.add("", f"${{{variable}}}", "the variable is not set, so it is empty")
     if project.models:
         building.notes.add("", "models", "run the model as a service, and name its address in `environment:`")
     for name, definition in project.networks.items():
         external = isinstance(definition, dict) and definition.get("external")
         if external:
-            text = "it is from outside: services of other projects answer as SERVICE.PROJECT"
+            text = "it is external: services of other projects are at SERVICE.PROJECT"
             building.notes.add("", f"networks.{name}", text)
 
 

@@ -75,7 +75,7 @@ class Fields:
         except (TypeError, ValueError):
             raise self.wrong(key, value, "a number") from None
         if isinstance(value, bool) or not 0 <= number < 1e15:
-            raise self.wrong(key, value, "a number that is not negative")
+            raise self.wrong(key, value, "a non-negative number")
         return number
 
     def whole(self, key: str) -> int | None:
@@ -93,7 +93,7 @@ class Fields:
             return []
         items = value if isinstance(value, list) else [value]
         if any(isinstance(i, dict | list) or i is None for i in items):
-            raise self.wrong(key, value, "a list of texts")
+            raise self.wrong(key, value, "a list of strings")
         return [str(i) for i in items]
 
     def pairs(self, key: str) -> dict[str, str | None]:
@@ -102,7 +102,7 @@ class Fields:
         if value is None:
             return {}
         if not isinstance(value, dict) or any(isinstance(v, dict | list) for v in value.values()):
-            raise self.wrong(key, value, "names with texts")
+            raise self.wrong(key, value, "a mapping of names to strings")
         return {k: {True: "true", False: "false"}[v] if isinstance(v, bool) else None if v is None else str(v)
                 for k, v in value.items()}  # fmt: skip
 

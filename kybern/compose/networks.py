@@ -48,7 +48,7 @@ def read(pod: Pod) -> Network:
         first, _, protocol = text.partition("/")
         low, _, high = first.partition("-")
         if not low.isdecimal() or (high and not high.isdecimal()) or not 0 < int(low) <= int(high or low) <= 65535:
-            raise ComposeError(f"{pod.fields.path}.expose: {text!r} is no port")
+            raise ComposeError(f"{pod.fields.path}.expose: {text!r} is not a port")
         if int(high or low) - int(low) < 100:
             network.ports |= {(n, (protocol or "tcp").upper()): None for n in range(int(low), int(high or low) + 1)}
     if ports := network.ports:
@@ -74,12 +74,10 @@ def _port(pod: Pod, port: Fields, network: Network, *, host_network: bool) -> No
     if address.startswith(_LOOPBACK):
         way = f"kubectl port-forward --namespace={pod.building.namespace} {{}} {published or target}:{target}"
         kind = f"service/{pod.label}"
-        pod.note(
-            "ports", f"{target} is for its own host alone, so it is not published; reach it by `{way.format(kind)}`"
-        )
+        pod.note("ports", f"{target} is bound to localhost, so it is not published; reach it with `{way.format(kind)}`")
         return
     if address not in ("", "0.0.0.0", "::"):
-        pod.note("ports", f"{target} is published on every address of the cluster's, not on {address} alone")
+        pod.note("ports", f"{target} is published on every cluster address, not only on {address}")
     if mode == "host" and published:
         entry = {"containerPort": target, "hostPort": published, "protocol": protocol}
         pod.container.setdefault("ports", []).append(entry)
@@ -105,7 +103,7 @@ def _names(pod: Pod, network: Network) -> None:
         if alias and alias != service:
             network.links[alias] = service
     if pod.label != pod.service:
-        text = f"{pod.service!r} is no name for DNS here: it answers as {pod.label}"
+        text = f"{pod.service!r} is not a valid DNS label: reach it as {pod.label}"
         if used := sorted(_mentions(pod.building, pod.service)):
             text = f"{text}; change that in {', '.join(used)}"
         pod.note("name", text)
@@ -131,9 +129,7 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, Pod]) -> Iterab
             if pods[service].label == label or label in {p.label for p in pods.values()}:
                 continue
             if names.label_1035(label):
-                pods[service].note(
-                    "networks", f"{alias!r} is no name for DNS here: it answers as {pods[service].label}"
-                )
+                pods[service].note("networks", f"{alias!r} is not a valid DNS label: reach it as {pods[service].label}")
                 continue
             owners.setdefault(label, []).append(service)
     for name, owning in sorted(owners.items()):

@@ -40,7 +40,7 @@ class Notes:
         """
         for key, value in fields.left().items():
             if key not in known:
-                raise ComposeError(f"{fields.path}.{key} is no field of a Compose file{meant(key, (*known, *READ))}")
+                raise ComposeError(f"{fields.path}.{key} is not a Compose field{meant(key, (*known, *READ))}")
             if known[key] and value not in (False, [], {}, ""):
                 self.add(service, f"{prefix}{key}", known[key])
 
@@ -51,7 +51,7 @@ READ = (
     "networks", "secrets", "configs", "expose", "deploy", "labels", "user", "working_dir", "container_name",
 )  # fmt: skip
 
-_HOST = "pods have no say in this of their host"
+_HOST = "pods cannot change this host setting"
 # Known service fields with no equivalent. An empty string means no note is needed.
 SERVICE: Mapping[str, str] = {
     "attach": "",
@@ -62,25 +62,25 @@ SERVICE: Mapping[str, str] = {
     "blkio_config": _HOST,
     "cgroup": _HOST,
     "cgroup_parent": _HOST,
-    "cpu_count": "Windows' containers alone know it; use `cpus`",
-    "cpu_percent": "Windows' containers alone know it; use `cpus`",
+    "cpu_count": "only for Windows containers; use `cpus`",
+    "cpu_percent": "only for Windows containers; use `cpus`",
     "cpu_rt_period": _HOST,
     "cpu_rt_runtime": _HOST,
     "cpuset": f"{_HOST}; `cpus` limits how much it gets",
-    "credential_spec": "Windows' containers alone have it",
+    "credential_spec": "only for Windows containers",
     "device_cgroup_rules": _HOST,
-    "external_links": "other projects' services answer as SERVICE.PROJECT",
+    "external_links": "other projects' services are at SERVICE.PROJECT",
     "gpus": "name the device plugin's resource in `deploy.resources.limits` of the manifest, such as nvidia.com/gpu: 1",
-    "isolation": "Windows' containers alone know it",
+    "isolation": "only for Windows containers",
     "label_file": "write the labels into the file, as `labels:`",
     "mac_address": "pods have addresses of their own",
     "mem_swappiness": _HOST,
-    "memswap_limit": "swap is not given to pods; `mem_limit` holds",
+    "memswap_limit": "pods get no swap; `mem_limit` applies",
     "models": "run the model as a service, and name its address in `environment:`",
-    "oom_kill_disable": "a pod that has more memory than its limit is ended",
-    "oom_score_adj": "follows from the requests and limits of memory",
-    "post_start": "write what it does into the entrypoint, or add `lifecycle.postStart` to the manifest",
-    "pre_stop": "let the program do it at SIGTERM, or add `lifecycle.preStop` to the manifest",
+    "oom_kill_disable": "a pod that exceeds its memory limit is killed",
+    "oom_score_adj": "derived from the memory requests and limits",
+    "post_start": "move it into the entrypoint, or add `lifecycle.postStart` to the manifest",
+    "pre_stop": "handle SIGTERM in the program, or add `lifecycle.preStop` to the manifest",
     "provider": "run what it provides as a service, and name its address in `environment:`",
     "pull_refresh_after": "",
     "runtime": "make a RuntimeClass, and name it in the manifest",

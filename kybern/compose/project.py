@@ -113,7 +113,7 @@ def _project_name(name: str) -> str:
     """The project name, reduced to lower-case letters, digits and hyphens."""
     label = re.sub(r"[^a-z0-9-]+", "-", str(name).lower()).strip("-")[:63].rstrip("-")
     if not label:
-        raise ComposeError(f"{name!r} is no name for a project", "name it: --project-name NAME")
+        raise ComposeError(f"{name!r} is not a valid project name", "name it: --project-name NAME")
     return label
 
 
@@ -154,9 +154,9 @@ def _check_top(document: Document, path: Path) -> None:
         isinstance(v, dict) and {"image", "build"} & set(v) for v in document.values()
     ):
         raise ComposeError(
-            f"{path} is of version 1, without `services:`", "write `services:` above, and indent the rest"
+            f"{path} is a version 1 file, without `services:`", "write `services:` above, and indent the rest"
         )
-    raise ComposeError(f"{path}: {unknown[0]} is no field of a Compose file{meant(unknown[0], _TOP)}")
+    raise ComposeError(f"{path}: {unknown[0]} is not a Compose field{meant(unknown[0], _TOP)}")
 
 
 def meant(word: str, known: Iterable[str]) -> str:
@@ -213,7 +213,7 @@ class _Services:
         if (self._path, name) in above or len(above) > _MOST_EXTENDED:
             raise ComposeError(f"{self._path}: the service {name} extends itself")
         if not _SERVICE_NAME.fullmatch(name):
-            raise ComposeError(f"{self._path}: services.{name}: a name has letters, digits, and . _ - alone")
+            raise ComposeError(f"{self._path}: services.{name}: use only letters, digits and . _ -")
         value = self._services[name]
         if isinstance(value, Override):
             return value

@@ -73,11 +73,11 @@ def _mount(pod: Pod, mount: Fields, target: str, left_out: list[str]) -> None:
         if not _bind(pod, source, target, read_only):
             left_out.append(target)
     elif kind != "volume":
-        pod.note("volumes", f"{target}: there are no mounts of the type {kind} here")
+        pod.note("volumes", f"{target}: {kind} mounts are not supported")
     elif source:
         _volume(pod, source, target, {**read_only, **sub_path})
     elif not any(target.startswith(f"{folder}/") for folder in left_out):
-        pod.note("volumes", f"{target}: without a name it ends with the pod; name the volume to keep what is in it")
+        pod.note("volumes", f"{target}: an anonymous volume is deleted with the pod; name it to keep the data")
 
 
 def _memory(pod: Pod, path: str, size: int | None) -> None:
@@ -114,12 +114,12 @@ def _claim(building: Building, source: str, definition: Fields, driver: Mapping[
     name = definition.text("name") or (external.get("name") if isinstance(external, dict) else None) or source
     label = naming.label(name)
     if external:
-        text = f"it is from outside: the namespace must have a PersistentVolumeClaim {label}"
+        text = f"it is external: the namespace must have a PersistentVolumeClaim {label}"
         building.notes.add("", f"volumes.{source}", text)
         return label
     kind = definition.text("driver") or "local"
     if kind != "local":
-        building.notes.add("", f"volumes.{source}.driver", f"{kind}: the default storage class takes its place")
+        building.notes.add("", f"volumes.{source}.driver", f"{kind}: the default storage class is used instead")
     storage_class = driver.get("storage_class")
     unknown = set(driver) - {"size", "storage_class"}
     if unknown:
@@ -150,9 +150,7 @@ def _bind(pod: Pod, source: str, target: str, options: Document) -> bool:
         pod.spec.setdefault("nodeSelector", {})["kubernetes.io/hostname"] = pod.building.settings.folders_on
         return True
     if source in _DOCKER_SOCKETS:
-        pod.note(
-            "volumes", f"{source}: pods have no Docker socket; programs ask the cluster's API, by a ServiceAccount"
-        )
+        pod.note("volumes", f"{source}: pods have no Docker socket; use the cluster's API with a ServiceAccount")
         return False
     if not path.exists() and not path.suffix and not PurePosixPath(target).suffix:
         _empty_folder(pod, source, target, options)
@@ -198,17 +196,17 @@ def _files_of(path: Path, *, read_only: bool) -> dict[str, bytes]:
                 raise _NotTaken(f"the file is too large for a ConfigMap; {_ON_A_NODE}")
             return {_key(path.name): path.read_bytes()}
         if not path.exists():
-            raise _NotTaken(f"it is not here; {_ON_A_NODE}")
+            raise _NotTaken(f"it does not exist; {_ON_A_NODE}")
         if not path.is_dir():
             raise _NotTaken(f"it is neither a file nor a folder; {_ON_A_NODE}")
         if not read_only:
-            raise _NotTaken(f"a folder of this host; {_ON_A_NODE} (one of few small files can be mounted `:ro`)")
+            raise _NotTaken(f"a folder of this host; {_ON_A_NODE} (one with a few small files can be mounted `:ro`)")
         files: dict[str, bytes] = {}
         left = MOST_CONTENT
         for entry in sorted(path.iterdir()):
             left -= entry.stat().st_size if entry.is_file() else MOST_CONTENT
             if left < 0 or len(files) == _MOST_FILES or _key(entry.name) != entry.name:
-                raise _NotTaken(f"the folder has more than few small files; {_ON_A_NODE}")
+                raise _NotTaken(f"the folder has more than a few small files; {_ON_A_NODE}")
             files[entry.name] = entry.read_bytes()
         return files
     except OSError as error:
@@ -268,7 +266,7 @@ def _source(pod: Pod, name: str, part: str, kind: str) -> _Source:
     label = naming.label(definition.text("name") or name)
     if definition.take("external"):
         key = _key(definition.text("name") or name)
-        text = f"it is from outside: the namespace must have a {kind} {label} with the key {key}"
+        text = f"it is external: the namespace must have a {kind} {label} with the key {key}"
         building.notes.add("", f"{part}.{name}", text)
         return _Source(label, key, None)
     file, variable, content = definition.text("file"), definition.text("environment"), definition.text("content")
@@ -282,7 +280,7 @@ def _source(pod: Pod, name: str, part: str, kind: str) -> _Source:
         contents, missing = _small_file(Path(file))
     if contents is None:
         way = f"kubectl create {'secret generic' if kind == 'Secret' else 'configmap'} {label} --from-file={key}=FILE"
-        text = f"{missing}; its services wait until it is there: {way} --namespace={building.namespace}"
+        text = f"{missing}; its services wait until it exists: {way} --namespace={building.namespace}"
         building.notes.add("", f"{part}.{name}", text)
         return _Source(label, key, None)
     building.keep(content_object(kind, label, {key: contents}))

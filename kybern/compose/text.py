@@ -23,7 +23,7 @@ DEEPEST = 50
 
 # Invisible characters inserted by editors or copied from web pages.
 _UNSEEN = {
-    "\t": "indent with spaces: YAML takes no tabs there",
+    "\t": "indent with spaces: YAML does not allow tabs there",
     "\u00a0": "there is a non-breaking space in that line: type an ordinary one",
     "```": "leave out the ``` around the file",
 }
@@ -65,7 +65,7 @@ def decoded(data: bytes, name: str) -> str:
     except UnicodeDecodeError as error:
         line = data[: error.start].count(b"\n") + 1
         raise ComposeError(
-            f"{name}, line {line}: this is not text in UTF-8", "save the file as UTF-8 in your editor, and try again"
+            f"{name}, line {line}: this is not UTF-8 text", "save the file as UTF-8 in your editor, and try again"
         ) from error
 
 
@@ -101,7 +101,7 @@ def _check_size(document: Document, name: str) -> None:
         value, depth = waiting.pop()
         seen += 1
         if seen > MOST_VALUES or depth > DEEPEST:
-            raise ComposeError(f"{name} holds more than {MOST_VALUES} values or {DEEPEST} levels, anchors followed")
+            raise ComposeError(f"{name} holds more than {MOST_VALUES} values or {DEEPEST} levels with anchors expanded")
         if isinstance(value, Override):
             value = value.value
         if isinstance(value, dict):

@@ -91,9 +91,7 @@ class _Template:
         braced = self._template.startswith("{", position)
         name = _NAME.match(self._template, position + braced)
         if name is None:
-            raise ComposeError(
-                f"{self._path}: {self._template!r} has a $ that begins no variable", "write $$ for the character $"
-            )
+            raise ComposeError(f"{self._path}: {self._template!r} has a stray $", "write $$ for the character $")
         position = name.end()
         if not braced:
             return self._find(name[0], "", str, self._path), position

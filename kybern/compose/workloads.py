@@ -36,7 +36,7 @@ def made(pod: Pod, *, awaited_end: bool) -> Document:
     if once:
         return _job(pod, restart or "no", attempts, count)
     if restart in ("no", "on-failure"):
-        pod.note("restart", f"{restart}: it serves others, so it is started again whenever it ends")
+        pod.note("restart", f"{restart}: it serves others, so it is restarted whenever it exits")
     if mode == "global":
         return _object("apps/v1", "DaemonSet", pod, {"selector": {"matchLabels": selector}, "template": _template(pod)})
     if mode != "replicated":

@@ -67,26 +67,24 @@ def _counts(world: World, pod: Pod, status: ContainerStatus, ended: StateTermina
 
 def _image(spec: Container, reason: str, message: str, where: Ref) -> Finding:
     image = spec.image
-    change = set_in(where, "Name an image that exists", "image", f"{spec.name}=IMAGE:TAG")
+    change = set_in(where, "Use an image that exists", "image", f"{spec.name}=IMAGE:TAG")
     if reason == "InvalidImageName":
-        return Finding("ImageNameInvalid", f"{image!r} is not a name of an image.", change)
+        return Finding("ImageNameInvalid", f"{image!r} is not a valid image name.", change)
     if reason == "ErrImageNeverPull":
-        cause = f"Image {image} is not on the node, and imagePullPolicy Never forbids fetching it."
+        cause = f"Image {image} is not on the node, and imagePullPolicy Never forbids pulling it."
         return Finding("ImageNotOnNode", cause, edit(where, "Set imagePullPolicy to IfNotPresent"))
     why = sentence(message.rpartition("ErrImagePull: ")[2] or message)
     if _DENIED.search(why):
         cause = f"The registry does not let the cluster read image {image}, or there is no such image: {why}."
         line = kubectl(where.namespace, "create", "secret", "docker-registry", "NAME", "--docker-server=REGISTRY")
-        step = "Make a Secret with a login, and name it in imagePullSecrets"
+        step = "Create a Secret with credentials and add it to imagePullSecrets"
         return Finding("ImageDenied", cause, Next(step, f"{line} --docker-username=USER --docker-password=PASSWORD"))
     if _ABSENT.search(why):
         return Finding("ImageMissing", f"Image {image} does not exist in its registry: {why}.", change)
     if _AWAY.search(why) or reason == "RegistryUnavailable":
         cause = f"The registry of image {image} cannot be reached from the node: {why}."
-        return Finding(
-            "RegistryUnreachable", cause, Next("On the node, see what the engine says", f"docker pull {image}")
-        )
-    return Finding("ImageNotPulled", f"Image {image} cannot be fetched: {why}.", change)
+        return Finding("RegistryUnreachable", cause, Next("On the node, try the pull by hand", f"docker pull {image}"))
+    return Finding("ImageNotPulled", f"Image {image} cannot be pulled: {why}.", change)
 
 
 def configuration(message: str, where: Ref) -> Finding:
@@ -102,27 +100,29 @@ def configuration(message: str, where: Ref) -> Finding:
         words = ("secret", "generic") if kind == "Secret" else ("configmap",)
         line = kubectl(namespace, "create", *words, found["name"], "--from-literal=KEY=VALUE")
         cause = f"There is no {kind} {found['name']} in namespace {namespace}."
-        return Finding(f"{kind}Missing", cause, Next("Create it, or mend its name in the pod template", line))
+        return Finding(f"{kind}Missing", cause, Next("Create it, or fix its name in the pod template", line))
     if "runAsNonRoot" in message:
         cause = f"The pod may not run as root, and its image does: {sentence(message)}."
-        return Finding("RunsAsRoot", cause, edit(where, "Set securityContext.runAsUser to another user's number"))
+        return Finding("RunsAsRoot", cause, edit(where, "Set securityContext.runAsUser to a non-root user ID"))
     if "MountVolume" in message or "volume" in message.lower():
         return Finding(
-            "VolumeNotMounted", f"A volume cannot be mounted: {sentence(message)}.", edit(where, "Mend the volume")
+            "VolumeNotMounted", f"A volume cannot be mounted: {sentence(message)}.", edit(where, "Fix the volume")
         )
     return Finding(
-        "NotConfigured", f"The container cannot be made: {sentence(message)}.", edit(where, "Mend what it names")
+        "NotConfigured",
+        f"The container cannot be created: {sentence(message)}.",
+        edit(where, "Fix the reported problem"),
     )
 
 
 def _not_started(spec: Container, message: str, where: Ref) -> Finding:
     program = re.search(r'exec: "?(?P<name>[^":]+)"?:', message)
     name = program["name"] if program else (spec.command or ("its program",))[0]
-    step = edit(where, f"Mend command of container {spec.name}, or take an image that has the program")
+    step = edit(where, f"Fix the command of container {spec.name}, or use an image that has the program")
     if "no such file" in message or "not found" in message:
         return Finding("CommandMissing", f"Image {spec.image} has no program {name}.", step)
     if "permission denied" in message:
-        return Finding("CommandDenied", f"{name} in image {spec.image} may not be executed.", step)
+        return Finding("CommandDenied", f"{name} in image {spec.image} is not executable.", step)
     return Finding("NotStarted", f"Container {spec.name} cannot be started: {sentence(message)}.", step)
 
 
@@ -142,17 +142,17 @@ def _crash(
     lines = world.log(pod.namespace, pod.name, spec.name, previous=status.state.running is not None)
     again = _after(ended)
     if ended.exit_code == 0:
-        cause = f"Container {spec.name} ends by itself{again} without an error, and is started again and again."
-        step = edit(where, "Let its program go on in the foreground; what is to end belongs in a Job")
+        cause = f"Container {spec.name} exits{again} without an error and keeps being restarted."
+        step = edit(where, "Keep its program in the foreground, or use a Job for work that finishes")
         return Finding("EndsAtOnce", cause, step, lines=lines)
     code = f"exit code {ended.exit_code}"
     if ended.exit_code in _SHELL_CODES:
         code += f": a program that it calls {_SHELL_CODES[ended.exit_code]}"
-    said = f' Its last words: "{sentence(lines[-1], 160)}"' if lines else ""
+    said = f' Its last output: "{sentence(lines[-1], 160)}"' if lines else ""
     cause = f"Container {spec.name} crashes{again} with {code}.{said}"
     before = ("--previous",) if status.restart_count else ()
     line = kubectl(pod.namespace, "logs", pod.name, "-c", spec.name, *before)
-    step = Next("Read its log, and mend what it names", line)
+    step = Next("Read its log and fix the error", line)
     return Finding("Crashes", cause, step, lines=(*_message(ended), *lines))
 
 
@@ -171,8 +171,8 @@ def _out_of_memory(spec: Container, where: Ref) -> Finding:
     limit = limit_of(spec, "memory")
     if not limit:
         cause = f"Container {spec.name} was killed because its node ran out of memory."
-        return Finding("OutOfMemory", cause, edit(where, "Give it a memory request that it needs, and a limit"))
-    cause = f"Container {spec.name} uses more memory than its limit of {limit}, and is killed for that."
+        return Finding("OutOfMemory", cause, edit(where, "Set a realistic memory request and a limit"))
+    cause = f"Container {spec.name} uses more memory than its limit of {limit} and was killed."
     amounts = f"--limits=memory={_doubled(limit)}"
     return Finding("OutOfMemory", cause, set_in(where, "Raise the limit", "resources", "-c", spec.name, amounts))
 
@@ -196,11 +196,9 @@ def _killed_by_probe(spec: Container, ended: StateTerminated, events: Sequence[E
             continue
         probe = spec.liveness_probe if kind == "liveness" else spec.startup_probe
         why = sentence(event.message.partition(": ")[2])
-        cause = (
-            f"The {kind} probe ({asked(probe)}) fails, so container {spec.name} is stopped and started again: {why}."
-        )
+        cause = f"The {kind} probe ({asked(probe)}) fails, so container {spec.name} is restarted: {why}."
         patience = f"{probe.failure_threshold} × {probe.period_seconds} s" if probe is not None else "its time"
-        step = f"Mend what the probe asks, or give the program more time than {patience}"
+        step = f"Fix the probe, or give the program more time than {patience}"
         return Finding(f"{kind.capitalize()}ProbeFails", cause, edit(where, step))
     return None
 
@@ -220,9 +218,9 @@ def _unready(world: World, pod: Pod, spec: Container, status: ContainerStatus, w
         return None
     why = sentence(said.message.partition(": ")[2] or said.message)
     cause = f"The {kind} probe of container {spec.name} ({asked(probe)}) fails: {why}."
-    hint = "Let the probe ask what the program answers"
+    hint = "Probe something that the program serves"
     if "connection refused" in why.lower():
-        hint = "Let the probe ask the port that the program listens on"
+        hint = "Probe the port that the program listens on"
     return Finding(f"{kind.capitalize()}ProbeFails", cause, edit(where, hint))
 
 

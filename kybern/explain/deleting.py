@@ -24,14 +24,14 @@ def leaving(world: World, about: Object) -> Verdict:
     lasts = ago(since, world.now)
     finalizers = about.metadata.finalizers
     if not finalizers:
-        return waiting(named, f"is being deleted, for {lasts}")
+        return waiting(named, f"has been terminating for {lasts}")
     known = [_KNOWN[f] for f in finalizers if f in _KNOWN]
     strange = [f for f in finalizers if f not in _KNOWN]
     if not strange:
-        return waiting(named, f"is being deleted, for {lasts}: {several(known)}")
+        return waiting(named, f"has been terminating for {lasts}: {several(known)}")
     says = f"was deleted {lasts} ago and is held"
     if since is not None and (world.now - since).total_seconds() < _PATIENCE:
-        says = f"is being deleted, for {lasts}"
+        says = f"has been terminating for {lasts}"
     return broken(named, says, _held(named, strange))
 
 
@@ -40,5 +40,5 @@ def _held(named: Ref, finalizers: list[str]) -> Finding:
     cause = f"It was deleted, but the {which} it until its controller has cleaned up."
     patch = '{"metadata":{"finalizers":null}}'
     line = kubectl(named.namespace, "patch", str(named), "--type=merge", "-p", patch)
-    step = "See whether that controller runs; only if it is gone for good, take the finalizer away"
+    step = "Check that controller; remove the finalizer only if it is gone for good"
     return Finding("FinalizerHolds", cause, Next(step, line))

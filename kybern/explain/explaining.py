@@ -90,10 +90,10 @@ def _distinct(verdict: Verdict) -> list[Any]:
 
 def _summary(about: str, verdict: Verdict) -> str:
     if verdict.state is State.FINE:
-        return f"{about} is all right: {verdict.says}."
+        return f"{about} is healthy: {verdict.says}."
     if verdict.state is State.WAITING:
-        return f"{about} is on its way: {verdict.says}."
-    return f"{about} is not all right: {verdict.says}."
+        return f"{about} is in progress: {verdict.says}."
+    return f"{about} is not healthy: {verdict.says}."
 
 
 def _not_found(world: World, resource: Resource, namespace: str, name: str) -> errors.StatusError:

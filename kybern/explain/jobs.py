@@ -28,22 +28,22 @@ def explain_job(world: World, job: Anything) -> Verdict:
     if failed is not None and failed.true:
         below = crowd(world, pods_of(world, job))
         why = _FAILURES.get(failed.reason, sentence(failed.message or failed.reason)).format_map(_Known(spec))
-        step = Next("Mend what its pods say, then make the Job anew", kubectl(job.namespace, "delete", str(about)))
-        own = Finding(f"Job{failed.reason}", f"Job {job.name} was given up: {why}.", step, about)
+        step = Next("Fix its pods' errors, then recreate the Job", kubectl(job.namespace, "delete", str(about)))
+        own = Finding(f"Job{failed.reason}", f"Job {job.name} has failed: {why}.", step, about)
         found = Verdict(State.BROKEN, (), (own,))
         # The pods' problem is the cause; the Job's failure is a consequence.
         return broken(about, f"has failed: {why}", *below, found)
     if (done := job.condition("Complete")) is not None and done.true:
-        return fine(about, f"is done, with {count(int(status.get('succeeded') or 0), 'pod')} that ended well")
+        return fine(about, f"is done, with {count(int(status.get('succeeded') or 0), 'pod')} that succeeded")
     if spec.get("suspend"):
         patch = '{"spec":{"suspend":false}}'
-        step = Next("Let it run", kubectl(job.namespace, "patch", str(about), "-p", patch))
+        step = Next("Resume it", kubectl(job.namespace, "patch", str(about), "-p", patch))
         return broken(
             about, "is suspended", Finding("Suspended", f"Job {job.name} is suspended, so it has no pods.", step)
         )
     refusal = next((e for e in world.events(job) if e.reason in ("FailedCreate", "SuccessfulCreate")), None)
     if refusal is not None and refusal.reason == "FailedCreate":
-        return broken(about, "cannot make its pods", refused(refusal.message, home(world, job)))
+        return broken(about, "cannot create its pods", refused(refusal.message, home(world, job)))
     below = crowd(world, pods_of(world, job))
     says = f"{count(int(status.get('active') or 0), 'pod')} at work, {status.get('failed', 0)} failed"
     if any(v.state is State.BROKEN for v in below):
@@ -63,7 +63,7 @@ def explain_cron_job(world: World, cron: Anything) -> Verdict:
     about, spec = ref(cron), cron.wanted
     if spec.get("suspend"):
         patch = '{"spec":{"suspend":false}}'
-        step = Next("Let it run", kubectl(cron.namespace, "patch", str(about), "-p", patch))
+        step = Next("Resume it", kubectl(cron.namespace, "patch", str(about), "-p", patch))
         return broken(
             about,
             "is suspended",
@@ -71,19 +71,19 @@ def explain_cron_job(world: World, cron: Anything) -> Verdict:
         )
     schedule, zone = str(spec.get("schedule", "")), spec.get("timeZone")
     if wrong := check(schedule):
-        step = Next("Mend the schedule", kubectl(cron.namespace, "edit", str(about)))
+        step = Next("Fix the schedule", kubectl(cron.namespace, "edit", str(about)))
         cause = f"Its schedule {schedule!r} cannot be read: {wrong}."
-        return broken(about, "has a wrong schedule", Finding("ScheduleWrong", cause, step))
+        return broken(about, "has an invalid schedule", Finding("ScheduleWrong", cause, step))
     refusal = next((e for e in world.events(cron) if e.reason in ("FailedCreate", "SuccessfulCreate")), None)
     if refusal is not None and refusal.reason == "FailedCreate":
-        return broken(about, "cannot make its Jobs", refused(refusal.message, about))
+        return broken(about, "cannot create its Jobs", refused(refusal.message, about))
     jobs = [j for j in world.find(JOBS, Anything, cron.namespace) if j.controller and j.controller.uid == cron.uid]
     latest = max(jobs, key=lambda j: (j.metadata.creation_timestamp or world.now, j.name), default=None)
     below = explain_job(world, latest) if latest is not None else None
     if below is not None and below.state is State.BROKEN:
-        return broken(about, "its latest Job does not do its work", below)
+        return broken(about, "its latest Job has a problem", below)
     if below is not None and spec.get("concurrencyPolicy") == "Forbid" and below.state is State.WAITING:
-        return waiting(about, "starts no further Job while one is at work (concurrencyPolicy Forbid)", below)
+        return waiting(about, "starts no new Job while one is active (concurrencyPolicy Forbid)", below)
     coming = next(due(schedule, zone if isinstance(zone, str) else None, world.now), None)
     says = f"is due next at {coming:%Y-%m-%d %H:%M} UTC" if coming is not None else "is never due"
     return fine(about, says, *([below] if below is not None else []))

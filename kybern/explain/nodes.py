@@ -20,28 +20,28 @@ def explain_node(world: World, node: Node) -> Verdict:
     about = ref(node, "Node")
     ready = next((c for c in node.status.conditions if c.type == "Ready"), None)
     if ready is None:
-        cause = f"Node {node.name} has never said that it is ready."
-        step = Next("On that machine, see whether its agent runs", "systemctl status kybern-node")
+        cause = f"Node {node.name} has never reported ready."
+        step = Next("On that machine, check that the agent is running", "systemctl status kybern-node")
         return broken(about, "has not reported yet", Finding("NodeNeverReady", cause, step))
     lasts = ago(ready.last_transition_time, world.now)
     if ready.status == "Unknown":
         cause = (
             f"The masters have heard nothing from node {node.name} for {lasts}: "
-            "the machine is off, cut off from the network, or its agent does not run."
+            "the machine is off, cut off from the network, or its agent is not running."
         )
-        step = Next("See whether the machine can be reached, and there", "systemctl status kybern-node")
+        step = Next("Check that the machine is reachable, then run on it", "systemctl status kybern-node")
         return broken(about, "is lost", Finding("NodeLost", cause, step))
     if not ready.true:
-        cause = f"Node {node.name} says that it cannot run pods: {sentence(ready.message or ready.reason)}."
-        step = Next("On that machine, see to what it names", "systemctl status kybern-node docker")
-        return broken(about, f"is not ready, for {lasts}", Finding("NodeNotReady", cause, step))
+        cause = f"Node {node.name} reports that it cannot run pods: {sentence(ready.message or ready.reason)}."
+        step = Next("On that machine, fix the reported problem", "systemctl status kybern-node docker")
+        return broken(about, f"has not been ready for {lasts}", Finding("NodeNotReady", cause, step))
     pressed = [c for c in node.status.conditions if c.type in _PRESSURES and c.true]
     if pressed:
         what = several([_PRESSURES[c.type] for c in pressed])
         said = sentence(pressed[0].message)
-        cause = f"Node {node.name} runs out of {what}, so it takes no new pods and ends some: {said}."
+        cause = f"Node {node.name} is running out of {what}, so it takes no new pods and evicts some: {said}."
         step = Next("See what uses it, and free or add some", f"kubectl describe node {node.name}")
-        return broken(about, f"runs out of {what}", Finding("NodePressure", cause, step))
+        return broken(about, f"is running out of {what}", Finding("NodePressure", cause, step))
     if node.spec.unschedulable:
         return _cordoned(world, node)
     return fine(about, "is ready")
@@ -55,7 +55,7 @@ def _cordoned(world: World, node: Node) -> Verdict:
     if held:
         return broken(about, f"is cordoned, and still runs {count(len(pods), 'pod')}", *held)
     cause = f"Node {node.name} was cordoned (`kubectl cordon` or `drain`), so it takes no new pods."
-    step = Next("When it is to take pods again", f"kubectl uncordon {node.name}")
+    step = Next("To schedule pods there again", f"kubectl uncordon {node.name}")
     return broken(about, "is cordoned", Finding("NodeCordoned", cause, step))
 
 
@@ -77,7 +77,7 @@ def _budget(world: World, pod: Pod) -> Finding | None:
         if selector is None or not selector.matches(pod.metadata.labels) or budget.found.get("disruptionsAllowed", 0):
             continue
         cause = (
-            f"Pod {pod.name} cannot be evicted: the disruption budget {budget.name} allows no pod less at the moment."
+            f"Pod {pod.name} cannot be evicted: the disruption budget {budget.name} currently allows no disruptions."
         )
         step = Next("See why it allows none", f"kybern why pdb/{budget.name} -n {pod.namespace}")
         return Finding("BudgetHolds", cause, step, ref(budget))

@@ -26,22 +26,20 @@ def explain_budget(world: World, budget: Anything) -> Verdict:
     if allowed:
         return fine(about, f"allows {count(allowed, 'pod')} to be evicted")
     if not expected:
-        return fine(about, "selects no pods, so it holds up nothing")
+        return fine(about, "selects no pods, so it blocks nothing")
     pods = list(world.selected(PODS, Pod, budget.namespace, budget.wanted.get("selector")))
     if healthy < needed:
         below = crowd(world, [p for p in pods if not p.finished])
-        return broken(
-            about, f"allows no eviction: {healthy} of {count(needed, 'pod')} that it wants are healthy", *below
-        )
+        return broken(about, f"allows no eviction: {healthy} of {count(needed, 'pod')} required are healthy", *below)
     owner = home(world, pods[0], "Pod") if pods else None
     cause = (
-        f"The budget {budget.name} wants {needed} of {count(expected, 'pod')} healthy at all times, so none may be "
-        "evicted, and `kubectl drain` waits for ever."
+        f"The budget {budget.name} requires {needed} of {count(expected, 'pod')} healthy at all times, so none may be "
+        "evicted, and `kubectl drain` waits forever."
     )
     if owner is not None and owner.kind in ("Deployment", "StatefulSet", "ReplicaSet"):
         line = kubectl(budget.namespace, "scale", str(owner), f"--replicas={expected + 1}")
-        return broken(about, "allows no eviction", Finding("BudgetTooStrict", cause, Next("Run one pod more", line)))
-    return broken(about, "allows no eviction", Finding("BudgetTooStrict", cause, Next("Let it spare a pod", edit)))
+        return broken(about, "allows no eviction", Finding("BudgetTooStrict", cause, Next("Add a replica", line)))
+    return broken(about, "allows no eviction", Finding("BudgetTooStrict", cause, Next("Relax the budget", edit)))
 
 
 def explain_autoscaler(world: World, scaler: Anything) -> Verdict:
@@ -50,30 +48,30 @@ def explain_autoscaler(world: World, scaler: Anything) -> Verdict:
     kind, name = str(target.get("kind", "")), str(target.get("name", ""))
     resource = world.registry.by_kind(str(target.get("apiVersion", "")), kind)
     if resource is None or world.missing(resource, name, scaler.namespace):
-        cause = f"It is to scale {kind} {name}, which does not exist."
-        step = Next("Mend scaleTargetRef", kubectl(scaler.namespace, "edit", str(about)))
+        cause = f"It targets {kind} {name}, which does not exist."
+        step = Next("Fix scaleTargetRef", kubectl(scaler.namespace, "edit", str(about)))
         return broken(about, "has nothing to scale", Finding("TargetMissing", cause, step))
     scaled = world.get(resource, Anything, name, scaler.namespace)
     if scaled is not None and (lacking := _without_request(scaler, scaled)):
         which, amount = lacking
         cause = (
-            f"It scales by the use of {amount} in percent of the request, "
+            f"It scales on {amount} usage as a percentage of the request, "
             f"and container {which} of {kind} {name} requests none."
         )
         step = set_in(ref(scaled), "Set a request", "resources", "-c", which, f"--requests={amount}=AMOUNT")
-        return broken(about, "cannot tell how much is used", Finding("NoRequest", cause, step))
+        return broken(about, "cannot compute utilization", Finding("NoRequest", cause, step))
     for wanted in ("AbleToScale", "ScalingActive"):
         condition = scaler.condition(wanted)
         if condition is not None and condition.status == "False":
-            cause = f"It has no figures to go by: {sentence(condition.message or condition.reason)}."
-            step = Next("See whether there are figures at all", kubectl(scaler.namespace, "top", "pods"))
+            cause = f"It has no metrics: {sentence(condition.message or condition.reason)}."
+            step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
             return broken(about, "does not scale", Finding("NoMetrics", cause, step))
     if not scaler.conditions:
-        cause = f"Nothing has acted on it: no figures of {kind} {name} have reached an autoscaler."
-        step = Next("See whether there are figures at all", kubectl(scaler.namespace, "top", "pods"))
+        cause = f"Nothing has acted on it: no metrics for {kind} {name} have reached an autoscaler."
+        step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
         return broken(about, "does not scale", Finding("NoMetrics", cause, step))
     current, most = scaler.found.get("currentReplicas", 0), scaler.wanted.get("maxReplicas", 0)
-    at_most = ", which is the most that it may" if current == most else ""
+    at_most = ", which is its maximum" if current == most else ""
     return fine(about, f"keeps {kind} {name} at {current} replicas{at_most}")
 
 
@@ -98,11 +96,11 @@ def explain_namespace(world: World, namespace: Anything) -> Verdict:
         return fine(about, "is there")
     for condition in namespace.conditions:
         if condition.true and condition.type in ("NamespaceFinalizersRemaining", "NamespaceContentRemaining"):
-            cause = f"It is deleted when it is empty, and something is left: {sentence(condition.message)}."
+            cause = f"It cannot be deleted until it is empty: {sentence(condition.message)}."
             step = Next("Ask why one of those objects is not gone", f"kybern why KIND/NAME -n {namespace.name}")
-            return broken(about, "is held by what is left in it", Finding("NamespaceNotEmpty", cause, step))
+            return broken(about, "is blocked by remaining objects", Finding("NamespaceNotEmpty", cause, step))
         if condition.true and condition.type.endswith("Failure"):
-            cause = f"What is in it cannot be deleted: {sentence(condition.message)}."
+            cause = f"Its contents cannot be deleted: {sentence(condition.message)}."
             step = Next("See whether every API service answers", "kubectl get apiservices")
             return broken(about, "cannot be emptied", Finding("NamespaceStuck", cause, step))
     return waiting(about, "is being emptied")
@@ -116,9 +114,9 @@ def explain_any(world: World, about: Anything) -> Verdict:
     good = next((conditions[t] for t in _GOOD if t in conditions), None)
     if bad is None and good is not None and good.status == "False":
         bad = good
-    step = Next("See all that is known of it", kubectl(about.namespace, "describe", str(named)))
+    step = Next("See its details", kubectl(about.namespace, "describe", str(named)))
     if bad is not None:
-        text = f"It says so itself: {_said(bad)}."
+        text = f"It reports: {_said(bad)}."
         return broken(named, f"{bad.type} is {bad.status}", Finding("ConditionFails", text, step))
     if (late := unattended(about, named)) is not None and "observedGeneration" in about.found:
         return late
@@ -126,9 +124,9 @@ def explain_any(world: World, about: Anything) -> Verdict:
         return fine(named, f"is {good.type}")
     warning = next((e for e in world.events(about) if e.type == "Warning"), None)
     if warning is not None:
-        cause = f"The last thing that happened to it: {warning.reason}: {sentence(warning.message)}."
+        cause = f"Its latest event: {warning.reason}: {sentence(warning.message)}."
         return Verdict(State.WAITING, waiting(named, "has a warning").chain, (Finding("Warned", cause, step, named),))
-    return fine(named, "is there; nothing says that it is not all right")
+    return fine(named, "exists and reports no problems")
 
 
 def _said(condition: Condition) -> str:

@@ -30,30 +30,30 @@ _RULES: Mapping[str, tuple[str, str, str]] = {
         "Add a node, ask for fewer replicas, or make the rule preferred instead of required",
     ),
     "node(s) didn't satisfy existing pods anti-affinity rules": (
-        "AntiAffinity", "pods that run there already want no such pod beside them",
+        "AntiAffinity", "the anti-affinity of existing pods excludes it",
         "Add a node, or relax the other pods' anti-affinity",
     ),
     "node(s) didn't match pod affinity rules": (
-        "Affinity", "it wants to be near pods that run on none of the nodes",
-        "Start the pods that it wants to be near, or mend the labels in podAffinity",
+        "Affinity", "its pod affinity matches no running pods",
+        "Start those pods, or fix the labels in podAffinity",
     ),
     "node(s) didn't match pod topology spread constraints": (
         "TopologySpread", "its topologySpreadConstraints allow no more pods there",
         "Add a node in another zone, raise maxSkew, or set whenUnsatisfiable to ScheduleAnyway",
     ),
     "node(s) didn't have free ports for the requested pod ports": (
-        "PortTaken", "the host port that it wants is taken on every node",
+        "PortTaken", "its host port is in use on every node",
         "Use a Service instead of hostPort, or ask for fewer replicas",
     ),
     "node(s) didn't match PersistentVolume's node affinity": (
-        "VolumeElsewhere", "its volume lies on a node that does not take it",
+        "VolumeElsewhere", "its volume is on a node where it cannot run",
         "Make room on the volume's node: `kubectl describe pv` names it",
     ),
     "node(s) didn't find available persistent volumes to bind": (
-        "NoVolume", "no volume that is free fits its claim",
-        "Make a PersistentVolume that fits, or use a storage class that makes them",
+        "NoVolume", "no free volume fits its claim",
+        "Create a matching PersistentVolume, or use a storage class that provisions one",
     ),
-    "Too many pods": ("NodesFull", "every node has as many pods as it may have", "Add a node"),
+    "Too many pods": ("NodesFull", "every node is at its pod limit", "Add a node"),
 }  # fmt: skip
 
 
@@ -61,12 +61,12 @@ def unplaced(world: World, pod: Pod, message: str, where: Ref) -> Finding:
     """Why no node fits a pod. `message` is the scheduler's."""
     if "persistentvolumeclaim" in message.lower():
         return Finding(
-            "VolumeNotBound", f"Its volume is not there yet: {_told(message)}.", edit(where, "Mend the claim")
+            "VolumeNotBound", f"Its volume is not ready yet: {_told(message)}.", edit(where, "Fix the claim")
         )
     nodes = world.find(NODES, Node)
     if not nodes:
         if world.may_find(NODES):
-            step = Next("Add one: this prints the line to type there", "sudo kybern token create")
+            step = Next("Add one: this prints the join command", "sudo kybern token create")
             return Finding("NoNodes", "The cluster has no node.", step)
         return _by_message(message, where)
     return _funnel(pod, nodes, where) or _by_message(message, where)
@@ -92,12 +92,12 @@ def _none_chosen(pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding:
     if lacking:
         text = labels(lacking)
         cause = f"None of the {count(len(nodes), 'node')} has the label {text}, which its nodeSelector asks for."
-        step = Next("Label a node, or mend the nodeSelector", f"kubectl label node NODE {text.replace(',', ' ')}")
+        step = Next("Label a node, or fix the nodeSelector", f"kubectl label node NODE {text.replace(',', ' ')}")
         return Finding("NodeSelectorMatchesNone", cause, step)
     part = "nodeSelector and nodeAffinity" if wanted else "nodeAffinity"
     cause = f"Its {part} match{'' if wanted else 'es'} none of the {count(len(nodes), 'node')}."
     return Finding(
-        "NodeSelectorMatchesNone", cause, edit(where, f"Mend {part}; `kubectl get nodes --show-labels` helps")
+        "NodeSelectorMatchesNone", cause, edit(where, f"Fix {part}; `kubectl get nodes --show-labels` helps")
     )
 
 
@@ -114,17 +114,17 @@ def _tainted(hindering: Mapping[str, Taint], which: str, where: Ref) -> Finding:
     taint, _ = Counter(hindering.values()).most_common(1)[0]
     first = next(n for n in names if hindering[n] == taint)
     if all(t.key in _SICK for t in hindering.values()):
-        cause = f"It may run on {several(names)} alone, which {'is' if len(names) == 1 else 'are'} not ready."
+        cause = f"It can only run on {several(names)}, which {'is' if len(names) == 1 else 'are'} not ready."
         return Finding("NodesNotReady", cause, Next("See what is wrong there", f"kybern why node/{first}"))
     if taint.key == _CORDONED:
-        cause = f"It may run on {several(names)} alone, where new pods are switched off (cordoned)."
-        return Finding("NodesCordoned", cause, Next("Let the node take pods again", f"kubectl uncordon {first}"))
+        cause = f"It can only run on {several(names)}, where scheduling is disabled (cordoned)."
+        return Finding("NodesCordoned", cause, Next("Uncordon the node", f"kubectl uncordon {first}"))
     shown = f"{taint.key}={taint.value}:{taint.effect}" if taint.value else f"{taint.key}:{taint.effect}"
     keep = "keeps" if len(names) == 1 else "keep"
     where_to = f"{which[0].upper()}{which[1:]} ({several(names)})"
-    cause = f"{where_to} {keep} pods off by the taint {shown}, which it does not tolerate."
+    cause = f"{where_to} {keep} pods off with the taint {shown}, which it does not tolerate."
     step = edit(
-        where, f"Add a toleration for {taint.key}, or take the taint away (`kubectl taint node {first} {taint.key}-`)"
+        where, f"Add a toleration for {taint.key}, or remove the taint (`kubectl taint node {first} {taint.key}-`)"
     )
     return Finding("TaintNotTolerated", cause, step)
 
@@ -177,8 +177,10 @@ def _by_message(message: str, where: Ref) -> Finding:
             return Finding("NoRoom", cause, set_in(where, step, "resources", f"--requests={name}=AMOUNT"))
         for beginning, (reason, cause, step) in _RULES.items():
             if text.startswith(beginning):
-                return Finding(reason, f"No node takes it: {cause}.", edit(where, step))
-    return Finding("Unschedulable", f"No node takes it: {_told(message)}.", edit(where, "Relax what the pod asks for"))
+                return Finding(reason, f"No node can run it: {cause}.", edit(where, step))
+    return Finding(
+        "Unschedulable", f"No node can run it: {_told(message)}.", edit(where, "Relax what the pod asks for")
+    )
 
 
 def _told(message: str) -> str:

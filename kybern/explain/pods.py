@@ -38,7 +38,7 @@ def explain_pod(world: World, pod: Pod) -> Verdict:
     if pod.status.phase == "Failed":
         return _failed(pod, about, where, found)
     if pod.status.phase == "Succeeded":
-        return fine(about, "has ended well")
+        return fine(about, "has completed")
     if found:
         restarts = f", restarted {_times(word.restarts)}" if word.restarts else ""
         return broken(about, f"{_state(word.reason)}{restarts} ({word.ready} of {word.total} ready)", *found)
@@ -52,7 +52,7 @@ def _times(number: int) -> str:
 
 
 def _state(word: str) -> str:
-    return "runs and is not ready" if word == "Running" else f"is in {word}"
+    return "is running but not ready" if word == "Running" else f"is in {word}"
 
 
 def _containers(pod: Pod) -> Iterator[tuple[Container, ContainerStatus]]:
@@ -77,27 +77,25 @@ def _leaving(world: World, pod: Pod) -> Verdict:
     node = world.get(NODES, Node, pod.spec.node_name) if pod.spec.node_name else None
     if node is not None and not node.ready:
         cause = (
-            f"It was deleted, but its node {node.name} does not answer, so nobody knows whether it still runs; "
-            "its name stays taken until that is known."
+            f"It was deleted, but its node {node.name} does not answer, so it may still be running; "
+            "its name stays taken until it is known to have stopped."
         )
         line = f"kubectl taint node {node.name} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
-        step = Next("Bring the node back; or, only if the machine is surely off, say so", line)
+        step = Next("Bring the node back; or, only if the machine is definitely off, taint it", line)
         return broken(about, "is being deleted on a node that is gone", Finding("NodeLost", cause, step))
     return leaving(world, pod)
 
 
 def _unscheduled(world: World, pod: Pod, about: Ref, where: Ref) -> Verdict:
     if gates := [g.name for g in pod.spec.scheduling_gates]:
-        cause = (
-            f"Its scheduling gate {several(gates)} keeps it from being given a node until somebody removes the gate."
-        )
+        cause = f"Its scheduling gate {several(gates)} blocks scheduling until it is removed."
         patch = '{"spec":{"schedulingGates":null}}'
         line = kubectl(pod.namespace, "patch", "pod", pod.name, "-p", patch)
         step = Next("Let whoever set the gate remove it, or do it by hand", line)
         return broken(about, "waits at a scheduling gate", Finding("SchedulingGated", cause, step))
     claims = [v for c in claims_of(world, pod) if (v := explain_claim(world, c)).state is not State.FINE]
     if bad := [v for v in claims if v.state is State.BROKEN]:
-        return broken(about, "has no node, because its volume is not there", *bad)
+        return broken(about, "has no node, because its volume is not available", *bad)
     said = pod.condition("PodScheduled")
     if said is not None and said.message:
         return broken(about, "has no node", unplaced(world, pod, said.message, where))
@@ -105,14 +103,14 @@ def _unscheduled(world: World, pod: Pod, about: Ref, where: Ref) -> Verdict:
         cause = f"It waits for the scheduler {pod.spec.scheduler_name}, which has not looked at it."
         step = edit(where, "Start that scheduler, or take schedulerName out of the pod template")
         return broken(about, "has no node", Finding("SchedulerMissing", cause, step))
-    return waiting(about, f"waits for a node, for {ago(pod.metadata.creation_timestamp, world.now)}")
+    return waiting(about, f"has been waiting for a node for {ago(pod.metadata.creation_timestamp, world.now)}")
 
 
 def _failed(pod: Pod, about: Ref, where: Ref, found: tuple[Finding, ...]) -> Verdict:
     reason, message = pod.status.reason, sentence(pod.status.message)
     if reason == "Evicted":
-        step = edit(where, "Give the node more room, or set requests that say what the pod needs")
-        return broken(about, "was evicted", Finding("Evicted", f"Its node had to get rid of it: {message}.", step))
+        step = edit(where, "Give the node more room, or set requests that match what the pod needs")
+        return broken(about, "was evicted", Finding("Evicted", f"Its node evicted it: {message}.", step))
     if reason == "DeadlineExceeded":
         cause = f"It ran longer than its activeDeadlineSeconds of {pod.spec.active_deadline_seconds} s allow."
         return broken(
@@ -130,12 +128,8 @@ def _not_yet(world: World, pod: Pod, about: Ref, word: str) -> Verdict:
     unmet = [g.condition_type for g in pod.spec.readiness_gates if not _holds(pod, g.condition_type)]
     ready = pod.condition("ContainersReady")
     if unmet and ready is not None and ready.true:
-        cause = (
-            f"Its containers are ready, but the readiness gate {several(unmet)} is not: somebody else has to set it."
-        )
-        step = Next(
-            "See whether the controller that sets it runs", kubectl(pod.namespace, "get", "pod", pod.name, "-o", "yaml")
-        )
+        cause = f"Its containers are ready, but the readiness gate {several(unmet)} is not: a controller has to set it."
+        step = Next("Check the controller that sets it", kubectl(pod.namespace, "get", "pod", pod.name, "-o", "yaml"))
         return broken(about, "waits at a readiness gate", Finding("ReadinessGate", cause, step))
     events = world.events(pod)
     started = pod.status.start_time or pod.metadata.creation_timestamp
@@ -144,17 +138,19 @@ def _not_yet(world: World, pod: Pod, about: Ref, word: str) -> Verdict:
         (e for e in events if e.type == "Warning" and e.reason in ("FailedMount", "FailedCreatePodSandBox")), None
     )
     if latest is not None and not pod.status.container_statuses:
-        return broken(about, f"cannot be started, for {lasts}", configuration(latest.message, home(world, pod, "Pod")))
+        return broken(
+            about, f"has been unable to start for {lasts}", configuration(latest.message, home(world, pod, "Pod"))
+        )
     if not pod.status.container_statuses and started is not None and world.now - started > _UNTOUCHED:
-        cause = f"The agent of node {pod.spec.node_name} has not begun with it for {lasts}."
-        step = Next("See whether the agent is well", f"kybern why node/{pod.spec.node_name}")
-        return broken(about, "was given a node and not begun", Finding("NodeSilent", cause, step))
+        cause = f"The agent of node {pod.spec.node_name} has not picked it up after {lasts}."
+        step = Next("Check the agent", f"kybern why node/{pod.spec.node_name}")
+        return broken(about, "is scheduled but not started", Finding("NodeSilent", cause, step))
     pulling = next((e for e in events if e.reason in ("Pulling", "Pulled")), None)
     if pulling is not None and pulling.reason == "Pulling":
-        return waiting(about, f"fetches an image ({sentence(pulling.message, 120)}), for {lasts}")
+        return waiting(about, f"has been pulling an image ({sentence(pulling.message, 120)}) for {lasts}")
     if word == "Running":
-        return waiting(about, f"runs for {lasts} and is not ready yet")
-    return waiting(about, f"is being started, for {lasts}")
+        return waiting(about, f"has been running for {lasts} and is not ready yet")
+    return waiting(about, f"has been starting for {lasts}")
 
 
 def _holds(pod: Pod, kind: str) -> bool:

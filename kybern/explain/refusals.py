@@ -71,18 +71,18 @@ def _account(case: _Case) -> Finding:
 
 def _webhook(case: _Case) -> Finding:
     cause = f"The admission webhook {case['name']} refuses it: {sentence(case['why'])}."
-    return Finding("WebhookRefuses", cause, edit(case.where, "Change what the webhook names"))
+    return Finding("WebhookRefuses", cause, edit(case.where, "Fix what the webhook reports"))
 
 
 def _silent_webhook(case: _Case) -> Finding:
-    cause = f"The admission webhook {case['name']} cannot be asked: {sentence(case['why'])}."
+    cause = f"The admission webhook {case['name']} cannot be reached: {sentence(case['why'])}."
     line = "kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations"
     return Finding("WebhookFails", cause, Next("Repair the webhook's service, or delete its configuration", line))
 
 
 def _policy(case: _Case) -> Finding:
     cause = f"The admission policy {case['name']} refuses it: {sentence(case['why'])}."
-    return Finding("PolicyRefuses", cause, edit(case.where, "Change what the policy names"))
+    return Finding("PolicyRefuses", cause, edit(case.where, "Fix what the policy reports"))
 
 
 def _terminating(case: _Case) -> Finding:
@@ -117,4 +117,6 @@ def refused(message: str, where: Ref) -> Finding:
         if found := re.search(pattern, text):
             return explain(_Case(found, where))
     reason = _SUBJECT.sub("", text).removeprefix("Error creating: ")
-    return Finding("Refused", f"The API refuses to create it: {sentence(reason)}.", edit(where, "Mend what it names"))
+    return Finding(
+        "Refused", f"The API refuses to create it: {sentence(reason)}.", edit(where, "Fix the reported problem")
+    )

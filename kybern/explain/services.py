@@ -24,7 +24,7 @@ def explain_service(world: World, service: Service) -> Verdict:
     """The verdict on a Service."""
     about = ref(service, "Service")
     if service.spec.type == "ExternalName":
-        return fine(about, f"is another name for {service.spec.external_name}")
+        return fine(about, f"is an alias for {service.spec.external_name}")
     if not service.spec.selector:
         return _without_selector(world, service, about)
     selector = selectors.from_mapping(service.spec.selector)
@@ -33,7 +33,7 @@ def explain_service(world: World, service: Service) -> Verdict:
     if not pods:
         if not world.may_find(PODS, service.namespace, labels=selectors.to_text(selector)):
             return _by_slices(world, service, about)
-        return broken(about, "has nobody behind it", _nobody(world, service))
+        return broken(about, "has no endpoints", _nobody(world, service))
     ready = [p for p in pods if p.ready and not p.deleting]
     if not ready:
         below = crowd(world, [p for p in pods if not p.finished])
@@ -46,7 +46,7 @@ def explain_service(world: World, service: Service) -> Verdict:
     refused = next((c for c in service.status.conditions if c.type == PORTS_ERROR and c.true), None)
     if refused is not None:
         cause = f"Its load balancer does not serve all of its ports: {sentence(refused.message)}."
-        step = Next("See which ports others have", "kubectl get services -A")
+        step = Next("See which ports are in use", "kubectl get services -A")
         return broken(about, "has a port that is not served outside", Finding("PortNotServed", cause, step))
     return fine(about, f"{count(len(ready), 'ready pod')} answer{'s' if len(ready) == 1 else ''} behind it")
 
@@ -62,7 +62,7 @@ def _nobody(world: World, service: Service) -> Finding:
         return Finding("SelectorMatchesNone", f"{cause}.", Next("Compare the labels of your pods", line))
     line = kubectl(service.namespace, "set", "selector", f"service/{service.name}", labels(near))
     cause = f"{cause}; there are pods with {labels(near)}."
-    return Finding("SelectorMatchesNone", cause, Next("If those are meant, select them", line))
+    return Finding("SelectorMatchesNone", cause, Next("If you meant those, select them", line))
 
 
 def _nearest(wanted: dict[str, str], pods: Sequence[Pod], name: str) -> dict[str, str]:
@@ -88,7 +88,7 @@ def _ports(world: World, service: Service, ready: Sequence[Pod]) -> tuple[Findin
             known = sorted({c.name for c in declared if c.name})
             there = f"they name {several(known)}" if known else "they name none"
             cause = (
-                f"Service {service.name} leads to the port {target!r}, which no container of its pods names; {there}."
+                f"Service {service.name} targets the port {target!r}, which no container of its pods names; {there}."
             )
             found.append(Finding("PortNotNamed", cause, _retarget(service, port, declared)))
         elif port.protocol == "TCP" and (wrong := _unheard(world, service, port, number, ready[0])) is not None:
@@ -101,14 +101,14 @@ def _unheard(world: World, service: Service, port: ServicePort, number: int, pod
     heard = world.ports(pod)
     if heard is None or heard.get(number):
         return None
-    leads = f"Service {service.name} leads to port {number}"
+    leads = f"Service {service.name} targets port {number}"
     if number in heard:
-        cause = f"{leads}, on which the program in pod {pod.name} listens for the pod itself alone (127.0.0.1)."
-        step = Next("Let the program listen on all addresses (0.0.0.0)", kubectl(pod.namespace, "logs", pod.name))
+        cause = f"{leads}, on which the program in pod {pod.name} listens only on loopback (127.0.0.1)."
+        step = Next("Make the program listen on all addresses (0.0.0.0)", kubectl(pod.namespace, "logs", pod.name))
         return Finding("PortOnLoopback", cause, step)
     there = sorted(n for n, outside in heard.items() if outside)
     listens = f"it listens on {several([str(n) for n in there])}" if there else "it listens on none"
-    cause = f"{leads}, on which nobody listens in pod {pod.name}; {listens}."
+    cause = f"{leads}, on which nothing listens in pod {pod.name}; {listens}."
     return Finding("PortNotListened", cause, _retarget(service, port, [ContainerPort(n) for n in there]))
 
 
@@ -117,7 +117,7 @@ def _retarget(service: Service, port: ServicePort, there: Sequence[ContainerPort
     value = str(there[0].container_port) if there else "PORT"
     patch = f'[{{"op":"replace","path":"/spec/ports/{position}/targetPort","value":{value}}}]'
     line = kubectl(service.namespace, "patch", f"service/{service.name}", "--type=json", "-p", patch)
-    return Next("Lead it to the port that the program listens on", line)
+    return Next("Target the port that the program listens on", line)
 
 
 def _without_selector(world: World, service: Service, about: Ref) -> Verdict:
@@ -126,9 +126,9 @@ def _without_selector(world: World, service: Service, about: Ref) -> Verdict:
         return fine(
             about, f"has no selector; {count(number, 'endpoint')} {'was' if number == 1 else 'were'} given to it"
         )
-    cause = f"Service {service.name} has no selector, and nobody has given it endpoints."
+    cause = f"Service {service.name} has no selector and no endpoints."
     line = kubectl(service.namespace, "set", "selector", f"service/{service.name}", "LABEL=VALUE")
-    return broken(about, "has nobody behind it", Finding("NoEndpoints", cause, Next("Say which pods serve it", line)))
+    return broken(about, "has no endpoints", Finding("NoEndpoints", cause, Next("Set a selector", line)))
 
 
 def _by_slices(world: World, service: Service, about: Ref) -> Verdict:
@@ -137,8 +137,8 @@ def _by_slices(world: World, service: Service, about: Ref) -> Verdict:
     if number:
         return fine(about, f"{count(number, 'endpoint')} behind it")
     line = kubectl(service.namespace, "get", "pods", "--selector", labels(service.spec.selector))
-    step = Next("Let somebody who may see the pods look at them", line)
-    return broken(about, "has nobody behind it", Finding("NoEndpoints", "No ready pod is behind it.", step))
+    step = Next("Ask someone with access to check the pods", line)
+    return broken(about, "has no endpoints", Finding("NoEndpoints", "No ready pod is behind it.", step))
 
 
 def _endpoints(world: World, service: Service) -> int:
@@ -149,10 +149,10 @@ def _endpoints(world: World, service: Service) -> int:
 def _no_address(world: World, service: Service, about: Ref) -> Verdict:
     said = next((e for e in world.events(service) if e.type == "Warning"), None)
     if said is None:
-        return waiting(about, "answers inside the cluster, and waits for an address outside")
+        return waiting(about, "answers inside the cluster, and waits for an external address")
     cause = f"Its load balancer has no address: {sentence(said.message)}."
-    step = Next("See what may be given out, and to whom it is given", "kubectl get services -A")
-    return broken(about, "has no address outside", Finding("NoLoadBalancer", cause, step))
+    step = Next("See which addresses are in use", "kubectl get services -A")
+    return broken(about, "has no external address", Finding("NoLoadBalancer", cause, step))
 
 
 # --- Ingresses
@@ -164,13 +164,13 @@ def explain_ingress(world: World, ingress: Ingress) -> Verdict:
     classes = {c.name: c for c in world.find(INGRESS_CLASSES, IngressClass)}
     name = ingress.spec.ingress_class_name
     if world.may_find(INGRESS_CLASSES) and ((name and name not in classes) or not (name or is_ours(ingress, classes))):
-        return broken(about, "is served by nobody", _classless(ingress, name or "", sorted(classes)))
+        return broken(about, "has no ingress controller", _classless(ingress, name or "", sorted(classes)))
     wrong = [found for backend in _backends(ingress) if (found := _backend(world, ingress, backend)) is not None]
     if wrong:
-        return broken(about, "leads to somebody who does not answer", *wrong)
+        return broken(about, "has a backend that is not working", *wrong)
     addresses = [i.ip or i.hostname for i in ingress.status.load_balancer.ingress]
     if not addresses:
-        return waiting(about, "its Services answer; no node says yet that it serves it")
+        return waiting(about, "its Services answer; no node reports serving it yet")
     return fine(about, f"answers at {several(addresses)}")
 
 
@@ -208,13 +208,13 @@ def _backend(world: World, ingress: Ingress, backend: IngressBackend) -> Finding
     if service is None:
         if not world.missing(SERVICES, wanted.name, ingress.namespace):
             return None
-        cause = f"There is no Service {wanted.name} in namespace {ingress.namespace}, to which the Ingress leads."
-        return Finding("BackendMissing", cause, Next("Create the Service, or mend its name in the Ingress", edit))
+        cause = f"There is no Service {wanted.name} in namespace {ingress.namespace}, which the Ingress targets."
+        return Finding("BackendMissing", cause, Next("Create the Service, or fix its name in the Ingress", edit))
     port = wanted.port
     if not any((port.name and p.name == port.name) or p.port == port.number for p in service.spec.ports):
         there = several([str(p.port) for p in service.spec.ports])
         asked = port.name or port.number
-        cause = f"The Ingress leads to port {asked} of Service {wanted.name}, which has {there}."
-        return Finding("BackendPortMissing", cause, Next("Mend the port in the Ingress", edit))
+        cause = f"The Ingress targets port {asked} of Service {wanted.name}, which has {there}."
+        return Finding("BackendPortMissing", cause, Next("Fix the port in the Ingress", edit))
     below = explain_service(world, service)
     return below if below.state is not State.FINE else None

@@ -33,15 +33,15 @@ class Step(StrEnum):
 
 MEANINGS: Mapping[Step, str] = {
     Step.STORE: "the request is checked, admitted and stored",
-    Step.OLD_PODS: "earlier pods end and make room",
-    Step.CONTROLLERS: "controllers make the pod",
+    Step.OLD_PODS: "earlier pods stop and make room",
+    Step.CONTROLLERS: "controllers create the pod",
     Step.SCHEDULER: "the scheduler gives it a node",
     Step.SANDBOX: "the node sets up its volumes, sandbox and network",
-    Step.IMAGE: "the image is fetched",
-    Step.CONTAINER: "the containers are made and started",
-    Step.READINESS: "the program starts, and its probes say that it is ready",
+    Step.IMAGE: "the image is pulled",
+    Step.CONTAINER: "the containers are created and started",
+    Step.READINESS: "the program starts and passes its probes",
     Step.ENDPOINTS: "Services learn of it",
-    Step.ROUTES: "every node routes to it, and DNS names it",
+    Step.ROUTES: "every node routes to it, and DNS resolves it",
 }
 # The points that end each step, in order.
 _MARKS = (

@@ -34,7 +34,7 @@ def explain_claim(world: World, claim: Anything) -> Verdict:
     """The verdict on a claim."""
     about = ref(claim, "PersistentVolumeClaim")
     if not claim.uid:
-        step = Next("Create it, or mend its name in the pod template", kubectl(claim.namespace, "get", "pvc"))
+        step = Next("Create it, or fix its name in the pod template", kubectl(claim.namespace, "get", "pvc"))
         cause = f"There is no PersistentVolumeClaim {claim.name} in namespace {claim.namespace}."
         return broken(about, "does not exist", Finding("ClaimMissing", cause, step))
     if claim.deleting:
@@ -43,9 +43,9 @@ def explain_claim(world: World, claim: Anything) -> Verdict:
     if phase == "Bound":
         return fine(about, f"has the volume {claim.wanted.get('volumeName', '')}".rstrip())
     if phase == "Lost":
-        cause = f"Its volume {claim.wanted.get('volumeName', '')} is gone, and what was on it."
+        cause = f"Its volume {claim.wanted.get('volumeName', '')} is gone, along with its data."
         line = kubectl(claim.namespace, "delete", "pvc", claim.name)
-        return broken(about, "has lost its volume", Finding("VolumeLost", cause, Next("Delete and make it anew", line)))
+        return broken(about, "has lost its volume", Finding("VolumeLost", cause, Next("Delete and recreate it", line)))
     return _pending(world, claim)
 
 
@@ -60,7 +60,7 @@ def _pending(world: World, claim: Anything) -> Verdict:
         )
         cause = f"There is no StorageClass {name}, which the claim {claim.name} asks for; {there}."
         line = kubectl(claim.namespace, "delete", "pvc", claim.name)
-        step = Next("Make the claim anew with a class that exists: a claim's class cannot be changed", line)
+        step = Next("Recreate the claim with a class that exists: a claim's class cannot be changed", line)
         return broken(about, says, Finding("StorageClassMissing", cause, step))
     events = world.events(claim)
     said = next((e for e in events if e.reason in ("ProvisioningFailed", "FailedBinding")), None)
@@ -68,7 +68,7 @@ def _pending(world: World, claim: Anything) -> Verdict:
     if not name and default:
         cause = f"The claim {claim.name} wants no StorageClass, and no free volume fits it."
         line = kubectl(claim.namespace, "delete", "pvc", claim.name)
-        step = Next(f"Make the claim anew without storageClassName: it gets the default, {default}", line)
+        step = Next(f"Recreate the claim without storageClassName: it gets the default, {default}", line)
         return broken(about, says, Finding("NoStorageClass", cause, step))
     if not name and known:
         cause = f"The claim {claim.name} names no StorageClass, none is the default, and no free volume fits it."
@@ -79,8 +79,8 @@ def _pending(world: World, claim: Anything) -> Verdict:
         )
     if said is not None:
         step = Next("See what the claim asks for", kubectl(claim.namespace, "describe", "pvc", claim.name))
-        cause = f"No volume could be had for the claim {claim.name}: {sentence(said.message)}."
+        cause = f"No volume could be provided for the claim {claim.name}: {sentence(said.message)}."
         return broken(about, says, Finding("NotProvisioned", cause, step))
     if any(e.reason == _FIRST_CONSUMER for e in events):
         return waiting(about, "gets its volume when a pod that uses it has a node")
-    return waiting(about, f"waits for its volume, for {ago(claim.metadata.creation_timestamp, world.now)}")
+    return waiting(about, f"has been waiting for its volume for {ago(claim.metadata.creation_timestamp, world.now)}")

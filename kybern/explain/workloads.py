@@ -64,8 +64,8 @@ def explain_deployment(world: World, deployment: Anything) -> Verdict:
 
 def _with_way_back(verdict: Verdict, about: Ref) -> Verdict:
     """Offer a rollback as well as the fix."""
-    cause = "The earlier revision worked, and can be taken again while the new one is mended."
-    step = Next("Go back to it", kubectl(about.namespace, "rollout", "undo", str(about)))
+    cause = "The earlier revision worked, so you can roll back while you fix the new one."
+    step = Next("Roll back", kubectl(about.namespace, "rollout", "undo", str(about)))
     return Verdict(verdict.state, verdict.chain, (*verdict.findings, Finding("RolloutStuck", cause, step, about)))
 
 
@@ -79,8 +79,8 @@ def _paused(deployment: Anything, about: Ref, newest: Anything | None, wanted: i
     updated = int(deployment.found.get("updatedReplicas") or 0)
     if newest is not None and ready >= wanted and updated >= wanted:
         return fine(about, f"{ready} of {wanted} replicas are available; it is paused")
-    cause = f"Deployment {about.name} is paused, so nothing of its template is rolled out."
-    step = Next("Let it go on", kubectl(about.namespace, "rollout", "resume", str(about)))
+    cause = f"Deployment {about.name} is paused, so template changes are not rolled out."
+    step = Next("Resume it", kubectl(about.namespace, "rollout", "resume", str(about)))
     return broken(about, f"{ready} of {wanted} replicas are available; it is paused", Finding("Paused", cause, step))
 
 
@@ -96,9 +96,9 @@ def unattended(owner: Anything, about: Ref) -> Verdict | None:
     seen = owner.found.get("observedGeneration")
     if not owner.metadata.generation or (isinstance(seen, int) and seen >= owner.metadata.generation):
         return None
-    cause = f"No controller has taken note of the last change of {about.kind} {about.name}."
+    cause = f"No controller has observed the last change to {about.kind} {about.name}."
     return waiting(about, "waits for its controller", Verdict(State.WAITING, (), (
-        Finding("ControllerSilent", cause, Next("See whether the masters are well", "sudo kybern status"), about),
+        Finding("ControllerSilent", cause, Next("Check the masters", "sudo kybern status"), about),
     )))  # fmt: skip
 
 
@@ -108,10 +108,12 @@ def explain_keeper(world: World, owner: Anything) -> Verdict:
     where = home(world, owner)
     says = f"{ready} of {wanted} pods are ready"
     if wanted == 0 and made == 0:
-        reason = "no node is chosen for it" if owner.kind == "DaemonSet" else "is scaled to 0 on purpose"
+        reason = "matches no nodes" if owner.kind == "DaemonSet" else "is scaled to 0 on purpose"
         return fine(about, reason)
     if made < wanted and (refusal := _refusal(world, owner)):
-        return broken(about, f"has made {made} of {count(wanted, 'pod')}: the rest is refused", refused(refusal, where))
+        return broken(
+            about, f"has created {made} of {count(wanted, 'pod')}: the rest were rejected", refused(refusal, where)
+        )
     below = crowd(world, _of_interest(owner, pods_of(world, owner)))
     if any(v.state is State.BROKEN for v in below):
         return broken(about, says, *below)

@@ -26,7 +26,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Play; the result is the exit code."""
     parser = argparse.ArgumentParser(prog="kybern simulate")
     parser.add_argument("--scenario", type=json.loads, required=True, help="a scenario, as JSON")
-    parser.add_argument("--folder", type=Path, default=Path(), help="what its paths are relative to")
+    parser.add_argument("--folder", type=Path, default=Path(), help="base folder for its relative paths")
     parser.add_argument("--copy", type=Path, help="a cluster's objects")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
@@ -57,9 +57,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def told(report: Report) -> str:
     """A report for people."""
-    lines = [
-        f"{report.nodes} nodes, {report.pods} pods, {report.seconds:g} s of the cluster's time, seed {report.seed}"
-    ]
+    lines = [f"{report.nodes} nodes, {report.pods} pods, {report.seconds:g} s of cluster time, seed {report.seed}"]
     for chapter in (report.beginning, *report.events):
         lines += ["", f"{chapter.at:g} s: {chapter.what}", *_chapter(chapter)]
     return "\n".join(lines)
@@ -73,7 +71,7 @@ def _chapter(chapter: Chapter) -> list[str]:
         lines = [f"  {gone} pods ended, {came} were placed; the last change came after {chapter.settled:g} s"]
         rows = [m for m in chapter.moved if m.gone] or []
         for moved in rows[:_MOST_ROWS]:
-            whole = f"whole again after {moved.whole:g} s" if moved.whole is not None else "not whole by the end"
+            whole = f"recovered after {moved.whole:g} s" if moved.whole is not None else "not recovered by the end"
             lines.append(f"  {moved.workload}: {moved.gone} ended, {moved.came} placed; {whole}")
         if len(rows) > _MOST_ROWS:
             lines.append(f"  and {len(rows) - _MOST_ROWS} more workloads (-o json has all)")

@@ -138,7 +138,7 @@ def of(document: Any, folder: Path) -> Scenario:
 
 def _check(scenario: Scenario) -> None:
     if not 0 < scenario.duration <= LONGEST:
-        raise ScenarioError("duration must be more than nothing, and at most 30 days")
+        raise ScenarioError("duration must be positive and at most 30 days")
     late = [e.at for e in scenario.events if not 0 <= e.at <= scenario.duration]
     if late:
         raise ScenarioError(f"events: at {late[0]:g} s is not within the duration, {scenario.duration:g} s")

@@ -141,6 +141,6 @@ def waiting(pods: Iterable[Pod], workload: Callable[[Pod], str]) -> list[Waiting
             continue
         condition = pod.condition("PodScheduled")
         reason = condition.message or condition.reason if condition is not None else ""
-        key = workload(pod), reason or "it was not looked at yet"
+        key = workload(pod), reason or "the scheduler has not tried it yet"
         found[key] = found.get(key, 0) + 1
     return [Waiting(name, count, reason) for (name, reason), count in sorted(found.items())]

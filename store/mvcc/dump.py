@@ -282,7 +282,7 @@ def _check_head(head: Head, levels: Levels) -> None:
     if head.level not in levels:
         raise OtherLevel(
             f"it is of level {head.level} of the state machine, and this version of Kybern, {__version__}, applies "
-            f"{levels}: use the version of the group that it was made of"
+            f"{levels}: use the version of the group that it came from"
         )
 
 

@@ -28,9 +28,9 @@ def main(program: str, arguments: Sequence[str]) -> int:
     """Run a command line that begins with one of them; the result is the exit code."""
     parser = argparse.ArgumentParser(prog=program)
     commands = parser.add_subparsers(dest="command", required=True)
-    _add_restore(commands.add_parser("restore", help="make a data directory out of a file of a snapshot"))
-    _add_recover(commands.add_parser("recover", help="let one member go on alone after a loss of the quorum"))
-    _add_join(commands.add_parser("join", help="make an empty data directory for a member that joins a group"))
+    _add_restore(commands.add_parser("restore", help="create a data directory from a snapshot file"))
+    _add_recover(commands.add_parser("recover", help="continue with a single member after losing quorum"))
+    _add_join(commands.add_parser("join", help="create an empty data directory for a joining member"))
     options = parser.parse_args(arguments)
     logs.setup("warning", "text")
     try:
@@ -46,42 +46,46 @@ def main(program: str, arguments: Sequence[str]) -> int:
 
 def _add_restore(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Make the data directory of a member of a new group out of a file of a snapshot. Do so for every member, with "
-        "the same file and the same options; members that were given something else are not let in."
+        "Create a member's data directory for a new group from a snapshot file. Run this for every member, with "
+        "the same file and the same options; members restored differently are rejected."
     )
     parser.add_argument("file", type=Path)
     _add_config(parser)
-    parser.add_argument("--data-dir", type=Path, help="instead of the configuration's; must be empty")
-    parser.add_argument("--name", help="instead of the configuration's")
+    parser.add_argument("--data-dir", type=Path, help="overrides the configuration; must be empty")
+    parser.add_argument("--name", help="overrides the configuration")
     parser.add_argument(
-        "--member", action="append", default=[], metavar="NAME=HOST:PORT", help="instead of the configuration's; each"
+        "--member",
+        action="append",
+        default=[],
+        metavar="NAME=HOST:PORT",
+        help="overrides the file; repeatable",
     )
-    parser.add_argument("--cluster-name", help="instead of the configuration's")
+    parser.add_argument("--cluster-name", help="overrides the configuration")
     parser.add_argument(
         "--skip-hash-check", action="store_true", help="restore a file whose checksum is wrong or absent"
     )
-    parser.add_argument("--token", default="", help="tells groups apart that are made of one file for the same members")
+    parser.add_argument("--token", default="", help="distinguishes groups restored from one file with the same members")
     _add_bump(parser)
     parser.add_argument(
-        "--mark-compacted", action="store_true", help="as etcdutl has it; always so when revisions are left out"
+        "--mark-compacted", action="store_true", help="as in etcdutl; implied when revisions are skipped"
     )
 
 
 def _add_recover(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "After the majority of a group is lost for good: make this host's member, which must not run, the only one of "
-        "a new group, with all that it has. It asks for a confirmation."
+        "After quorum is lost for good: make this host's member, which must be stopped, the sole member of "
+        "a new group, keeping all its data. Asks for confirmation."
     )
     _add_config(parser)
     parser.add_argument("--yes", action="store_true", help="do not ask")
-    parser.add_argument("--dry-run", action="store_true", help="say what the member has and end; nothing is changed")
+    parser.add_argument("--dry-run", action="store_true", help="show the member's state without changing anything")
     _add_bump(parser)
 
 
 def _add_join(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Make the data directory of this host's member, which must not run, an empty one with which it waits until the "
-        "leader of a group that runs finds it. `kybern store join` does this, and tells the group."
+        "Give this host's member, which must be stopped, an empty data directory. Once started, it waits until the "
+        "leader of a running group contacts it. `kybern store join` does this, and tells the group."
     )
     _add_config(parser)
 
@@ -96,8 +100,8 @@ def _add_bump(parser: argparse.ArgumentParser) -> None:
         type=int,
         default=BUMP,
         metavar="N",
-        help="leave out so many revisions, and compact what is before, so that watches that have seen lost revisions "
-        "begin anew; 0 for none (default: %(default)s)",
+        help="skip this many revisions and compact the earlier ones, so that watches that saw lost revisions "
+        "start over; 0 for none (default: %(default)s)",
     )
 
 
@@ -110,7 +114,7 @@ def _restore(options: argparse.Namespace) -> None:
         f"revision {done.revision}, {done.keys} keys, {done.leases} leases; group {done.group}"
     )
     print(listed(order, "--member" if options.member else str(options.config)))
-    print("Next: the same on the others' hosts, with the same file; then start all of them.")
+    print("Next: run this on the other members' hosts, with the same file; then start all of them.")
 
 
 def listed(order: Order, source: str) -> str:
@@ -118,14 +122,14 @@ def listed(order: Order, source: str) -> str:
     names = sorted(order.members)
     width = max(map(len, names))
     rows = [f"  {n:{width}}  {order.members[n]}{'  (this one)' if n == order.name else ''}" for n in names]
-    change = "name the others alone"
+    change = "list only the others"
     if source != "--member":
         change = f"`kybern master remove NAME --files-only` takes it out of {source} (or give --member for each other)"
     return "\n".join(
         [
             f"Its members are those of {source}; {len(names) // 2 + 1} of {len(names)} must run:",
             *rows,
-            f"If one of them is gone, or never came: {change}, empty {order.data_dir}, and restore again.",
+            f"If one of them is gone, or never joined: {change}, empty {order.data_dir}, and restore again.",
         ]
     )
 
@@ -170,7 +174,7 @@ def _bump(options: argparse.Namespace) -> int:
 def _recover(options: argparse.Namespace) -> None:
     bump = _bump(options)
     config = load(options.config, StoreConfig)
-    _say(f"reading {config.data_dir}, which takes a while when it holds much")
+    _say(f"reading {config.data_dir}, which takes a while when it is large")
     survivor = Survivor.open(config)
     try:
         survey = survivor.survey()
@@ -185,7 +189,7 @@ def _recover(options: argparse.Namespace) -> None:
         kept, revision = survivor.recover(SystemClock().now(), bump)
     finally:
         survivor.close()
-    print(f"{config.name} is alone in a new group now, at revision {revision}.")
+    print(f"{config.name} is now the only member of a new group, at revision {revision}.")
     print(f"The old data is kept in {kept}; remove it when all is well.")
     print("Once kybern-store runs here, other members can join it: `kybern store join` on their hosts.")
 
@@ -215,17 +219,17 @@ def warned(config: StoreConfig, survey: Survey, bump: int) -> str:
     """What recovering a member means."""
     name, revision = config.name, survey.revision + bump
     others = " and ".join(m.name or m.peer_address for m in survey.others) or "the others"
-    history = "history before is compacted, so that watchers begin anew."
+    history = "history before is compacted, so that watchers start over."
     if not bump:
-        history = "that may be a step BACK. Restart whoever watches the store."
+        history = "that may be a step BACK. Restart all clients that watch the store."
     return f"""
 WARNING: this makes {name} the only member of a new group. Do it only when the majority is lost for good: if enough
 members can be started again with their disks, start those instead.
 - LOST: writes that {others} acknowledged without this member. What they were cannot be known here.
-  If another member has survived too, compare with --dry-run there, and recover that one alone whose last entry has
-  the higher term, and of the same term the higher number.
-- KEPT: everything in {name}'s log, also writes of which it never heard whether they were committed; so writes that
-  were reported as failed may turn out to be done.
+  If another member has survived too, compare with --dry-run there, and recover only the one whose last entry has
+  the higher term or, if the terms are equal, the higher index.
+- KEPT: everything in {name}'s log, including writes not known to be committed, so writes that
+  were reported as failed may take effect.
 - {others} must not be started with their data again: this group does not let them in, but a majority of them
   would serve clients as the old group.
 - The revision goes on at {revision}; {history}
@@ -239,9 +243,9 @@ def _say(text: str) -> None:
 
 def _confirm(name: str) -> None:
     try:
-        typed = input(f"Type the member's name ({name}) to go on: ")
+        typed = input(f"Type the member's name ({name}) to continue: ")
     except EOFError:
         typed = ""
     if typed.strip() != name:
         print(file=sys.stderr)
-        raise StartupError("not confirmed; nothing was changed (--yes goes on without asking)")
+        raise StartupError("not confirmed; nothing was changed (--yes skips the prompt)")

@@ -142,7 +142,7 @@ class Survivor:
             self._journal.remove()
             SnapshotDirectory(self._folder).remove_older(written)
         except OSError as error:
-            log.warning("what is superfluous now stays until the member starts: %s", error)
+            log.warning("obsolete files remain until the member starts: %s", error)
         return kept, self.machine.keys.revision
 
     # --- within
@@ -223,7 +223,7 @@ class Survivor:
         if temporary.exists():
             shutil.rmtree(temporary)
         if kept.exists():
-            raise FileExistsError(f"{kept} is there already")
+            raise FileExistsError(f"{kept} already exists")
         temporary.mkdir(mode=0o700)
         for folder in ("log", "snapshot"):
             (temporary / folder).mkdir(mode=0o700)

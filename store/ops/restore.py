@@ -114,7 +114,7 @@ def restore(order: Order) -> Restored:
             raise
     except OSError as error:
         raise StartupError(
-            f"cannot write the data directory {order.data_dir}: {error.strerror or error}; nothing of it counts"
+            f"cannot write the data directory {order.data_dir}: {error.strerror or error}; the restore is incomplete"
         ) from error
     finally:
         directory.close()

@@ -78,8 +78,8 @@ class Admittance:
             return f"{name} was removed from the group"
         if self._other_directory(hello) is not None:
             return (
-                f"{name} comes with another data directory than the one that it belongs to the group with, so it has "
-                "lost what it acknowledged: `kybern store join` on its host lets it join anew"
+                f"{name} comes with another data directory than the one it joined with, so it has "
+                "lost what it acknowledged: `kybern store join` on its host re-adds it"
             )
         if not self._knows(hello):
             return f"the certificate's {identity.name!r} is not another member"
@@ -163,8 +163,8 @@ class Admittance:
         if not hello.group or not self.group or hello.group == self.group:
             return None
         return (
-            f"{hello.name} is of another group of this cluster (one of them was restored or recovered): what it holds "
-            "is not this group's; `kybern store join` on its host lets it join anew, with nothing"
+            f"{hello.name} belongs to another group of this cluster (one was restored or recovered): its data "
+            "is not this group's; `kybern store join` on its host re-adds it as an empty member"
         )
 
     def _was_removed(self, hello: Hello) -> bool:

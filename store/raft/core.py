@@ -301,7 +301,7 @@ class HardenedRaft(ElectingRaft):
     def change(self, configuration: Configuration) -> int:
         """Append a configuration, which holds from now on; the index of its entry. Only when `may_change`."""
         if not self.may_change:
-            raise RuntimeError("the change before is not committed, or this member does not lead")
+            raise RuntimeError("the previous change is not committed, or this member does not lead")
         index = self.next_index()
         self._SyncObj__raftLog.add(encode(configuration), index, self.term)
         return index
@@ -434,7 +434,9 @@ class HardenedRaft(ElectingRaft):
                 self._SyncObj__sendNextNodeIdx(node, nextNodeIdx=previous + len(entries) + 1, success=True)
                 return
             if entries[covered - 1][2] != journal.base_term:
-                raise CommittedConflict(f"{node} sends another entry {journal.base_index} than the committed one")
+                raise CommittedConflict(
+                    f"{node} sent an entry {journal.base_index} that differs from the committed one"
+                )
             entries = entries[covered:]
             previous = journal.base_index
             message = message | {"prevLogIdx": previous, "prevLogTerm": journal.base_term, "entries": entries}
@@ -451,7 +453,7 @@ class HardenedRaft(ElectingRaft):
                 return
             previous += known
             if previous < self.commit_index:
-                raise CommittedConflict(f"{node} sends another entry {previous + 1} than the committed one")
+                raise CommittedConflict(f"{node} sent an entry {previous + 1} that differs from the committed one")
             message = message | {
                 "prevLogIdx": previous,
                 "prevLogTerm": journal.term_at(previous),

@@ -31,7 +31,7 @@ from store.raft.standing import Standing
 # What there is to do about a file that is missing or damaged.
 ADVICE = (
     "bring it back as it was; or, if the other members are a majority, `kybern store join` on this host lets this one "
-    "join anew, with all that they have"
+    "rejoin with their data"
 )
 
 _MARK = "restoring"
@@ -357,7 +357,7 @@ def require_empty(path: Path) -> None:
     if found and _MARK not in found:
         raise StartupError(
             f"the data directory {path} is not empty (it has {', '.join(sorted(found)[:3])}); nothing was changed: "
-            "move away what it holds, or name another one"
+            "move its contents away, or choose another one"
         )
 
 
@@ -415,6 +415,6 @@ def _unframed(data: bytes, content: type[Content]) -> Content:
     magic, length, crc = _HEADER.unpack_from(data)
     body = data[_HEADER.size :]
     if magic != _MAGIC or len(body) != length or zlib.crc32(body) != crc:
-        raise ValueError("the checksum is another one")
+        raise ValueError("the checksum does not match")
     found: Content = msgspec.msgpack.decode(body, type=content)
     return found

@@ -94,8 +94,8 @@ class DiskWriter:
             self.stalled = True
             self.stalls += 1
             log.error(
-                "the disk does not answer: a write of the journal has not come back for %.1f s; until it does this "
-                "member votes for nobody, lets another lead, acknowledges nothing and sends its clients elsewhere",
+                "the disk does not answer: a journal write has not returned for %.1f s; until it does this "
+                "member does not vote or lead, acknowledges nothing and sends its clients elsewhere",
                 self._waited,
             )
             self._on_unable()
@@ -159,7 +159,7 @@ class DiskWriter:
         self.seconds += seconds
         self.writes += 1
         if not self.healthy:
-            log.warning("the disk takes the journal again")
+            log.warning("the journal is writable again")
             self.healthy = True
         self._journal.done(batch)
         self._idle.set()
@@ -187,7 +187,7 @@ class DiskWriter:
         """Whether to try again."""
         first, self.healthy = self.healthy, False
         if error.errno not in _FOR_NOW:
-            log.critical("the journal cannot be written, this member ends: %s", error)
+            log.critical("the journal cannot be written, this member is exiting: %s", error)
             self._on_lost(error)
             return False
         if first:

@@ -361,7 +361,7 @@ class ElectingRaft(SyncObj):
         elif self._leader_lives() and not message.get("transfer"):
             log.debug("no vote for %s in term %d: there is a leader", node, message["term"])
         elif self.owed is not None and not self._log_is_current(message):
-            log.debug("no vote for %s in term %d: this member had more once", node, message["term"])
+            log.debug("no vote for %s in term %d: it lacks entries this member once had", node, message["term"])
             if message["term"] > self.term:
                 self._follow_term(message["term"])
         else:

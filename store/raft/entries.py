@@ -81,7 +81,7 @@ def decode_level(entry: bytes) -> int:
         InvalidEntry: when it holds none.
     """
     if len(entry) != _LEVEL.size or entry[0] != LEVEL:
-        raise InvalidEntry(f"{len(entry)} bytes of type {entry[:1].hex()} are no level")
+        raise InvalidEntry(f"{len(entry)} bytes of type {entry[:1].hex()} are not a level")
     return int(_LEVEL.unpack(entry)[1])
 
 

@@ -13,17 +13,17 @@ class Excluded(Exception):  # noqa: N818 - names what happened
 def removed(config: StoreConfig) -> Excluded:
     """It was removed, and that is committed."""
     return Excluded(
-        f"{config.name} was removed from the store's group {config.cluster_name!r} and ends. To come back it joins "
-        f"anew, with nothing: `kybern store join` on this host puts what {config.data_dir} has aside and adds it again"
+        f"{config.name} was removed from the store's group {config.cluster_name!r} and is exiting. To rejoin as an "
+        f"empty member, run `kybern store join` on this host; it sets the contents of {config.data_dir} aside"
     )
 
 
 def older_copy_led(config: StoreConfig, peer: str, forgotten: str) -> Excluded:
     """It has led with an older copy of its data directory: entries that it made may have the place of others."""
     return Excluded(
-        f"{peer} knows that {config.data_dir} is an older copy of what it was ({forgotten}), and {config.name} has led "
-        "the group with it: what it wrote may contradict what the others have. It takes no part any more: `kybern "
-        "store join` on this host lets the member join anew, with all that the others have"
+        f"{peer} knows that {config.data_dir} is an older copy of its data ({forgotten}), and {config.name} has led "
+        "the group with it: what it wrote may contradict what the others have. It has left the group: `kybern "
+        "store join` on this host re-adds the member with the group's data"
     )
 
 
@@ -45,17 +45,17 @@ def by_directory(config: StoreConfig, peer: str, word: OtherDirectory) -> Exclud
 def _not_told(config: StoreConfig, peer: str) -> Excluded:
     """It is to join, and does not know: what told it so was lost, or forgotten."""
     return Excluded(
-        f"{peer} awaits a member that joins at {config.peer_address}, but {config.data_dir} does not say that "
+        f"{peer} expects a joining member at {config.peer_address}, but {config.data_dir} does not say that "
         f"{config.name} joins: it was emptied since, or the member was added without `initial_state: existing` in its "
-        "store.yaml. `kybern store join` on this host prepares it, and lets it join anew, with all that the others have"
+        "store.yaml. `kybern store join` on this host prepares it, and re-adds it with the group's data"
     )
 
 
 def _lost_directory(config: StoreConfig, peer: str) -> Excluded:
     """It acknowledged writes with another data directory than it has now, and cannot vouch for them any more."""
     return Excluded(
-        f"{peer} knows {config.name} with another data directory than {config.data_dir} is now. What it acknowledged "
-        "there must not count as lost while others may need it, so it takes no part in the group. If that directory is "
+        f"{peer} knows {config.name} with another data directory than {config.data_dir}. The writes it acknowledged "
+        "there may still be needed, so it cannot take part in the group. If that directory is "
         "only somewhere else (a disk that was not mounted), bring it back. If it is lost for good, `kybern store join` "
-        "on this host lets the member join anew, with all that the others have"
+        "on this host re-adds the member with the group's data"
     )

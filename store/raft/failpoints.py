@@ -180,6 +180,6 @@ def _parse(text: str) -> dict[str, _Point]:
             chance = float(number)
         action, _, argument = rest.partition(":")
         if action not in ("exit", "raise", "full", "sleep"):
-            raise ValueError(f"{part!r} has no action that is known")
+            raise ValueError(f"{part!r} has no known action")
         points[name] = _Point(action, float(argument) if action == "sleep" else 0.0, nth, chance)
     return points

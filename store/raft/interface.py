@@ -24,16 +24,16 @@ class MembershipReason(StrEnum):
     """Why members are not changed or leadership is not handed over, with etcd's meanings."""
 
     NOT_FOUND = "there is no such member"
-    ID_EXISTS = "there is a member of this name"
+    ID_EXISTS = "a member with this name exists"
     ADDRESS_EXISTS = "another member has this peer address"
     NOT_LEARNER = "only a learner can be promoted"
     LEARNER_NOT_READY = "the learner has not caught up with the leader"
     TOO_MANY_LEARNERS = "there are too many learners already"
-    NOT_ENOUGH_STARTED = "too few members would be left that run"
-    UNHEALTHY = "too few members that can be reached would be left for a quorum"
-    IN_PROGRESS = "the change of members before this one is not committed yet"
+    NOT_ENOUGH_STARTED = "too few running members would remain"
+    UNHEALTHY = "too few reachable members would remain for a quorum"
+    IN_PROGRESS = "the previous membership change is not committed yet"
     NOT_LEADER = "this member does not lead"
-    BAD_TRANSFEREE = "leadership can be given to a voting member alone"
+    BAD_TRANSFEREE = "leadership can only be transferred to a voting member"
     TRANSFER_TIMEOUT = "the other member did not take over in time"
 
 

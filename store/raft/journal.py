@@ -337,7 +337,7 @@ class Journal:
         if header is None:
             if not last:
                 raise CorruptJournal(path, 0, "the header of a segment is cut off, and later segments follow")
-            log.warning("removing %s: its making was interrupted before it held anything", path)
+            log.warning("removing %s: its creation was interrupted before it held anything", path)
             path.unlink()
             sync_directory(self._directory)
             return
@@ -438,7 +438,7 @@ class Journal:
             if error.errno not in _FULL:
                 raise
             # For the batch itself there may be enough.
-            log.debug("no room ahead for the journal: %s", error)
+            log.debug("cannot preallocate the journal: %s", error)
         self._room = room
 
     def _read_file(self, index: int) -> bytes:

@@ -23,10 +23,7 @@ from store.raft.membership import Seen
 log = logging.getLogger(__name__)
 
 _UPGRADE = "Install the version that the other members run (`kybern store status` shows it) and start it again"
-_NO_WAY_BACK = (
-    ". There is no way back to an earlier version but a snapshot that was taken before the rise "
-    "(`kybern store snapshot restore`)"
-)
+_NO_WAY_BACK = ". To downgrade, restore a snapshot taken before the level was raised (`kybern store snapshot restore`)"
 
 
 class Leadership(Protocol):
@@ -115,8 +112,8 @@ def unsupported(config: StoreConfig, levels: Levels, level: int, where: Path | s
     )
     if level < levels.lowest:
         return StartupError(
-            told + "Start the member with a version in between, which applies both, and upgrade all members to that "
-            "one first: `kybern store status` shows when the group has risen"
+            told + "Start the member with an intermediate version that supports both, and upgrade all members to that "
+            "one first: `kybern store status` shows when the level has been raised"
         )
     return StartupError(told + _UPGRADE + _NO_WAY_BACK)
 

@@ -53,7 +53,7 @@ class LocalRaft(Raft):
         self.set_leader(False)
         for _, future in self._queue:
             if not future.done():
-                future.set_exception(RaftUnavailable("this member stops"))
+                future.set_exception(RaftUnavailable("this member is stopping"))
         self._queue.clear()
 
     def set_leader(self, leading: bool) -> None:

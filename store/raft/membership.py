@@ -33,7 +33,7 @@ from store.raft.messages import ChangeReply, ChangeRequest
 log = logging.getLogger(__name__)
 
 _REASONS = {reason.value: reason for reason in MembershipReason}
-_LOST = "leadership was lost; the change of members may have been made all the same"
+_LOST = "leadership was lost; the membership change may still have been applied"
 
 
 class Leadership(Protocol):
@@ -207,10 +207,10 @@ class Changes:
             if blocked:
                 self._refused(wish, MembershipReason.IN_PROGRESS)
             else:
-                self._lost(wish, "no leader made the change of members in time")
+                self._lost(wish, "no leader made the membership change in time")
         made = self._made
         if made is not None and made.wish is not None and made.wish.deadline <= now:
-            self._lost(made.wish, "the change of members was not committed in time; it may be yet")
+            self._lost(made.wish, "the membership change was not committed in time; it may still commit")
             made.wish = None
         for request in [request for request, (_, wish) in self._asked.items() if wish.deadline <= now]:
             self._lost(self._asked.pop(request)[1], _LOST)

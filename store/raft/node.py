@@ -219,7 +219,7 @@ class RaftNode:
         failed = self._failure is not None and self._failure.done()
         await self._snapshots.stop(last=not failed)
         await self._disk.stop()
-        self._end("this member stops")
+        self._end("this member is stopping")
         self._raft.journal.close()
         self._directory.close()
 
@@ -576,7 +576,7 @@ class RaftNode:
         """The state is a snapshot's: go on counting where it ends."""
         if self._applying is not None:
             self._applying.restored(header)
-        self._proposals.fail_sent("the state has moved on by a snapshot; the command may be part of it")
+        self._proposals.fail_sent("a snapshot replaced the state; it may include the command")
 
     def snapshot_failed(self, error: Exception) -> None:
         """This member must not go on."""
@@ -631,7 +631,7 @@ class RaftNode:
                 self._on_last_word(peer, message)
             case messages.VoteRequest() if not self._has_a_vote:
                 # It joins, and cannot tell whether the candidate is of the group that awaits it.
-                log.debug("no vote for %s: no group is known that knows this member", peer)
+                log.debug("no vote for %s: no group has recognized this member yet", peer)
             case _:
                 self._receive(raft, peer, message)
         self.kick()
@@ -777,14 +777,14 @@ class RaftNode:
 
     def _must_run(self) -> asyncio.AbstractEventLoop:
         if not self._running or self._loop is None:
-            raise NoLeader("this member does not run")
+            raise NoLeader("this member is not running")
         if self._disk is not None and self._disk.trouble:
             raise NoLeader(self._disk.trouble)
         return self._loop
 
     def _fail(self, error: Exception) -> None:
         """This member must not go on: it says nothing more to anybody, and the daemon is told to end."""
-        log.critical("this member ends: %s", error)
+        log.critical("this member is exiting: %s", error)
         self._running = False
         self._end(f"this member failed: {error}")
         if self._failure is not None and not self._failure.done():

@@ -37,8 +37,8 @@ def told(config: StoreConfig, raft: HardenedRaft, directory: DataDir, peer: str,
     except OSError as error:
         return error
     return StartupError(
-        f"{peer} knows that {config.data_dir} is an older copy of what it was ({forgotten}). "
-        f"{config.name} starts anew, and votes for nobody that lacks what it had, until it has it again",
+        f"{peer} knows that {config.data_dir} is an older copy of its data ({forgotten}). "
+        f"{config.name} restarts, and until it catches up votes only for candidates that have the lost entries",
         retry=True,
     )
 
@@ -57,7 +57,7 @@ def load(directory: DataDir, name: str, group: str) -> Standing | None:
         directory.save_owed(None)
         return None
     log.warning(
-        "%s is an older copy of what it was: this member votes for nobody that lacks entry %d of term %d, which it "
+        "%s is an older copy of its data: this member votes for nobody that lacks entry %d of term %d, which it "
         "had, until it has it again",
         directory.path,
         owed.standing.index,
@@ -79,5 +79,5 @@ def look_after(raft: HardenedRaft, directory: DataDir) -> None:
     except OSError as error:
         log.debug("what this member owed stays in %s: %s", directory.path, error)
         return
-    log.info("this member has again what it had: entry %d of term %d", raft.owed.index, raft.owed.index_term)
+    log.info("this member has recovered its lost entries: entry %d of term %d", raft.owed.index, raft.owed.index_term)
     raft.owed = None

@@ -181,7 +181,7 @@ class Proposals:
         for proposal in [*self.waiting, *self.sent.values()]:
             if proposal.deadline <= now and not proposal.future.done():
                 proposal.future.set_exception(
-                    RaftUnavailable("the command was not committed in time; it may be yet")
+                    RaftUnavailable("the command was not committed in time; it may still commit")
                     if proposal.term
                     else NoLeader("the command found no leader in time")
                 )

@@ -188,7 +188,7 @@ class SnapshotReader:
             self._total += length
             return part
         if _TOTAL.unpack(part)[0] != self._total or self._file.tell() != self.size:
-            raise CorruptSnapshot(self._path, at, "it does not end where its end is")
+            raise CorruptSnapshot(self._path, at, "its end marker is misplaced")
         return None
 
     @property

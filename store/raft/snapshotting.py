@@ -304,7 +304,7 @@ class Snapshots:
             raise CorruptSnapshot(self._directory.incoming, 0, str(error)) from error
         await self._settle()
         if raft.leads:
-            log.info("this member leads by now, so it has all that the snapshot up to entry %d has", header.index)
+            log.info("this member became leader, so it does not need the snapshot up to entry %d", header.index)
             return
         # Nor shall it begin to, by votes that are on their way: its log may end earlier in a moment.
         raft.abstain()
@@ -395,7 +395,7 @@ class Snapshots:
             )
         # Installing it was interrupted before the old log was gone, or nothing has been logged since a restore.
         if journal.last_index > journal.base_index:
-            log.warning("the log up to entry %d gives way to the snapshot up to %d", journal.last_index, index)
+            log.warning("the log up to entry %d is replaced by the snapshot up to %d", journal.last_index, index)
         try:
             journal.reset(index, term)
             journal.remove()

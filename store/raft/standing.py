@@ -32,7 +32,7 @@ def lacks(said: Standing, known: Standing) -> str:
     if said.term < known.term:
         return f"it was in term {known.term} and is in term {said.term}"
     if said.term == known.term and known.voted_for and said.voted_for != known.voted_for:
-        return f"it voted for {known.voted_for} in term {known.term} and does not know"
+        return f"it voted for {known.voted_for} in term {known.term} and has forgotten it"
     if said.index < known.index or (said.index_term, said.index) < (known.index_term, known.index):
         return f"it had the log up to entry {known.index} of term {known.index_term} and has it up to {said.index}"
     return ""

@@ -239,12 +239,12 @@ class Receiver:
                 return
             incoming = _Incoming(peer, message.transfer, message.index, message.index_term, message.size)
             self._incoming = incoming
-            log.info("taking the snapshot of %s up to entry %d (%d bytes)", peer, message.index, message.size)
+            log.info("receiving a snapshot from %s up to entry %d (%d bytes)", peer, message.index, message.size)
         if message.offset != incoming.taken or not message.data:
             self._reply(peer, message.transfer, incoming.written)
             return
         if incoming.taken - incoming.written > 2 * WINDOW_BYTES or incoming.taken + len(message.data) > incoming.size:
-            raise messages.InvalidMessage("more of a snapshot than was agreed")
+            raise messages.InvalidMessage("more snapshot data than announced")
         incoming.taken += len(message.data)
         incoming.waiting.append(message.data)
         if self._task is None:
@@ -279,7 +279,7 @@ class Receiver:
                 self.installed += 1
                 self._reply(incoming.peer, incoming.transfer, incoming.size, installed=True)
         except (OSError, CorruptSnapshot) as error:
-            log.warning("the snapshot of %s cannot be taken, it has to send it again: %s", incoming.peer, error)
+            log.warning("cannot accept the snapshot from %s, which must resend it: %s", incoming.peer, error)
             self._drop()
         finally:
             self._task = None

@@ -275,8 +275,8 @@ class TlsTransport:
         if identity.name != self._config.name or GROUP_MEMBERS not in identity.groups:
             groups = ", ".join(identity.groups) or "no group"
             raise StartupError(
-                f"the certificate {tls.cert} is that of {identity.name!r} ({groups}), "
-                f"not of the store member {self._config.name!r} ({GROUP_MEMBERS})"
+                f"the certificate {tls.cert} is for {identity.name!r} ({groups}), "
+                f"not for the store member {self._config.name!r} ({GROUP_MEMBERS})"
             )
 
     def _stood(self, hello: Hello) -> Standing:
@@ -361,7 +361,7 @@ class TlsTransport:
             except (OSError, StartupError) as error:
                 if not complained:
                     text = str(error) or type(error).__name__
-                    log.warning("cannot reach %s at %s:%d and will go on trying: %s", peer, host, port, text)
+                    log.warning("cannot reach %s at %s:%d and will keep trying: %s", peer, host, port, text)
                     complained = True
             else:
                 await connection.gone.wait()
@@ -379,7 +379,7 @@ class TlsTransport:
                 if connection.peer:
                     connection.ping(self._ping_every, self._standings.vouches)
                 if now - connection.heard > self._dead_after:
-                    connection.close(f"nothing came for {now - connection.heard:.1f} s")
+                    connection.close(f"nothing received for {now - connection.heard:.1f} s")
 
 
 def _split(address: str) -> tuple[str, int]:

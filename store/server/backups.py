@@ -82,16 +82,16 @@ class BackupCollector(Collector):
         """All figures."""
         figures = self._figures
         gauges = {
-            "success_timestamp_seconds": ("When the last copy was begun that succeeded", figures.succeeded),
-            "revision": ("The revision that it has", figures.revision),
-            "bytes": ("How large it is", figures.size),
-            "seconds": ("How long it took", figures.seconds),
+            "success_timestamp_seconds": ("Start time of the last successful backup", figures.succeeded),
+            "revision": ("Revision of the last backup", figures.revision),
+            "bytes": ("Size of the last backup", figures.size),
+            "seconds": ("Duration of the last backup", figures.seconds),
             "failing": ("Whether the last attempt failed", float(figures.failing)),
         }
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(f"{_PREFIX}_last_{name}", text, value)
-        yield CounterMetricFamily(f"{_PREFIX}s", "Copies that succeeded", figures.taken)
-        yield CounterMetricFamily(f"{_PREFIX}_failures", "Attempts that failed", figures.failures)
+        yield CounterMetricFamily(f"{_PREFIX}s", "Successful backups", figures.taken)
+        yield CounterMetricFamily(f"{_PREFIX}_failures", "Failed backups", figures.failures)
 
 
 class Backups:
@@ -200,7 +200,7 @@ class Backups:
         """The portions, for as long as they are of the state that was there when `state` replacements had been."""
         for portion in portions:
             if self._replaced != state:
-                raise RuntimeError("a leader's snapshot took the place of the state meanwhile")
+                raise RuntimeError("a leader's snapshot replaced the state meanwhile")
             yield portion
 
     def _prepare(self, path: Path, need: int) -> None:
@@ -277,7 +277,7 @@ def _finish(file: BinaryIO, seal: Seal, part: Path, path: Path) -> int:
     try:
         snapshots.verify(part)
     except BadSnapshot as error:
-        raise OSError(errno.EIO, f"what was written is not what is read: {error}") from error
+        raise OSError(errno.EIO, f"the written file failed verification: {error}") from error
     part.replace(path)
     snapshots.sync_folder(path.parent)
     failpoints.hit("backup.done")

@@ -42,7 +42,7 @@ _ERRORS = {
     ),
     MembershipReason.UNHEALTHY: StoreError("UNAVAILABLE", "etcdserver: unhealthy cluster"),
     MembershipReason.IN_PROGRESS: StoreError(
-        "UNAVAILABLE", "kybern-store: the change of members before this one is not committed yet"
+        "UNAVAILABLE", "kybern-store: the previous membership change is not committed yet"
     ),
     MembershipReason.NOT_LEADER: StoreError("FAILED_PRECONDITION", "etcdserver: not leader"),
     MembershipReason.BAD_TRANSFEREE: StoreError("FAILED_PRECONDITION", "etcdserver: bad leader transferee"),

@@ -22,11 +22,9 @@ _INTERVAL = 1.0
 _MOST_HELD = 200_000
 
 _NOT_READ = StoreError(
-    "ABORTED", f"kybern-store: the snapshot was not read for {PATIENCE:.0f} s and is given up; ask for another one"
+    "ABORTED", f"kybern-store: the snapshot was not read for {PATIENCE:.0f} s and was aborted; request another one"
 )
-_TOO_SLOW = StoreError(
-    "ABORTED", "kybern-store: the snapshot is read too slowly for what is written meanwhile and is given up"
-)
+_TOO_SLOW = StoreError("ABORTED", "kybern-store: the snapshot is read too slowly for the write rate and was aborted")
 _REPLACED = StoreError(
     "UNAVAILABLE", "kybern-store: this member took over the leader's state meanwhile; ask for another snapshot"
 )

@@ -46,15 +46,15 @@ class StoreCollector(Collector):
             "has_leader": ("Whether a leader is known", float(status.leader is not None)),
             "revision": ("The last revision", machine.keys.revision),
             "compacted_revision": ("The oldest revision that can be read", machine.keys.compacted),
-            "keys": ("Keys that there are", len(machine.keys.live)),
-            "used_bytes": ("Estimate of what keys, values and history take", machine.keys.footprint),
+            "keys": ("Number of keys", len(machine.keys.live)),
+            "used_bytes": ("Estimated size of keys, values and history", machine.keys.footprint),
             "quota_bytes": ("Estimate beyond which writes are refused", self._core.quota.limit),
             "superfluous_changes": ("Changes that are compacted and still take memory", machine.keys.superfluous),
-            "leases": ("Leases that there are", len(machine.leases.leases)),
+            "leases": ("Number of leases", len(machine.leases.leases)),
             "watchers": ("Watches on this member", len(self._hub)),
             "level": ("The group's level: what commands in the log mean", machine.level),
             "highest_level": ("The highest level that this member can apply", machine.levels.highest),
-            "alarms": ("Alarms that are on, in the whole group", len(machine.alarms.matching())),
+            "alarms": ("Active alarms in the whole group", len(machine.alarms.matching())),
         }
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(_PREFIX + name, text, value)
@@ -64,7 +64,7 @@ class StoreCollector(Collector):
 
     def _lags(self) -> Iterator[Metric]:
         buckets, total = self._lag.histogram()
-        text = "How late the loop was for a timer of every 10 ms"
+        text = "Event loop delay of a 10 ms timer"
         yield HistogramMetricFamily(_PREFIX + "loop_lag_seconds", text, buckets=buckets, sum_value=total)
         worst = self._lag.worst()
         gauges = {

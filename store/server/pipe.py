@@ -62,7 +62,7 @@ class PipeService:
             async for raw in requests:
                 request = _decode(raw)
                 if request.client == 0:
-                    raise Refused(StoreError("INVALID_ARGUMENT", "kybern-store: a pipe's client number is not 0"))
+                    raise Refused(StoreError("INVALID_ARGUMENT", "kybern-store: a pipe's client number must not be 0"))
                 await pipe.serve(self.work(raw, request))
             await pipe.finish()
         finally:
@@ -233,7 +233,7 @@ def _decode(raw: bytes) -> pb.PipeRequest:
     try:
         return pb.PipeRequest.FromString(raw)
     except DecodeError as error:
-        raise Refused(StoreError("INVALID_ARGUMENT", f"kybern-store: not a request of a pipe: {error}")) from error
+        raise Refused(StoreError("INVALID_ARGUMENT", f"kybern-store: not a valid pipe request: {error}")) from error
 
 
 def varint(number: int) -> bytes:

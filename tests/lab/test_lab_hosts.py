@@ -97,7 +97,7 @@ def test_a_killed_daemon_is_dead_and_can_be_started_again(hosts: LabCommand) -> 
     assert hosts.status()["m1", "store"]["state"] == "Dead"
     refused = hosts.run("kill", "m1", "store")
     assert refused.returncode == 1
-    assert "store on m1 does not run" in refused.stderr
+    assert "store on m1 is not running" in refused.stderr
     hosts("start", "m1", "store")
     after = hosts.status()["m1", "store"]
     assert after["state"] == "Ready"

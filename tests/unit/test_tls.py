@@ -93,12 +93,12 @@ def test_what_cannot_be_used_is_not_taken(files: Files, caplog: pytest.LogCaptur
     renewed = readings(files)
     before = renewed.get()
     cases: list[tuple[Callable[[], object], str]] = [
-        (lambda: files.put(files.pair(name="other")), r"is of 'other' (g) now, not of 'd' (g)"),
-        (lambda: files.put(files.pair(group="masters")), r"is of 'd' (masters) now, not of 'd' (g)"),
+        (lambda: files.put(files.pair(name="other")), r"is for 'other' (g) now, not for 'd' (g)"),
+        (lambda: files.put(files.pair(group="masters")), r"is for 'd' (masters) now, not for 'd' (g)"),
         (lambda: files.put(files.pair(lifetime=timedelta(minutes=1))), "expired at"),
         (lambda: files.tls.cert.write_bytes(b"?"), "is not a PEM certificate"),
         (files.tls.cert.unlink, "cannot read"),
-        (lambda: files.put(files.pair(files.second, name="e")), "is of 'e'"),
+        (lambda: files.put(files.pair(files.second, name="e")), "is for 'e'"),
     ]
     for spoil, words in cases:
         caplog.clear()
@@ -137,7 +137,7 @@ def test_its_end_is_complained_of_once_a_day_until_it_is_renewed(
         calendar.time += timedelta(days=days)
         for _ in range(3):
             renewed.get()
-        return sum("UTC only" in record.getMessage() for record in caplog.records)
+        return sum("expires at" in record.getMessage() for record in caplog.records)
 
     files.put(files.pair(lifetime=timedelta(days=365)))
     long = Renewed(files.tls, object, calendar)

@@ -103,7 +103,7 @@ def test_one_that_is_emptied_before_it_joins_says_what_to_do(group: Group, tmp_p
     assert group.processes.pop("s4").wait(60) == EX_CONFIG
     last = group.log("s4").splitlines()[-1]
     assert last.startswith("kybern-store: ")
-    assert f"awaits a member that joins at {group.configs['s4'].peer_address}" in last
+    assert f"expects a joining member at {group.configs['s4'].peer_address}" in last
     assert "may join as member" in group.kybern("join", "--yes", of="s4")
     group.start("s4")
     group.until_ready("s4")

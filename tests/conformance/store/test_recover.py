@@ -94,7 +94,7 @@ def test_a_survivor_goes_on_alone_and_grows_again(group: Group, tmp_path: Path) 
     # An old member comes back to where a new one is to be.
     group.add("s2", data_dir=tmp_path / "lost-s2")
     group.start("s2")
-    until(lambda: "of another group of this cluster" in group.log("s2") + group.log("s3"), "it is turned away")
+    until(lambda: "to another group of this cluster" in group.log("s2") + group.log("s3"), "it is turned away")
     assert not (tmp_path / "s2.ready").exists()
     group.kill("s2")
     # By hand, and as one is told to.

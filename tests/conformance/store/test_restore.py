@@ -92,7 +92,7 @@ def test_three_members_begin_anew_with_a_copy_and_old_ones_are_turned_away(old: 
         # A member of the old group comes back to where it was.
         new.kill("s3")
         old.start("s3")
-        until(lambda: "of another group of this cluster" in old.log("s3"), "it is turned away")
+        until(lambda: "to another group of this cluster" in old.log("s3"), "it is turned away")
         new.etcdctl("put", "k/new", "2", endpoints=[new.clients["s1"], new.clients["s2"]])
         assert not (old.folder / "s3.ready").exists()
         assert {row["name"]: row["answers"] for row in _statuses(new)}["s3"] is False
@@ -152,7 +152,7 @@ def test_members_with_different_files_do_not_find_each_other(old: Group, tmp_pat
             new.start(name)
         for name in ("s1", "s2"):
             new.until_ready(name)
-        until(lambda: "of another group of this cluster" in new.log("s3"), "it is not let in")
+        until(lambda: "to another group of this cluster" in new.log("s3"), "it is not let in")
         both = [new.clients["s1"], new.clients["s2"]]
         assert "later" not in new.etcdctl("get", "--prefix", "k/", "--keys-only", endpoints=both)
         assert not (new.folder / "s3.ready").exists()

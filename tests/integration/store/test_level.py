@@ -114,5 +114,5 @@ async def test_a_copy_of_a_higher_level_is_not_restored(
     said = capsys.readouterr().err
     assert f"{tmp_path / 'copy'}" in said
     assert f"is of level {LEVEL + 1} of the state machine" in said
-    assert "use the version of the group that it was made of" in said
+    assert "use the version of the group that it came from" in said
     assert not there.exists() or not list(there.iterdir())

@@ -14,11 +14,11 @@ _NO_IMAGE, _NO_KEY = "shop/api:9", "shop/login:1"
 
 # What is broken, and how the cause and the next step begin.
 FAULTS = {
-    "api": ("Image shop/api:9 does not exist in its registry", "Name an image that exists"),
+    "api": ("Image shop/api:9 does not exist in its registry", "Use an image that exists"),
     "login": ("Secret accounts has no key password", "Add the key"),
     "search": ("It asks for 64 CPUs, and the largest node", "Ask for less"),
-    "front": ("No pod of namespace shop has the labels app=fornt", "If those are meant, select them"),
-    "files": ("wants no StorageClass, and no free volume fits it", "Make the claim anew without storageClassName"),
+    "front": ("No pod of namespace shop has the labels app=fornt", "If you meant those, select them"),
+    "files": ("wants no StorageClass, and no free volume fits it", "Recreate the claim without storageClassName"),
 }
 
 

@@ -93,7 +93,7 @@ def test_what_runs_a_service(tmp_path: Path, text: str, kind: str) -> None:
     ("text", "field", "value"),
     [
         # YAML 1.2: neither a number to the base 60, nor a truth.
-        ("expose: [22:22]", "error", "'22:22' is no port"),
+        ("expose: [22:22]", "error", "'22:22' is not a port"),
         ("command: [echo, yes, 0x10]", "args", ["echo", "yes", "16"]),
         ("command: echo $$HOME", "args", ["echo", "$HOME"]),
         ("command: echo $$(HOME)", "args", ["echo", "$$(HOME)"]),
@@ -103,7 +103,7 @@ def test_what_runs_a_service(tmp_path: Path, text: str, kind: str) -> None:
         ("cap_drop: [ALL, CAP_CHOWN]", "securityContext", {"capabilities": {"drop": ["ALL", "CHOWN"]}}),
         ("healthcheck: {disable: true, test: x}", "readinessProbe", None),
         ("ports: [{target: 8, mode: host}]", "ports", [{"containerPort": 8, "protocol": "TCP"}]),
-        ("imge: shop", "error", "services.web.imge is no field of a Compose file; did you mean image?"),
+        ("imge: shop", "error", "services.web.imge is not a Compose field; did you mean image?"),
         ("ports: ['80:x']", "error", "services.web.ports[0]: '80:x' is not a port such as 80"),
         ("ports: ['70000:80']", "error", "70000 is not within 1 to 65535"),
         ("ports: ['8000-8001:80-83']", "error", "are ranges of different length"),
@@ -117,7 +117,7 @@ def test_what_runs_a_service(tmp_path: Path, text: str, kind: str) -> None:
         ("command: 'echo \"'", "error", "services.web.command: 'echo \"': no closing quotation"),
         ("environment: {A: '${B:?is needed}'}", "error", "the variable B is required: is needed"),
         ("environment: {A: '${B:-${C:-x}}y${D+z}'}", "env", [{"name": "A", "value": "xy"}]),
-        ("environment: {A: '$'}", "error", "'$' has a $ that begins no variable"),
+        ("environment: {A: '$'}", "error", "'$' has a stray $"),
         ("secrets: [key]", "error", "the file has no secret key"),
         ("extends: {service: web}", "error", "the service web extends itself"),
         ("image: a, image: b", "error", "image occurs twice"),
@@ -137,7 +137,7 @@ def test_names_that_dns_does_not_take_are_told_with_who_uses_them(tmp_path: Path
     found = converted(tmp_path, text)
     assert [d["metadata"]["name"] for d in found.shared if d["kind"] == "Service"] == ["cache", "my-db", "web"]
     said = (
-        "my_db.name: 'my_db' is no name for DNS here: it answers as my-db; change that in services.web.environment.URL"
+        "my_db.name: 'my_db' is not a valid DNS label: reach it as my-db; change that in services.web.environment.URL"
     )
     assert said in notes(found)
     with pytest.raises(ComposeError, match="my_db and my-db would both be called my-db"):
@@ -181,10 +181,10 @@ def test_a_file_as_windows_saves_it_reads_like_the_clean_one(tmp_path: Path, enc
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"services:\n  web:\n    image: caf\xe9\n", "line 3: this is not text in UTF-8"),
+        (b"services:\n  web:\n    image: caf\xe9\n", "line 3: this is not UTF-8 text"),
         (b"services:\n\tweb:\n", "line 2: while scanning for the next token"),
-        (b"web: {image: a}\n", "is of version 1, without `services:`"),
-        (b"servces: {}\n", "servces is no field of a Compose file; did you mean services?"),
+        (b"web: {image: a}\n", "is a version 1 file, without `services:`"),
+        (b"servces: {}\n", "servces is not a Compose field; did you mean services?"),
         (BOMB, "more than 200000 values"),
         (b"", "has no services"),
         (b"services: {web: }", "services.web must be a mapping"),

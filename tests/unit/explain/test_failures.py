@@ -34,7 +34,7 @@ async def test_what_is_all_right_is_told_so() -> None:
     for kind, name in (("deployments.apps", "web"), ("svc", "web"), ("no", "n1")):
         found = await cluster.why(kind, name, "failing")
         assert (found.state, found.finding) == ("Fine", None)
-        assert "is all right" in found.summary
+        assert "is healthy" in found.summary
 
 
 @pytest.mark.parametrize(

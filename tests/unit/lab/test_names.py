@@ -34,7 +34,7 @@ def test_no_lab_owns_what_is_another_labs() -> None:
 
 @pytest.mark.parametrize("lab", ["", "-a", "a-", "A", "a+b", "a/b", "a b", "x" * 33])
 def test_names_that_would_confuse_are_refused(lab: str) -> None:
-    with pytest.raises(LabError, match="cannot be a lab's name"):
+    with pytest.raises(LabError, match="is not a valid lab name"):
         names.check(lab)
 
 

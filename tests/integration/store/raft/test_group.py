@@ -179,7 +179,7 @@ async def test_without_a_quorum_calls_end_with_unavailable(tmp_path: Path) -> No
             await call
     assert node.status().leader is None
     await group.stop()
-    with pytest.raises(RaftUnavailable, match="does not run"):
+    with pytest.raises(RaftUnavailable, match="is not running"):
         await node.propose(b"x")
 
 

@@ -254,5 +254,5 @@ async def test_a_version_that_no_longer_knows_the_groups_level_applies_nothing(t
         said = await ends(group, "s1")
         assert "is at level 1" in said
         assert "applies levels 2 to 3" in said
-        assert "a version in between" in said
+        assert "an intermediate version" in said
         assert group.machines["s1"].commands == []

@@ -58,7 +58,7 @@ async def test_it_elects_no_leader_without_what_it_acknowledged(tmp_path: Path) 
         group.transports[lags].heal()
         await group.start(loses)
         said = await ends(group, loses)
-        assert f"{lags} knows {loses} with another data directory than {tmp_path / loses} is now" in said
+        assert f"{lags} knows {loses} with another data directory than {tmp_path / loses}. The writes" in said
         assert "kybern store join" in said
         with pytest.raises((NoLeader, RaftUnavailable)):
             await group.nodes[lags].propose(b"not by a quorum")
@@ -151,7 +151,7 @@ async def test_one_that_was_emptied_before_it_was_heard_of_ends(tmp_path: Path) 
         group.configs["s4"] = config
         await group.start("s4")
         said = await ends(group, "s4")
-        assert f"awaits a member that joins at {config.peer_address}, but {tmp_path / 's4'} does not say that" in said
+        assert f"expects a joining member at {config.peer_address}, but {tmp_path / 's4'} does not say that" in said
         assert "kybern store join" in said
         # As it is prepared then.
         await group.stop("s4")

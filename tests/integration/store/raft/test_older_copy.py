@@ -60,7 +60,7 @@ async def test_it_elects_no_leader_without_what_it_acknowledged(group: Group) ->
     await group.start(goes_back)
     with contextlib.suppress(TimeoutError):
         said = await ends(group, goes_back)
-        assert f"is an older copy of what it was (it had the log up to entry {leader.status().commit_index}" in said
+        assert f"is an older copy of its data (it had the log up to entry {leader.status().commit_index}" in said
         # What it was told it keeps, although it ends before it has it again.
         await group.stop(goes_back)
         await group.start(goes_back)
@@ -98,7 +98,7 @@ async def test_it_has_everything_again_by_itself_and_stands_for_election_then(gr
         await until(lambda m=machine, n=node: len(m.commands) == 51 or not n._running, "all or a word")  # type: ignore[misc]
         if len(machine.commands) == 51:
             break
-        assert "is an older copy of what it was" in await ends(group, goes_back)
+        assert "is an older copy of its data" in await ends(group, goes_back)
         await group.stop(goes_back)
     owed = group.configs[goes_back].data_dir / "owed"
     await until(lambda: not owed.exists(), "it owes nothing any more")
@@ -136,7 +136,7 @@ async def test_a_vote_that_it_does_not_know_is_not_given_again(group: Group) -> 
     await group.stop(goes_back)
     put_back(group, goes_back)
     await group.start(goes_back)
-    assert "is an older copy of what it was (it was in term" in await ends(group, goes_back)
+    assert "is an older copy of its data (it was in term" in await ends(group, goes_back)
     await group.stop(goes_back)
     await group.start(goes_back)
     assert group.nodes[goes_back].term >= term

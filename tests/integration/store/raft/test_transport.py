@@ -213,9 +213,9 @@ async def test_a_member_of_another_group_is_turned_away_and_goes_on(
     async with running(first) as (one, told), running(second) as (two, told_two):
         two.configure(other.id, known)
         one.configure(own.id, recovered, behind=True)
-        await until(lambda: "s2 is of another group of this cluster" in caplog.text, "turned away")
+        await until(lambda: "s2 belongs to another group of this cluster" in caplog.text, "turned away")
         one.configure(own.id, replace_group(known, "another"))
-        await until(lambda: "s1 is of another group of this cluster" in caplog.text, "turned away by the other")
+        await until(lambda: "s1 belongs to another group of this cluster" in caplog.text, "turned away by the other")
         # Nobody is told that it was removed: whoever recovers a group that was not lost does not end its members.
         assert told.messages == told_two.messages == []
         assert told.events == told_two.events == []
@@ -329,7 +329,7 @@ async def test_an_address_that_is_taken_and_certificates_that_are_missing(tmp_pa
         with pytest.raises(StartupError, match="cannot listen on the peer address"):
             await TlsTransport(config, SystemClock()).start(Listening(), 1, Standings())
     stranger = changed(config, tls=issue(tmp_path / "pki", "s2"))
-    with pytest.raises(StartupError, match=r"is that of 's2' \(kybern:store\), not of the store member 's1'"):
+    with pytest.raises(StartupError, match=r"is for 's2' \(kybern:store\), not for the store member 's1'"):
         await TlsTransport(stranger, SystemClock()).start(Listening(), 1, Standings())
     config.tls.key.unlink()
     with pytest.raises(StartupError, match="cannot read"):

@@ -215,7 +215,7 @@ def test_it_asks_and_says_what_may_be_lost(order: Order) -> None:
         assert "LOST: writes that s2 and s3 acknowledged without this member" in done.stdout
         assert "Traceback" not in done.stderr
     assert (survey(order), state(order)) == (was, before)
-    assert "is alone in a new group now" in run(order, stdin="s1\n").stdout
+    assert "is now the only member of a new group" in run(order, stdin="s1\n").stdout
     again = run(order, "--yes")
     assert again.returncode != 0
     assert "is the only member of its group already; nothing was changed" in again.stderr

@@ -228,7 +228,7 @@ def test_whatever_interrupts_it_nothing_half_made_starts(order: Order, point: st
 
 
 def test_an_unfinished_directory_of_a_full_disk_is_emptied(order: Order) -> None:
-    with failpoints.enabled("snapshot.partial=full"), pytest.raises(StartupError, match="nothing of it counts"):
+    with failpoints.enabled("snapshot.partial=full"), pytest.raises(StartupError, match="the restore is incomplete"):
         restore(order)
     assert {path.name for path in order.data_dir.iterdir()} == {"lock"}
     restore(order)

@@ -118,7 +118,7 @@ async def test_a_disk_that_hangs_is_noticed_once_and_goes_on_when_it_answers(
         bench.writer.waited(0.1)
     assert bench.told == ["the disk does not answer"]
     assert bench.writer.stalled
-    assert "has not come back for 2.6 s" in caplog.text
+    assert "has not returned for 2.6 s" in caplog.text
     bench.answers.set()
     await bench.durable.wait()
     assert bench.told == ["the disk does not answer", "durable 2"]

@@ -223,7 +223,7 @@ def test_one_that_is_too_new_says_so() -> None:
     said = str(not_applied(unstarted_config(), Levels(2, 3), 31, UnknownLevel(1)))
     assert "is at level 1 of the state machine" in said
     assert "applies levels 2 to 3" in said
-    assert "a version in between" in said
+    assert "an intermediate version" in said
 
 
 # --- on disk

@@ -142,7 +142,7 @@ async def test_waiting_has_an_end() -> None:
     bench.proposals.expire(4.9)
     assert not sent.done()
     bench.proposals.expire(5)
-    with pytest.raises(RaftUnavailable, match="may be yet") as unknown:
+    with pytest.raises(RaftUnavailable, match="may still commit") as unknown:
         await sent
     assert not isinstance(unknown.value, NoLeader)
     with pytest.raises(NoLeader, match="found no leader"):

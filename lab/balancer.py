@@ -1,9 +1,8 @@
-"""A small TCP balancer: one address that leads to a master for as long as there is one.
+"""A small TCP load balancer: one address for all masters.
 
-It passes TLS through untouched, so it holds no key but the administrator's, with which it asks every master `/readyz`.
-A kernel goes on accepting connections for a process that is stopped, and says nothing at all for a host that is cut
-off: so only an answer counts, and connections to a master that no longer answers are ended, or clients that keep
-theirs (kubectl, informers) would wait for minutes.
+It passes TLS through, so it only needs the administrator's key, to poll each master's `/readyz`. A TCP check would not
+do: the kernel accepts connections for a stopped process, and a partitioned host is silent. Connections to an
+unresponsive master are closed, or long-lived clients (kubectl, informers) would hang for minutes.
 
     python -m lab.balancer CONFIG.json
 """
@@ -33,7 +32,7 @@ LOSSES = 2
 
 
 class Config(msgspec.Struct, frozen=True):
-    """What to listen on and where to pass it. `ports` are listened on at `address`, and served by every backend."""
+    """The balancer listens on `ports` at `address` and forwards to the same ports of the backends."""
 
     address: str
     ports: list[int]
@@ -48,14 +47,14 @@ class Config(msgspec.Struct, frozen=True):
 
 @dataclass
 class Backend:
-    """What is known of one master. `observe` is the only way to change it."""
+    """One master's health. `observe` is the only way to change it."""
 
     name: str
     serving: bool = False
     failures: int = 0
 
     def observe(self, *, answered: bool) -> bool:
-        """Take a probe's result in; whether `serving` changed."""
+        """Record a probe result; returns whether `serving` changed."""
         before = self.serving
         self.failures = 0 if answered else self.failures + 1
         if answered:
@@ -66,9 +65,9 @@ class Backend:
 
 
 def order(backends: Sequence[Backend], load: Mapping[str, int]) -> list[Backend]:
-    """Which to try for a new connection: those that serve first, the least loaded of them first.
+    """Order backends for a new connection: healthy ones first, least loaded first.
 
-    The others follow: a probe may be wrong, and an error from a master tells a client more than a closed door.
+    Unhealthy ones follow: a probe may be wrong, and a master's error tells a client more than a refused connection.
     """
     return sorted(backends, key=lambda b: (not b.serving, b.failures, load.get(b.name, 0)))
 
@@ -88,7 +87,7 @@ class _Connections:
 
 
 class Balancer:
-    """Probes and passes on, until it is cancelled."""
+    """Probes backends and forwards connections until cancelled."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -98,7 +97,7 @@ class Balancer:
         self._context.load_cert_chain(config.cert, config.key)
 
     async def run(self, daemon: Daemon) -> None:
-        """Serve until the daemon is to stop.
+        """Serve until the daemon stops.
 
         Raises:
             StartupError: when a port cannot be listened on.
@@ -165,7 +164,7 @@ class Balancer:
         client: tuple[asyncio.StreamReader, asyncio.StreamWriter],
         upstream: tuple[asyncio.StreamReader, asyncio.StreamWriter],
     ) -> None:
-        """Copy both ways until either side has ended, or the backend is given up."""
+        """Copy data both ways until the connection ends or the backend is dropped."""
         tasks = {
             asyncio.create_task(_copy(client[0], upstream[1])),
             asyncio.create_task(_copy(upstream[0], client[1])),
@@ -173,7 +172,7 @@ class Balancer:
         known = self._connections.open.setdefault(name, set())
         known |= tasks
         try:
-            # A side that has ended its half may still read: wait for both, unless one was cut off.
+            # A half-closed side may still read, so wait for both unless one was aborted.
             await asyncio.gather(*tasks, return_exceptions=False)
         except (OSError, asyncio.CancelledError):
             for task in tasks:

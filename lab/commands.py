@@ -1,4 +1,4 @@
-"""Running programs of the system."""
+"""Runs external programs."""
 
 from __future__ import annotations
 

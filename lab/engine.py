@@ -19,7 +19,7 @@ class _Connection(http.client.HTTPConnection):
         self._path = path
 
     def connect(self) -> None:
-        """To the socket's path instead of a host."""
+        """Connect to the Unix socket."""
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self.sock.settimeout(self.timeout)
         self.sock.connect(str(self._path))
@@ -33,7 +33,7 @@ class Engine:
         self._timeout = timeout
 
     def answers(self) -> bool:
-        """Whether it serves."""
+        """Whether the engine responds."""
         try:
             self._call("GET", "/_ping")
         except LabError:

@@ -1,4 +1,4 @@
-"""`kybern-lab env`: what clients need to know, as a shell's exports."""
+"""`kybern-lab env`: client settings as shell exports."""
 
 from __future__ import annotations
 

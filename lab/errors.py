@@ -6,4 +6,4 @@ from kybern.cli.errors import CliError
 
 
 class LabError(CliError):
-    """Something that whoever uses the lab can mend. `hint` says how; it is printed on a line of its own."""
+    """An error that the user can fix. `hint` says how, and is printed on its own line."""

@@ -1,4 +1,4 @@
-"""Debian's etcd in the store's place: the same hosts, ports and certificates, so that masters notice no difference."""
+"""Debian's etcd as the store: the same hosts, ports and certificates, so that masters notice no difference."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from lab.state import Lab
 
 # Seconds that it may take to answer.
 _PATIENCE = 3.0
-# msgspec looks at a type when it is first used, and ends in a segmentation fault when two threads do that at once.
+# msgspec inspects a type on first use, and segfaults if two threads do so at once.
 _LOADING = threading.Lock()
 
 
 def arguments(config: StoreConfig) -> list[str]:
-    """The flags for what `store.yaml` says of a member."""
+    """The etcd flags equivalent to a member's `store.yaml`."""
     tls = config.tls
     client, peer = f"https://{config.client_address}", f"https://{config.peer_address}"
     cluster = ",".join(f"{name}=https://{address}" for name, address in sorted(config.members.items()))
@@ -39,7 +39,7 @@ def arguments(config: StoreConfig) -> list[str]:
         f"--peer-key-file={tls.key}",
         f"--peer-trusted-ca-file={tls.ca}",
         "--peer-client-cert-auth",
-        # The store forgets its history too; without this etcd never does.
+        # Like kybern-store; by default etcd never compacts.
         "--auto-compaction-mode=periodic",
         "--auto-compaction-retention=5m",
         "--logger=zap",
@@ -48,7 +48,7 @@ def arguments(config: StoreConfig) -> list[str]:
 
 
 def config_of(lab: Lab, host: str) -> StoreConfig:
-    """What `store.yaml` of a host says.
+    """Load a host's `store.yaml`.
 
     Raises:
         StartupError: when it cannot be read.
@@ -58,9 +58,9 @@ def config_of(lab: Lab, host: str) -> StoreConfig:
 
 
 def is_ready(lab: Lab, host: str) -> bool:
-    """Whether the host's etcd says that it is well (it knows a leader and commits): it writes no file when it is.
+    """Whether the host's etcd is healthy (has a leader and commits). It writes no ready file.
 
-    Over plain HTTPS: hosts are waited for in threads, and gRPC's asyncio side is for one thread.
+    Uses HTTPS because this runs in several threads, which grpc.aio does not support.
     """
     files = lab.admin_files()
     context = ssl.create_default_context(cafile=str(files["store-ca"]))

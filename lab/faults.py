@@ -11,7 +11,7 @@ from lab.state import Lab
 
 
 def cut(lab: Lab, host: str) -> None:
-    """Pull a host's cable: it reaches nobody, and nobody reaches it.
+    """Disconnect a host from the network.
 
     Raises:
         LabError: when there is no such host.
@@ -20,7 +20,7 @@ def cut(lab: Lab, host: str) -> None:
 
 
 def heal(lab: Lab, host: str) -> None:
-    """Plug a host's cable in again.
+    """Reconnect a host.
 
     Raises:
         LabError: when there is no such host.
@@ -29,7 +29,7 @@ def heal(lab: Lab, host: str) -> None:
 
 
 def kill(lab: Lab, host: str, daemon: str, number: int) -> int:
-    """Send a signal to a daemon, and wait for its end when the signal ends processes; returns its process's id.
+    """Signal a daemon, wait for it to exit if the signal is fatal, and return its PID.
 
     Raises:
         LabError: when there is no such daemon or it does not run.
@@ -39,7 +39,7 @@ def kill(lab: Lab, host: str, daemon: str, number: int) -> int:
     if process is None or not process.signal(number):
         raise LabError(f"{daemon} on {host} is not running", f"`kybern-lab start {host} {daemon}` starts it")
     if number == signal.SIGKILL:
-        # Others see its connections end only now: what is measured from here on is theirs.
+        # Peers see its connections close only now, so failover timings start here.
         daemons.stop(lab, host, daemon, number, 5.0)
     return process.pid
 
@@ -69,7 +69,7 @@ def check(lab: Lab, host: str, daemon: str) -> None:
 
 
 def parse_signal(text: str) -> int:
-    """A signal's number, out of its number or name with or without `SIG`.
+    """Parse a signal number or name, with or without `SIG`.
 
     Raises:
         LabError: when there is no such signal.

@@ -1,4 +1,4 @@
-"""Who leads: asked of the daemons themselves, with the administrator's certificates."""
+"""Finds the leaders by asking the daemons, with the administrator's certificates."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def find_leader(lab: Lab, daemon: str) -> str:
     """The host whose `store` or `master` leads now.
 
     Raises:
-        LabError: when no such thing has a leader, or nobody says who it is.
+        LabError: when the daemon has no leader role, or no leader is known.
     """
     if daemon not in ("store", "master"):
         raise LabError(f"there is no leader of {daemon}", f"there are {LEADER}store and {LEADER}master")

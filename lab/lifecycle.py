@@ -1,4 +1,4 @@
-"""`kybern-lab up`: hosts, configuration, daemons. Doing it again starts what is not running."""
+"""`kybern-lab up`: hosts, configuration, daemons. Running it again starts any stopped daemons."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from lab.names import Names
 from lab.progress import Progress
 from lab.state import CONTAINERD, DOCKER, KNOWN_RUNTIMES, KNOWN_STORES, OUR_STORE, Claim, Lab, LabFile
 
-# Where processes of the lab that are on no host are kept.
+# The pseudo-host for processes that run directly on the machine.
 MACHINE = "machine"
 BALANCER = "balancer"
 MOST_MASTERS, MOST_NODES = 9, 50
@@ -29,10 +29,10 @@ USUAL = (3, 2)
 def up(
     names: Names, masters: int | None, nodes: int | None, progress: Progress, store: str = "", runtime: str = ""
 ) -> Lab:
-    """Bring a lab up, or what is not running of it.
+    """Bring a lab up, or start its stopped daemons.
 
-    `store` is what the masters run on, `runtime` what the nodes run pods with. What is not given is as it is in the lab
-    that is up already, or the usual.
+    `store` selects the masters' store and `runtime` the nodes' container runtime. Omitted options come from the running
+    lab, or else the defaults.
 
     Raises:
         LabError: when the name is taken by another checkout's lab, or something does not start.
@@ -58,7 +58,7 @@ def up(
 
 
 def wanted_hosts(names: Names, masters: int | None, nodes: int | None) -> tuple[int, int]:
-    """How many masters and nodes: those that were asked for, else those of the lab that is up, else the usual ones."""
+    """The numbers of masters and nodes: as requested, else as running, else the defaults."""
     usual = USUAL
     with contextlib.suppress(LabError):
         file = state.open_lab(names).file
@@ -67,7 +67,7 @@ def wanted_hosts(names: Names, masters: int | None, nodes: int | None) -> tuple[
 
 
 def _existing(names: Names, wanted: LabFile, progress: Progress) -> Lab | None:
-    """The lab when it is up already; what is left of one that is not is removed."""
+    """Return the lab if it is up; otherwise remove any remains."""
     folder = state.folder_of(names.lab)
     taken = state.claims().get(names.lab)
     if taken is not None and taken.folder != str(folder):
@@ -113,7 +113,7 @@ def _create(names: Names, file: LabFile) -> Lab:
 
 
 def _start(lab: Lab, progress: Progress) -> None:
-    """In the order in which they need each other; what does not, at the same time."""
+    """Start the daemons in dependency order, independent ones in parallel."""
     masters, nodes = lab.file.masters, lab.file.nodes
     with progress.step(f"stores and {'containerd' if lab.file.runtime == CONTAINERD else 'Docker engines'}"):
         stores = [partial(_ensure, lab, m, "store") for m in masters]
@@ -166,7 +166,7 @@ def ensure_balancer(lab: Lab) -> None:
 
 
 def _together(actions: Iterable[Callable[[], None]]) -> None:
-    """Do all at once; the first error is raised when all have ended."""
+    """Run all in parallel; raise the first error once all have finished."""
     with ThreadPoolExecutor(16) as pool:
         futures = [pool.submit(action) for action in actions]
     for future in futures:

@@ -44,7 +44,7 @@ def up(
     ] = "",
     name: NameOption = names.DEFAULT,
 ) -> None:
-    """Bring a lab up. When it is up already, start what is not running."""
+    """Bring a lab up, or start the stopped daemons of a running one."""
     _root("bringing a lab up")
     progress = Progress()
     lab = lifecycle.up(names.check(name), masters, nodes, progress, store, runtime)
@@ -58,14 +58,14 @@ def show_demo(
     runtime: Annotated[str, typer.Option(help="Container runtime: docker or containerd.")] = "",
     name: NameOption = names.DEFAULT,
 ) -> None:
-    """Bring a lab up, run examples/hello.yaml on it, and ask it. This is `make up`."""
+    """Bring a lab up, run examples/hello.yaml on it, and send it requests. This is `make up`."""
     _root("bringing a lab up")
     typer.echo("\n" + demo.demo(names.check(name), masters, nodes, Progress(), runtime))
 
 
 @app.command()
 def down(name: NameOption = names.DEFAULT) -> None:
-    """Take a lab down and remove all that it made; also after a crash."""
+    """Take a lab down and remove everything it created, even after a crash."""
     _root("taking a lab down")
     removed = lifecycle.down(names.check(name), Progress())
     if removed.nothing:
@@ -81,7 +81,7 @@ def show_status(
     output: Annotated[str, typer.Option("--output", "-o", help="table or json.")] = "table",
     name: NameOption = names.DEFAULT,
 ) -> None:
-    """Show every daemon; exits with 1 when one does not serve or a host is cut off."""
+    """Show every daemon. Exits with 1 if one is not ready or a host is cut off."""
     if output not in ("table", "json"):
         raise LabError(f"--output {output}: must be table or json")
     lab = _open(name)
@@ -99,14 +99,14 @@ def env(name: NameOption = names.DEFAULT) -> None:
 
 @app.command()
 def cut(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
-    """Pull a host's cable."""
+    """Disconnect a host from the network."""
     faults.cut(_open(name, "cutting a host off"), host)
     typer.echo(f"{host} is cut off; `kybern-lab heal {host}` reconnects it")
 
 
 @app.command()
 def heal(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
-    """Plug a host's cable in again."""
+    """Reconnect a host."""
     faults.heal(_open(name, "healing a host"), host)
     typer.echo(f"{host} is connected")
 
@@ -132,7 +132,7 @@ def kill(
 
 @app.command()
 def start(host: HostArgument, daemon: DaemonArgument, name: NameOption = names.DEFAULT) -> None:
-    """Start a daemon again."""
+    """Start a stopped daemon."""
     faults.start(_open(name, "starting a daemon"), host, daemon)
     typer.echo(f"{daemon} on {host} serves")
 

@@ -1,6 +1,6 @@
-"""What the lab calls the things that it makes in the kernel. Pure.
+"""Names of the lab's kernel objects. Pure.
 
-`down` finds what it must remove by these names, so nothing may be called by another scheme.
+`down` finds what to remove by name, so everything must follow this scheme.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ class Names:
 
 
 def check(lab: str) -> Names:
-    """The names of the lab that is called so.
+    """Validate a lab's name and return its `Names`.
 
     Raises:
-        LabError: when it cannot be called so.
+        LabError: when the name is invalid.
     """
     if not _NAME.fullmatch(lab):
         raise LabError(f"{lab!r} is not a valid lab name: lower case letters, digits and '-', at most 32 of them")

@@ -1,9 +1,9 @@
-"""Hosts out of network namespaces, on a bridge in a namespace of its own.
+"""Hosts as network namespaces, on a bridge in a namespace of its own.
 
 The bridge is not in the machine's namespace, whose packet filter would see the hosts' frames there (a Docker engine
 sets the policy of FORWARD to DROP). The machine has one link into the bridge, so that what runs on it reaches the
-hosts. The bridge's namespace is also the hosts' default gateway, which says "unreachable" to whatever would leave:
-hosts need a default route, or connections of their own to service addresses would fail before they are rewritten.
+hosts. The bridge's namespace is also the hosts' default gateway, which rejects outbound traffic: hosts need a default
+route, or their connections to service addresses would fail before they are rewritten.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def free_subnet(taken: Iterable[IPv4Network]) -> Subnet:
 
 
 def networks_in_use() -> list[IPv4Network]:
-    """What the machine has addresses in or routes to, but for its default route."""
+    """The networks of the machine's addresses and routes, except the default route."""
     found = []
     for route in json.loads(run("ip", "-json", "-4", "route", "show", "table", "all") or "[]"):
         with contextlib.suppress(ValueError):
@@ -74,7 +74,7 @@ def networks_in_use() -> list[IPv4Network]:
 
 
 def create(names: Names, subnet: Subnet, hosts: Iterable[str]) -> None:
-    """Make the bridge and all hosts. What is left when it fails is for `remove`.
+    """Create the bridge and all hosts. After a failure, `remove` cleans up.
 
     Raises:
         LabError: when a link or namespace cannot be made.
@@ -116,7 +116,7 @@ def _create_host(names: Names, subnet: Subnet, host: str) -> None:
 
 
 def reset_host(names: Names, subnet: Subnet, host: str) -> None:
-    """Give a host on which nothing runs the network that it has after a boot: no rules, no links but its own.
+    """Reset a stopped host's network to its state after boot: no rules and no extra links.
 
     Raises:
         LabError: when a link or namespace cannot be made.
@@ -142,7 +142,7 @@ def cut_hosts(names: Names) -> set[str]:
 
 
 def namespaces(names: Names) -> list[str]:
-    """The lab's namespaces that there are."""
+    """The lab's existing namespaces."""
     with contextlib.suppress(FileNotFoundError):
         return sorted(path.name for path in NETNS.iterdir() if names.owns(path.name))
     return []

@@ -1,4 +1,4 @@
-"""Where the lab keeps its things."""
+"""The lab's file locations."""
 
 from __future__ import annotations
 

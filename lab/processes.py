@@ -1,7 +1,7 @@
-"""Processes that outlive the command that started them, and signals that can never reach another process.
+"""Detached processes, and signalling that is safe against PID reuse.
 
-A process is known by its id and its start time, which the kernel does not give out twice together. Each carries the
-lab's name in its environment, so that `down` finds it even when the file that names it is gone.
+A process is identified by PID and start time. Each has the lab's name in its environment, so that `down` finds it even
+without its PID file.
 """
 
 from __future__ import annotations
@@ -102,14 +102,14 @@ def start(
 
 
 def wait_ended(processes: Iterable[Process], seconds: float) -> list[Process]:
-    """Wait until all have ended; returns those that have not after `seconds`."""
+    """Wait for the processes to exit; returns those still running after `seconds`."""
     left = list(processes)
     wait_for(lambda: not any(p.state for p in left), seconds)
     return [p for p in left if p.state]
 
 
 def wait_for(condition: Callable[[], bool], seconds: float, interval: float = 0.02) -> bool:
-    """Wait until a condition holds; whether it does at the end."""
+    """Wait for a condition; returns whether it became true."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
@@ -119,9 +119,9 @@ def wait_for(condition: Callable[[], bool], seconds: float, interval: float = 0.
 
 
 def of_lab(names: Names) -> list[Process]:
-    """Every process of the lab: those that carry its mark, run in its namespaces, or in its containers.
+    """Every process of the lab: those that carry its marker, run in its namespaces, or in its containers.
 
-    This process, and those that it was started by, are never among them.
+    Excludes this process and its ancestors.
     """
     spaces = set()
     for name in network.namespaces(names):

@@ -23,7 +23,7 @@ class Progress:
 
     @property
     def seconds(self) -> float:
-        """Since this object was made."""
+        """Seconds since this object was created."""
         return time.monotonic() - self._begun
 
     @contextlib.contextmanager

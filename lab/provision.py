@@ -1,4 +1,4 @@
-"""Makes the hosts' configuration with the same commands that a person types: `kybern init`, `certs` and `join`."""
+"""Configures the hosts with the commands a user would run: `kybern init`, `certs` and `join`."""
 
 from __future__ import annotations
 

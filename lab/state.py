@@ -1,7 +1,7 @@
-"""What the lab remembers: `lab.json` in its folder, and a file in /run that says which folder a name belongs to.
+"""The lab's saved state: `lab.json` in its folder, and a file in /run that maps its name to that folder.
 
-Names in the kernel (namespaces, links, cgroups) are the machine's, whatever checkout the lab was started from. So the
-file in /run is the lab's claim on its name and on its network.
+Kernel names (namespaces, links, cgroups) are shared by all checkouts, so the file in /run claims the lab's name and
+subnet.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ KNOWN_STORES = (OUR_STORE, ETCD)
 # What its nodes run pods with.
 DOCKER, CONTAINERD = "docker", "containerd"
 KNOWN_RUNTIMES = (DOCKER, CONTAINERD)
-# Made here, since hosts are seen to in threads: msgspec crashes when two of them are the first to use a type.
+# Created at import: hosts are handled in threads, and msgspec crashes if two first use a type at once.
 _PROCESSES = msgspec.json.Decoder(Process)
 
 
@@ -53,7 +53,7 @@ class LabFile(msgspec.Struct, frozen=True):
 
 
 class Lab:
-    """A lab's folders and files. Making one touches nothing."""
+    """A lab's folders and files. Constructing one has no side effects."""
 
     def __init__(self, names: Names, folder: Path, file: LabFile) -> None:
         self.names = names
@@ -73,7 +73,7 @@ class Lab:
 
     @property
     def kubeconfig(self) -> Path:
-        """The administrator's."""
+        """The administrator's kubeconfig."""
         return self.folder / "kubeconfig"
 
     def admin_files(self) -> dict[str, Path]:
@@ -89,11 +89,11 @@ class Lab:
         }
 
     def etc(self, host: str) -> Path:
-        """What /etc/kybern is on a real host."""
+        """The host's equivalent of /etc/kybern."""
         return self.folder / "hosts" / host / "etc"
 
     def data(self, host: str) -> Path:
-        """What /var/lib is on a real host."""
+        """The host's equivalent of /var/lib."""
         return self.folder / "hosts" / host / "data"
 
     def log(self, host: str, daemon: str) -> Path:
@@ -111,7 +111,7 @@ class Lab:
         return None
 
     def remember(self, host: str, daemon: str, process: Process) -> None:
-        """Keep what `process` gives back."""
+        """Save a daemon's process for `process` to return."""
         path = self._process_file(host, daemon)
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(msgspec.json.encode(process))
@@ -122,7 +122,7 @@ class Lab:
         (self.folder / "lab.json").write_bytes(msgspec.json.format(msgspec.json.encode(self.file), indent=2))
 
     def check_host(self, host: str) -> str:
-        """The host.
+        """Check that a host exists.
 
         Raises:
             LabError: when there is none of that name.
@@ -165,13 +165,13 @@ def open_lab(names: Names) -> Lab:
 
 @contextlib.contextmanager
 def locked() -> Iterator[None]:
-    """Only one command at a time takes names and networks. The lock is on the folder itself: no file is left."""
+    """Serialize claims on names and subnets. Locks the folder itself, to leave no file behind."""
     while True:
         RUN.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(RUN, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
-            # Whoever held it before may have removed the folder: then the lock is on nothing.
+            # The previous holder may have removed the folder, which voids this lock.
             if RUN.exists() and os.path.samestat(os.fstat(descriptor), RUN.stat()):
                 yield
                 return
@@ -180,7 +180,7 @@ def locked() -> Iterator[None]:
 
 
 def claims() -> dict[str, Claim]:
-    """The claims that there are, by lab."""
+    """All claims, by lab."""
     found = {}
     for path in RUN.glob("*.json"):
         with contextlib.suppress(OSError, msgspec.MsgspecError):
@@ -189,12 +189,12 @@ def claims() -> dict[str, Claim]:
 
 
 def claim(names: Names, claim: Claim) -> None:
-    """Take a name and a network; call it `locked`."""
+    """Claim a name and a subnet. Call this inside `locked`."""
     (RUN / f"{names.lab}.json").write_bytes(msgspec.json.encode(claim))
 
 
 def release(names: Names) -> None:
-    """Give the name back. The folder goes with the last of them."""
+    """Release the name; the last release removes the folder."""
     with locked():
         (RUN / f"{names.lab}.json").unlink(missing_ok=True)
         with contextlib.suppress(OSError):

@@ -40,7 +40,7 @@ def status(lab: Lab, leaders: Mapping[str, str]) -> list[DaemonStatus]:
 
 
 def table(found: Sequence[DaemonStatus]) -> str:
-    """For people."""
+    """Format the statuses as a table."""
     rows = [("HOST", "ADDRESS", "LINK", "DAEMON", "STATE", "LEADER", "PID", "MEMORY", "AGE")]
     for one in found:
         running = one.pid != 0

@@ -1,7 +1,7 @@
-"""`kybern-lab down`: removes everything of a lab, whatever state it is in.
+"""`kybern-lab down`: removes a lab completely, whatever state it is in.
 
-What there is to remove is read from the kernel and from the lab's folders, not from what `up` remembers: `up` may have
-been killed half-way. Doing it again is harmless.
+It inspects the kernel and the lab's folders instead of trusting saved state, since `up` may have been killed halfway.
+Idempotent.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from lab.processes import Process
 
 CGROUPS = Path("/sys/fs/cgroup")
 SHIM_SOCKETS = "/run/containerd/s/"
-# Where runtimes keep what CNI plugins answered, for all containerds of the machine.
+# The CNI result cache, shared by all containerds on the machine.
 NETWORK_RESULTS = Path("/var/lib/cni/results")
 
 
@@ -40,15 +40,15 @@ class Removed:
 
     @property
     def nothing(self) -> bool:
-        """Whether there was nothing."""
+        """Whether nothing was found."""
         return not (self.containers or self.processes or self.mounts or self.cgroups or self.network)
 
 
 def remove(names: Names, folder: Path, say: Callable[[str], None]) -> Removed:
-    """Remove the lab. `say` is told what is being done.
+    """Remove the lab, reporting progress to `say`.
 
     Raises:
-        LabError: when something cannot be removed; doing it again goes on from there.
+        LabError: when something cannot be removed; another run continues from there.
     """
     removed = Removed()
     run = state.run_folder(names)
@@ -61,7 +61,7 @@ def remove(names: Names, folder: Path, say: Callable[[str], None]) -> Removed:
         say("stopping Docker engines")
     sockets = _shim_sockets(names, members)
     removed.processes = len(members)
-    # Engines before their containerds, which they would miss; then whatever is left.
+    # Engines before their containerds, which they depend on; then whatever is left.
     for name in ("dockerd", "containerd"):
         _end([p for p in members if _program(p) == name], 5.0)
     _kill_all(names)
@@ -78,7 +78,7 @@ def remove(names: Names, folder: Path, say: Callable[[str], None]) -> Removed:
 
 
 def leftovers(names: Names, folder: Path) -> list[str]:
-    """What is there of a lab, in words; empty when it is all gone."""
+    """Describe what remains of a lab; empty if it is all gone."""
     run = state.run_folder(names)
     found = [f"process {p.pid}" for p in processes.of_lab(names)]
     found += [f"mount {m}" for m in _mounts([folder, run])]
@@ -88,7 +88,7 @@ def leftovers(names: Names, folder: Path) -> list[str]:
 
 
 def _remove_containers(run: Path) -> int:
-    """Through the engines, which also take their shims and mounts away. Those that do not answer are passed over."""
+    """Remove containers through the engines, which also clean up shims and mounts. Skips unresponsive engines."""
 
     def one(path: Path) -> int:
         count = 0
@@ -113,7 +113,7 @@ def _end(members: list[Process], patience: float) -> None:
 
 
 def _kill_all(names: Names) -> None:
-    """Until there are none: what dies may have started others meanwhile."""
+    """Kill processes until none is left; a dying one may have started others."""
     for _ in range(20):
         members = processes.of_lab(names)
         if not members:
@@ -125,7 +125,7 @@ def _kill_all(names: Names) -> None:
 
 
 def _is_ours(process: Process) -> bool:
-    # Scripts go by their own names or by their interpreter's: what is neither engine nor container is ours.
+    # Scripts appear under their own name or their interpreter's, so identify ours by exclusion.
     return _program(process) not in ("dockerd", "containerd", "containerd-shim") and _marked(process)
 
 
@@ -160,7 +160,7 @@ def _shim_sockets(names: Names, members: Iterable[Process]) -> set[Path]:
 
 
 def _forget_networks(run: Path) -> None:
-    """Drop what is kept of the networks of killed sandboxes: it names their namespaces, which are in our folder."""
+    """Remove cached CNI results of killed sandboxes, recognized by namespace paths in our folder."""
     for path in NETWORK_RESULTS.glob("*"):
         with contextlib.suppress(OSError):
             if f'"{run}/' in path.read_text(errors="replace"):

@@ -1,6 +1,6 @@
-"""Keeps an APIService for each group-version that the cluster's own API servers answer for.
+"""Maintains an APIService for each group-version that the masters serve.
 
-Writes those alone that name no Service: another API server's stay as people made them, and when one goes, ours is back.
+Only writes those without a Service. An extension server's is left untouched; if it is deleted, ours is recreated.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from kybern.key import Key
 SERVICES = Kind(API_SERVICES, APIService)
 
 _MANAGED = "kube-aggregator.kubernetes.io/automanaged"
-# People install other servers for these, with charts that refuse to take over an object that is there already.
+# Users install other servers for these, with charts that refuse to adopt an existing object.
 _LEFT_TO_OTHERS = ("metrics.k8s.io",)
 
-# Groups whose resources are meant first when several have one of a name, with their priority.
+# Group priorities, which resolve ambiguous resource names.
 _PRIORITIES = {
     "": 18000, "apps": 17800, "events.k8s.io": 17750, "authentication.k8s.io": 17700, "authorization.k8s.io": 17600,
     "autoscaling": 17500, "batch": 17400, "certificates.k8s.io": 17300, "networking.k8s.io": 17200, "policy": 17100,
@@ -41,7 +41,7 @@ def name_of(group: str, version: str) -> str:
 
 
 def wanted(name: str, definitions: Iterable[CustomResourceDefinition]) -> dict[str, Any] | None:
-    """The APIService of that name as it should be; None when these servers do not answer for it."""
+    """The desired APIService of this name; None if the masters do not serve it."""
     version, _, group = name.partition(".")
     if group.endswith(_LEFT_TO_OTHERS):
         return None
@@ -78,7 +78,7 @@ class ApiServiceController(Controller):
             self.queue.add(Key("", name))
 
     async def reconcile(self, key: Key) -> float | None:
-        """Make, mend or remove the APIService of a group-version."""
+        """Create, repair or delete a group-version's APIService."""
         there = self._services.get(key)
         if there is not None and (there.spec.service is not None or there.deleting):
             return None

@@ -1,7 +1,7 @@
-"""Says which volumes of storage drivers are to be attached to which nodes. Writes VolumeAttachments, not their status.
+"""Decides which CSI volumes to attach to which nodes. Writes VolumeAttachments, but not their status.
 
-A driver's own attacher does the work and tells. A volume is let go when no pod that has it is left on the node: the
-node has unmounted it by then, since pods' objects go last.
+The driver's attacher does the work and reports it. A volume is detached once no pod on the node uses it. It has been
+unmounted by then, since Pod objects are removed last.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kybern.client.kinds import Kind
 from kybern.key import Key
 from master.controllers.volumes import Item
 
-# Seconds between two looks at a volume that another node has, and until a creation that never showed up is forgotten.
+# Seconds between checks of a volume attached elsewhere, and until an unobserved creation is forgotten.
 _RETRY, _CACHE_LAG = 5.0, 300.0
 
 
@@ -67,7 +67,7 @@ class AttachmentController(Controller):
         return {Key("", pod.spec.node_name) for pod in self._pods.all() if pod.spec.node_name}
 
     async def reconcile(self, key: Key) -> float | None:
-        """Ask for what the node's pods need, and for nothing else."""
+        """Attach the volumes that the node's pods need, and detach the rest."""
         wanted = {attachment(v, key.name)["metadata"]["name"]: (pod, v) for pod, v in self._wanted(key.name)}
         present = {a.name: a for a in self._attachments.all() if a.spec.get("nodeName") == key.name}
         waits = False
@@ -90,7 +90,7 @@ class AttachmentController(Controller):
         return _RETRY if waits else None
 
     def _held_elsewhere(self, volume: Item, node: str) -> bool:
-        """Whether a volume for one node is attached to another: two kernels would corrupt its file system."""
+        """Whether a single-node volume is attached elsewhere: two kernels would corrupt its file system."""
         if {"ReadWriteMany", "ReadOnlyMany"} & set(volume.spec.get("accessModes") or ()):
             return False
         now = self.context.clock.monotonic()

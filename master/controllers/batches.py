@@ -1,4 +1,4 @@
-"""Many writes of one kind: some at a time, and carefully when they begin to fail."""
+"""Bulk writes with bounded concurrency and slow start."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from kybern.api.errors import StatusError
 
-# Writes of one reconciliation that are under way at the same time.
+# Maximum concurrent writes per reconciliation.
 PARALLEL = 64
 
 
 async def together(acts: Iterable[Awaitable[object]]) -> list[StatusError]:
-    """Do all of them, some at a time; returns what was refused. Other exceptions are raised once all have ended."""
+    """Run writes with bounded concurrency; returns the rejections. Other errors are raised at the end."""
     gate = asyncio.Semaphore(PARALLEL)
 
     async def one(act: Awaitable[object]) -> None:
@@ -28,9 +28,9 @@ async def together(acts: Iterable[Awaitable[object]]) -> list[StatusError]:
 
 
 async def slow_start(count: int, act: Callable[[], Awaitable[object]]) -> list[StatusError]:
-    """Do it `count` times: once, then twice as often each time, until a batch has a failure; returns the refusals.
+    """Run `count` writes in batches of 1, 2, 4, ..., stopping after a failed batch; returns the rejections.
 
-    What fails once (a quota is used up, a webhook refuses) usually fails a thousand times; this asks a few times only.
+    If one write fails (quota exceeded, webhook denial), the rest usually would too.
     """
     done, size = 0, 1
     while done < count:

@@ -1,4 +1,4 @@
-"""Certificate requests: nodes' own are approved, what is approved is signed, and old ones go.
+"""Approves nodes' own certificate requests, signs approved requests and deletes old ones.
 
 Writes approval and status of CertificateSigningRequests, and deletes them. Signs for the signers `kubernetes.io/...` of
 the API, with the authority whose certificates the API server accepts; without its key, nothing is signed.
@@ -33,14 +33,14 @@ _DOMAIN = "kubernetes.io/"
 NODE_CLIENT = _DOMAIN + "kube-apiserver-client-kubelet"
 _LONGEST = timedelta(days=365)
 _ALWAYS = frozenset({"digital signature", "key encipherment"})
-# How long requests are kept, from the moment on that they were made.
+# How long requests are kept after creation.
 _DECIDED, _UNDECIDED = timedelta(hours=1), timedelta(hours=24)
 _OF_PODS = timedelta(minutes=30)
 
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """What one signer asks of the requests that it signs. `usage`: the one that it is for."""
+    """A signer's requirements. `usage` is the key usage it is for."""
 
     usage: str
     node: bool = False
@@ -112,7 +112,7 @@ class CertificateController(Controller):
         return (made + (_DECIDED if decided else _UNDECIDED) - self.clock.now()).total_seconds()
 
     async def _trusted(self, it: CertificateRequest, request: x509.CertificateSigningRequest) -> bool:
-        """Whether the requester may have a node's certificate without anybody's look at it."""
+        """Whether the requester may get a node certificate without manual approval."""
         own = it.spec.username == pki.identity_of(request).name
         for subresource in ("selfnodeclient", "nodeclient") if own else ("nodeclient",):
             asked = {

@@ -1,4 +1,4 @@
-"""Conditions as they are written: lists are replaced whole, and times say when something really changed."""
+"""Condition helpers. Lists are replaced whole, and timestamps record only real changes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def find(conditions: Iterable[Condition], kind: str) -> Condition | None:
 
 
 def with_condition(conditions: Iterable[Condition], new: Condition, now: datetime) -> tuple[Condition, ...]:
-    """The conditions with `new` in the place of the one of its type; its transition time is right."""
+    """Replace the condition of the same type with `new`, maintaining its transition time."""
     old = list(conditions)
     for at, current in enumerate(old):
         if current.type == new.type:
@@ -44,7 +44,7 @@ def with_condition(conditions: Iterable[Condition], new: Condition, now: datetim
 
 
 def without(conditions: Iterable[Condition], kind: str) -> tuple[Condition, ...]:
-    """The conditions but for those of a type."""
+    """The conditions, except those of one type."""
     return tuple(c for c in conditions if c.type != kind)
 
 

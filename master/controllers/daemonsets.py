@@ -1,6 +1,6 @@
-"""A pod on every node that fits. Writes Pods, revisions of the template, and DaemonSets' status.
+"""Runs a pod on every eligible node. Writes Pods, revisions of the template, and DaemonSets' status.
 
-Pods are placed by the scheduler; each says by its affinity which node it is for.
+Pods are placed by the scheduler; node affinity pins each to its node.
 """
 
 from __future__ import annotations
@@ -31,10 +31,9 @@ from master.controllers.hands import BURST, COUNTING_CACHE_WAIT, Hands, pod_of
 Document = dict[str, Any]
 
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
-# Seconds that a failed pod stays before it is replaced: the first time, and at most. A node that rejects a daemon does
-# so every time.
+# Initial and maximum backoff in seconds for replacing a failed pod; a node that rejects it once will again.
 _FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 900.0
-# Daemons look after nodes that are in trouble, and after cordoned ones.
+# Daemon pods also run on unhealthy and cordoned nodes.
 _TOLERATED = (
     ("node.kubernetes.io/not-ready", "NoExecute"), ("node.kubernetes.io/unreachable", "NoExecute"),
     ("node.kubernetes.io/disk-pressure", "NoSchedule"), ("node.kubernetes.io/memory-pressure", "NoSchedule"),
@@ -101,7 +100,7 @@ def places(owner: DaemonSet, owned: Collection[Pod], nodes: Collection[Node]) ->
 
 
 def bounds(owner: DaemonSet, nodes: int) -> Bounds:
-    """On how many nodes a rollout may run two pods, and on how many none that is available."""
+    """The rollout's maxSurge and maxUnavailable, in nodes."""
     if owner.spec.update_strategy.type != "RollingUpdate":
         return Bounds(0, 0)
     rolling = owner.spec.update_strategy.rolling_update
@@ -144,7 +143,7 @@ def plan(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Plan:
 
 
 def status(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Document:
-    """The status that fits what there is."""
+    """Compute the status."""
     mark = newest.removeprefix(f"{owner.name}-")
     on = {n: [p for p in where.there.get(n, ()) if pods.live(p)] for n in where.wanted}
     available = sum(any(pods.available(p, owner.spec.min_ready_seconds, now) for p in found) for found in on.values())
@@ -189,7 +188,7 @@ class DaemonSetController(Controller):
         return [s.key for s in indices.in_namespace(self._sets, pod.namespace)]
 
     async def reconcile(self, key: Key) -> float | None:
-        """Do the next step, then say what there is."""
+        """Take the next step, then update the status."""
         owner = self._sets.get(key)
         selector = selectors.from_label_selector(owner.spec.selector) if owner is not None else None
         if owner is None or owner.deleting or selector is None or selector.empty:

@@ -1,4 +1,4 @@
-"""Accepts the names of CustomResourceDefinitions, and empties those that are deleted.
+"""Accepts CustomResourceDefinitions' names and cleans up after deleted definitions.
 
 Writes the definitions' status and their finalizer; deletes the objects of deleted definitions.
 """
@@ -38,7 +38,7 @@ class Verdict:
 
 
 def judge(definition: CustomResourceDefinition, others: Iterable[CustomResourceDefinition]) -> Verdict:
-    """Whether the names of a definition are free in its group; what it has it keeps."""
+    """Check a definition's names for conflicts in its group. It keeps names already accepted."""
     wanted, has = definition.spec.names, definition.status.accepted_names
     taken: set[str] = set()
     kinds_taken: set[str] = set()
@@ -65,7 +65,7 @@ def judge(definition: CustomResourceDefinition, others: Iterable[CustomResourceD
 
 
 def stated(verdict: Verdict, *, established: bool) -> list[Condition]:
-    """The conditions that say so. A definition that was established stays it."""
+    """The conditions for a verdict. Once established, a definition stays established."""
     if verdict.reason:
         accepted = Condition(ACCEPTED, "False", verdict.reason, verdict.message)
         refused = Condition(ESTABLISHED, "False", "NotAccepted", "not all names are accepted")
@@ -91,7 +91,7 @@ class DefinitionController(Controller):
         return (changed.key, *(d.key for d in self._definitions.all() if not d.true(ACCEPTED)))
 
     async def reconcile(self, key: Key) -> float | None:
-        """Accept the names of a definition; delete the objects of one that is deleted, and let it go."""
+        """Accept a definition's names or, if it is being deleted, delete its objects and finalize it."""
         definition = self._definitions.get(key)
         if definition is None:
             return None
@@ -118,7 +118,7 @@ class DefinitionController(Controller):
         await self.client.patch(CUSTOM_RESOURCE_DEFINITIONS, definition.name, patch, subresource="status")
 
     async def _empty(self, definition: CustomResourceDefinition) -> float | None:
-        """Delete what is left of the kind; the finalizer goes when nothing is."""
+        """Delete the remaining objects; remove the finalizer once there are none."""
         for resource in served.resources_of(definition)[:1]:
             found = [decode(item, Object) for item in (await self.client.list(resource)).items]
             if found:
@@ -145,5 +145,5 @@ class DefinitionController(Controller):
 
 
 def _exactly(definition: CustomResourceDefinition) -> dict[str, str]:
-    """Preconditions: another state is looked at again."""
+    """Preconditions that make a write fail if the definition has changed."""
     return {"uid": definition.uid, "resourceVersion": definition.metadata.resource_version}

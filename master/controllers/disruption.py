@@ -1,4 +1,4 @@
-"""Says how many pods of each PodDisruptionBudget may be missing. Writes budgets' status; evictions go by it."""
+"""Computes the disruptions that each PodDisruptionBudget allows. Writes their status, which evictions check."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Document = dict[str, Any]
 
 # An eviction that was allowed and never happened is forgotten after this.
 _FORGET = 120.0
-# Seconds between two looks at the scale of custom resources, which are not watched.
+# Seconds between polls of custom resources' scale, which is not watched.
 _POLL = 30.0
 
 
@@ -182,7 +182,7 @@ def _kind_of(reference: OwnerReference) -> tuple[str, str]:
 
 def _replicas(owner: Any) -> int:
     if isinstance(owner, DaemonSet):
-        # A pod on a lost node counts as misscheduled, and is missed all the same.
+        # A pod on a lost node counts as misscheduled, and is still expected.
         return owner.status.desired_number_scheduled + owner.status.number_misscheduled
     return int(owner.spec.replicas)
 

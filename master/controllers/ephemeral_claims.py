@@ -1,4 +1,4 @@
-"""Makes the claims of volumes that live as long as their pod. Writes PersistentVolumeClaims, owned by the pod."""
+"""Creates PersistentVolumeClaims for generic ephemeral volumes, owned by their pod."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class EphemeralClaimController(Controller):
         self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Object), self._users, facts=lambda c: c.uid)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Make the claims that are not there."""
+        """Create the missing claims."""
         pod = self._pods.get(key)
         if pod is None or pod.deleting or pod.finished:
             return None

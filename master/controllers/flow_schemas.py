@@ -1,4 +1,4 @@
-"""Says of each FlowSchema whether its priority level exists: the condition `Dangling`. Writes that alone."""
+"""Writes each FlowSchema's `Dangling` condition, which says whether its priority level is missing."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _Status(View):
 
 
 class FlowSchema(Object):
-    """Which requests belong to a priority level, of which its name matters here."""
+    """A FlowSchema; only its priority level's name is needed here."""
 
     spec: _Spec = msgspec.field(default_factory=_Spec)
     status: _Status = msgspec.field(default_factory=_Status)
@@ -54,7 +54,7 @@ class FlowSchemaController(Controller):
         return [schema.key for schema in self._schemas.all() if schema.level == level.name]
 
     async def reconcile(self, key: Key) -> float | None:
-        """Write the condition when it is not what is true."""
+        """Update the condition if it is out of date."""
         schema = self._schemas.get(key)
         if schema is None or schema.deleting:
             return None

@@ -1,4 +1,4 @@
-"""Creates and deletes pods for the controllers that own them, and tells people about it in events."""
+"""Creates and deletes pods on behalf of controllers, and records events."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from master.controllers import batches
 
 Document = dict[str, Any]
 
-# Creations or deletions in one reconciliation; the next one goes on.
+# Maximum creations or deletions per reconciliation.
 BURST = 500
 # The `cache_wait` of controllers that count pods: going on with a cache that lacks their writes would repeat them.
 COUNTING_CACHE_WAIT = 300.0
 
 
 def pod_of(owner: Object, template: Mapping[str, Any], *, name: str = "", labels: Mapping[str, str] = {}) -> Document:
-    """The document of a pod from a template; without a name, one is made up after the owner's."""
+    """Build a pod from a template; without a name, one is generated from the owner's."""
     meta = template.get("metadata") or {}
     kept = {k: meta[k] for k in ("annotations", "finalizers") if meta.get(k)}
     called = {"name": name} if name else {"generateName": f"{owner.name}-"}
@@ -40,29 +40,29 @@ def pod_of(owner: Object, template: Mapping[str, Any], *, name: str = "", labels
 
 
 def namespace_ends(error: StatusError) -> bool:
-    """Whether a creation was refused because the namespace is being deleted: nothing to report, nothing to repeat."""
+    """Whether a creation failed because the namespace is terminating; that is neither reported nor retried."""
     return error.code == 403 and any(c.reason == "NamespaceTerminating" for c in error.causes)
 
 
 def refusal(error: StatusError, prefix: str) -> str:
-    """What the API says to a new pod, without the name that it made up after the prefix.
+    """The API's rejection of a pod, without the generated name suffix.
 
-    That one is another each time: it would make an event of every attempt, and a change of the owner's condition, which
-    brings the next attempt at once.
+    The suffix changes each time. Every attempt would create a new event and change the owner's condition, which would
+    immediately trigger another attempt.
     """
     made_up = bool(prefix) and error.name.startswith(prefix)
     return str(error).replace(f'"{error.name}"', f'"{prefix}"') if made_up else str(error)
 
 
 class Hands:
-    """Writes pods on behalf of owners; what is refused is reported, returned, and left to the caller."""
+    """Writes pods on behalf of owners. Rejections are recorded as events and returned."""
 
     def __init__(self, client: ActingClient, events: EventRecorder) -> None:
         self._client = client
         self._events = events
 
     async def create(self, owner: Object, documents: Sequence[Document]) -> list[StatusError]:
-        """Create pods, carefully when that begins to fail."""
+        """Create pods with slow start."""
         waiting = iter(documents)
         refused = await batches.slow_start(len(documents), lambda: self._create(owner, next(waiting)))
         return [e for e in refused if not namespace_ends(e)]
@@ -80,7 +80,7 @@ class Hands:
         self._events.record(owner, "SuccessfulCreate", f"Created pod: {_name(created)}")
 
     async def delete(self, owner: Object, pods: Iterable[Pod]) -> list[StatusError]:
-        """Delete pods; those that are gone already, or others of their name, are left alone."""
+        """Delete pods, skipping any that are gone or were replaced under the same name."""
         return await batches.together(self._delete(owner, pod) for pod in pods)
 
     async def _delete(self, owner: Object, pod: Pod) -> None:

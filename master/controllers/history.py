@@ -21,7 +21,7 @@ Template = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Which revision is that of the present template, what is to be written for it, and which are too old."""
+    """The current template's revision, the write it needs, and the revisions to prune."""
 
     name: str
     create: dict[str, Any] | None
@@ -43,7 +43,7 @@ def named_after(owner: Object, revision: ControllerRevision) -> bool:
 def plan(
     owner: Object, template: Template, known: Collection[ControllerRevision], used: Collection[str], limit: int
 ) -> Plan:
-    """What the history of an owner needs. `used` are the names of revisions that pods still have."""
+    """Plan an owner's history. `used` names the revisions that pods still use."""
     ordered = sorted(known, key=lambda r: (r.revision, r.name))
     highest = ordered[-1].revision if ordered else 0
     same = next((r for r in reversed(ordered) if same_template(template_of(r), template)), None)
@@ -81,7 +81,7 @@ def _document(owner: Object, name: str, template: Template, number: int) -> dict
 
 
 async def keep(client: ActingClient, owner: Object, todo: Plan) -> None:
-    """Write what the plan says."""
+    """Apply the plan."""
     if todo.create is not None:
         try:
             await client.create(CONTROLLER_REVISIONS, todo.create, owner.namespace)

@@ -1,6 +1,6 @@
-"""Says where Ingresses of the cluster's own class are reached. Writes their `status.loadBalancer`, and the class.
+"""Publishes the addresses of built-in Ingresses. Writes their `status.loadBalancer` and the IngressClass.
 
-The class `kybern` is made when the first node serves Ingresses, as the default unless another one is.
+The `kybern` class is created when the first node serves Ingresses, as the default unless there is one.
 """
 
 from __future__ import annotations

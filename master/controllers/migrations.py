@@ -50,7 +50,7 @@ class MigrationController(Controller):
         self._definitions = self.read(kinds.CUSTOM_RESOURCE_DEFINITIONS)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Rewrite every object; after an error all of it is done again, which skips those that are done."""
+        """Rewrite every object. After an error it starts over, skipping those already migrated."""
         it = self._migrations.get(key)
         if it is None or any(c.true and c.type in ("Succeeded", "Failed") for c in it.status.conditions):
             return None

@@ -1,4 +1,4 @@
-"""Empties deleted namespaces and lets them go. Deletes everything in them; writes their status and finalizers."""
+"""Finalizes deleted namespaces. Deletes everything in them; writes their status and finalizers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FINALIZER = "kubernetes"
 # Seconds until a namespace that still has something in it is looked at again.
 AGAIN = 1.0
 
-# Deletes what extension servers store in a namespace; tells what is still there, and what failed.
+# Deletes what extension servers store in a namespace; returns what remains and what failed.
 Sweep = Callable[[str], Awaitable[tuple[Mapping[Resource, Sequence[Object]], Sequence[StatusError]]]]
 
 
@@ -39,7 +39,7 @@ class Remaining:
 
 
 def stated(left: Remaining) -> list[tuple[str, str, str, str]]:
-    """Type, status, reason and message of the conditions of a namespace on its way out."""
+    """Type, status, reason and message for each condition of a terminating namespace."""
     objects = ", ".join(f"{r.qualified} has {n} resource instances" for r, n in sorted(left.objects.items(), key=str))
     finalizers = ", ".join(f"{f} in {n} resource instances" for f, n in sorted(left.finalizers.items()))
     failures = "; ".join(str(e) for e in left.refused)
@@ -87,7 +87,7 @@ class NamespaceController(Controller):
         self._namespaces = self.watch(kinds.NAMESPACES)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Delete what is in a deleted namespace; once nothing is, take our finalizer away."""
+        """Delete a terminating namespace's contents; remove our finalizer once it is empty."""
         namespace = self._namespaces.get(key)
         if namespace is None or not namespace.deleting or FINALIZER not in namespace.spec.finalizers:
             return None
@@ -104,14 +104,14 @@ class NamespaceController(Controller):
         custom = [r for d in list(self._definitions.all()) for r in served.resources_of(d)[:1] if r.namespaced]
         others = (r for r in self._contents if r != resources.PODS)
         for resource in (resources.PODS, *others, *custom):
-            # The API itself is asked, not a cache: what was created in the last moment must go too.
+            # Use a live read: a cache could miss objects created at the last moment.
             found = [decode(item, Object) for item in (await self.client.list(resource, name)).items]
             if not found:
                 continue
             refused += await batches.together(self._delete(resource, o) for o in found if not o.deleting)
             left[resource] = [decode(item, Object) for item in (await self.client.list(resource, name)).items]
             if left[resource] and resource == resources.PODS:
-                # They run on until they have ended, and shall find what they need: policies, secrets, claims.
+                # Terminating pods still need their policies, secrets and claims.
                 break
         if self._sweep is not None and not left.get(resources.PODS):
             elsewhere, failures = await self._sweep(name)

@@ -1,4 +1,4 @@
-"""Who controls what: objects that match a selector are adopted, those that no longer do are released.
+"""Adopts objects that match an owner's selector, and releases those that stop matching.
 
 Writes metadata.ownerReferences of the controlled objects, with their resourceVersion as precondition.
 """
@@ -24,7 +24,7 @@ T = TypeVar("T", bound=Object)
 
 @dataclass(frozen=True, slots=True)
 class Claim(Generic[T]):
-    """What an owner has, and what is to change about that."""
+    """The objects an owner keeps, adopts and releases."""
 
     owned: tuple[T, ...]
     adopt: tuple[T, ...]
@@ -51,9 +51,9 @@ async def claim(
     informer: Informer[T],
     adoptable: Callable[[T], bool] = lambda _: True,
 ) -> tuple[list[T], bool]:
-    """Adopt and release as `plan` says; returns what the owner has for certain, and whether anything was written.
+    """Apply `plan`; returns the objects known to be owned, and whether anything was written.
 
-    The caller does nothing more when something was: the caches must see it first.
+    After a write, the caller must stop until the caches have seen it.
     """
     orphans = [o for o in indices.orphans(informer, owner.namespace) if adoptable(o)]
     todo = plan(owner, selector, indices.controlled(informer, owner.uid), orphans)
@@ -69,7 +69,7 @@ async def claim(
 
 
 async def _still_there(client: ActingClient, resource: Resource, owner: Object) -> bool:
-    """Asks the API itself: an owner that is deleted must not adopt, or its orphans would be collected."""
+    """Check with a live read: anything that a deleted owner adopts would be garbage collected."""
     try:
         current = decode(await client.get(resource, owner.name, owner.namespace), Object)
     except StatusError as error:

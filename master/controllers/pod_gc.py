@@ -1,7 +1,7 @@
-"""Removes pods that nobody will remove: on nodes that are no more, unplaced ones that were deleted, ended ones by age.
+"""Removes pods on deleted nodes, deleted pods that were never scheduled, and excess finished pods.
 
 Deletes Pods at once (grace period 0); writes the phase Failed of pods that were lost with their node. A pod that is
-Terminating on a node which is only unreachable stays until the node confirms its end or the Node is deleted: it may
+Terminating on a node which is only unreachable stays until the node confirms termination or the Node is deleted: it may
 still run there.
 """
 
@@ -20,16 +20,16 @@ from kybern.key import Key
 from master.controllers import batches, conditions, indices
 from master.controllers.nodes import taints
 
-# Ended pods beyond this many go, the oldest first.
+# Finished pods beyond this number are deleted, oldest first.
 TERMINATED_LIMIT = 12500
 _SWEEP_EVERY = 20.0
-# A key of its own in the queue, for what concerns all pods together; no pod has a name with this character.
+# The queue key for the periodic sweep; not a valid pod name.
 _SWEEP = Key("", "*")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def surplus(finished: Sequence[Pod], limit: int) -> Sequence[Pod]:
-    """The ended pods that are too many: the oldest."""
+    """The oldest finished pods beyond the limit."""
     over = len(finished) - limit
     if over <= 0:
         return ()
@@ -52,7 +52,7 @@ class PodGarbageCollector(Controller):
         self._pods.index("finished", lambda p: ("yes",) if p.finished and not p.deleting else ())
 
     async def run(self) -> None:
-        """As every controller, with a sweep now and then."""
+        """Reconcile until cancelled, with a periodic sweep."""
         self.queue.add(_SWEEP)
         await super().run()
 

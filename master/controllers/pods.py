@@ -1,4 +1,4 @@
-"""What controllers want to know of a pod."""
+"""Pod state helpers for controllers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 
 
 def live(pod: Pod) -> bool:
-    """Whether it counts: neither ended nor on its way out, wherever its node may be."""
+    """Whether the pod is neither finished nor terminating, regardless of its node's state."""
     return not pod.finished and not pod.deleting
 
 
@@ -46,7 +46,7 @@ def next_available(pods: Iterable[Pod], min_ready_seconds: int, now: datetime) -
 
 
 def deletion_cost(pod: Pod) -> int:
-    """What its users say it costs to lose it; 0 when they say nothing, or nothing understandable."""
+    """The pod's deletion cost annotation; 0 if it is absent or invalid."""
     try:
         return int(pod.metadata.annotations.get(DELETION_COST, "0"))
     except ValueError:
@@ -54,5 +54,5 @@ def deletion_cost(pod: Pod) -> int:
 
 
 def restarts(pod: Pod) -> int:
-    """How often its containers were restarted, the most often restarted one counting."""
+    """The highest restart count among its containers."""
     return max((s.restart_count for s in pod.status.container_statuses), default=0)

@@ -20,7 +20,7 @@ VOLUME_FINALIZER = "kubernetes.io/pv-protection"
 
 
 def uses(pod: Pod, claim: Key) -> bool:
-    """Whether a pod has a claim: one without a node gets none that is being deleted, one that has ended needs none."""
+    """Whether a pod uses a claim. Unscheduled pods cannot get a deleted claim, and finished ones need none."""
     return bool(pod.spec.node_name) and not pod.finished and claim in claims_of(pod)
 
 
@@ -28,10 +28,10 @@ class _Protection(Controller):
     finalizer: str
 
     async def _keep(self, resource: Resource, item: Object, *, used: bool) -> None:
-        """See to the finalizer of an object: there from its beginning, and until its use has ended."""
+        """Keep the finalizer on an object until it is deleted and unused."""
         finalizers = item.metadata.finalizers
         there, needed = self.finalizer in finalizers, used or not item.deleting
-        # What is being deleted takes no further finalizers.
+        # Finalizers cannot be added to a terminating object.
         if there == needed or (item.deleting and not there):
             return
         wanted = [*finalizers, self.finalizer] if not there else [f for f in finalizers if f != self.finalizer]
@@ -56,7 +56,7 @@ class ClaimProtectionController(_Protection):
         self._pods = self.watch(kinds.PODS, _claims, facts=lambda p: (p.uid, p.spec.node_name, p.finished))
 
     async def reconcile(self, key: Key) -> float | None:
-        """Let a deleted claim go when no pod has it."""
+        """Finalize a deleted claim once no pod uses it."""
         claim = self._claims.get(key)
         if claim is None:
             return None
@@ -65,7 +65,7 @@ class ClaimProtectionController(_Protection):
         return None
 
     async def _used(self, key: Key) -> bool:
-        """Asks the API itself: a pod that a cache has not seen yet may have it."""
+        """Check with a live read: the cache may be missing a new pod."""
         found = await self.client.list(PODS, key.namespace)
         return any(uses(decode(item, Pod), key) for item in found.items)
 
@@ -81,7 +81,7 @@ class VolumeProtectionController(_Protection):
         self._volumes = self.watch(Kind(PERSISTENT_VOLUMES, Item))
 
     async def reconcile(self, key: Key) -> float | None:
-        """Let a deleted volume go when no claim has it."""
+        """Finalize a deleted volume once it is unbound."""
         volume = self._volumes.get(key)
         if volume is not None:
             await self._keep(PERSISTENT_VOLUMES, volume, used=volume.status.get("phase") == "Bound")

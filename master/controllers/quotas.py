@@ -1,6 +1,6 @@
-"""Says what namespaces use of their quotas. Writes ResourceQuotas' status.
+"""Computes quota usage. Writes ResourceQuotas' status.
 
-Admission charges what is created; this gives back what is gone, and takes in what was there before the quota.
+Admission charges for new objects; this releases deleted ones and counts those that predate the quota.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class QuotaController(Controller):
         return [q.key for q in indices.in_namespace(self._quotas, changed.namespace)]
 
     async def reconcile(self, key: Key) -> float | None:
-        """Count what the quota is about, and say so when it says otherwise."""
+        """Recount usage and update the status if it differs."""
         quota = self._quotas.get(key)
         if quota is None or quota.deleting:
             return None
@@ -93,7 +93,7 @@ class QuotaController(Controller):
             used, again = await self._count(quota)
         texts = {name: shown(amount, hard[name]) for name, amount in used.items()}
         if (quota.status.get("hard") or {}, quota.status.get("used") or {}) != (hard, texts):
-            # With the version that was seen: what admission has charged since then is not overwritten.
+            # Use the observed version, so as not to overwrite newer charges from admission.
             meta = {"uid": quota.uid, "resourceVersion": quota.metadata.resource_version}
             gone = dict.fromkeys((quota.status.get("used") or {}).keys() - texts.keys())
             status = {"hard": {**gone, **hard}, "used": {**gone, **texts}}

@@ -1,4 +1,4 @@
-"""Gives cluster roles that gather others the rules of those. Writes `rules` of such roles and nothing else."""
+"""Aggregates ClusterRoles. Writes only the `rules` of roles with an aggregation rule."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class RoleAggregationController(Controller):
         self._roles = self.watch(CLUSTER_ROLES, self._touched)
 
     def _touched(self, _: ClusterRole) -> Iterable[Key]:
-        # Any role may be a part, or stop being one, of any that gathers.
+        # Any role may start or stop matching any aggregated role.
         return [role.key for role in self._roles.all() if role.aggregation_rule is not None]
 
     async def reconcile(self, key: Key) -> float | None:

@@ -1,4 +1,4 @@
-"""Keeps the ConfigMap `kube-root-ca.crt`, which pods verify the API server by, in every namespace. Writes it alone."""
+"""Maintains the ConfigMap `kube-root-ca.crt` in every namespace, so that pods can verify the API server."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ class RootCaPublisher(Controller):
             self.queue.add(Key("", state.namespace))
 
     async def run(self) -> None:
-        """As every controller, with an informer of its own."""
+        """Run the controller and its private informer."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._published.run(), name=f"informer-{NAME}")
             await super().run()
 
     async def reconcile(self, key: Key) -> float | None:
-        """Make or mend the ConfigMap if the namespace lives."""
+        """Create or repair the ConfigMap if the namespace is active."""
         namespace = self._namespaces.get(key)
         if namespace is None or namespace.deleting:
             return None

@@ -1,4 +1,4 @@
-"""The custom resources that are served, for controllers that concern every kind: they follow the definitions."""
+"""Derives the served custom resources from their definitions, for controllers that handle every kind."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from kybern.api.types.extensions import CustomResourceDefinition
 
 
 def resources_of(definition: CustomResourceDefinition) -> list[Resource]:
-    """A definition's resources in the versions that are served, the stored one first if it is; none before it counts.
+    """A definition's served resources, storage version first; empty until it is established.
 
-    They name the kind and know nothing else of it.
+    They only identify the kind.
     """
     if not definition.true(ESTABLISHED):
         return []

@@ -1,4 +1,4 @@
-"""Keeps the ServiceAccount `default` in every namespace. Writes that one alone."""
+"""Ensures that every namespace has a `default` ServiceAccount."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class ServiceAccountController(Controller):
         self._accounts = self.watch(kinds.SERVICE_ACCOUNTS, _namespace_of)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Make the account if the namespace lives and has none."""
+        """Create the account if the namespace is active and lacks it."""
         namespace = self._namespaces.get(key)
         if namespace is None or namespace.deleting or self._accounts.get(Key(key.name, DEFAULT)) is not None:
             return None

@@ -1,4 +1,4 @@
-"""Pods that each have a name and data of their own. Writes Pods, their claims, revisions, and StatefulSets' status.
+"""Runs pods with stable names and storage. Writes Pods, their claims, revisions, and StatefulSets' status.
 
 A pod's name is free again only when the old one's object is gone, which its node confirms: no name runs twice.
 """
@@ -39,7 +39,7 @@ _STEM = "claim-stem"
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The next step: pods to create (number and revision), and pods to delete."""
+    """The next step: pods to create (ordinal and revision), and pods to delete."""
 
     create: tuple[tuple[int, str], ...] = ()
     delete: tuple[Pod, ...] = ()
@@ -57,7 +57,7 @@ def revision_of(pod: Pod) -> str:
 
 
 def wanted_ordinals(owner: StatefulSet) -> range:
-    """The numbers of the pods that the set should have."""
+    """The ordinals of the pods that the set should have."""
     return range(owner.spec.ordinals.start, owner.spec.ordinals.start + owner.spec.replicas)
 
 
@@ -94,7 +94,7 @@ def _outdated(owner: StatefulSet, members: Mapping[int, Pod], unhealthy: Set[int
     most = max(1, share(strategy.rolling_update.max_unavailable or 1, spec.replicas, up=False))
     boundary = spec.ordinals.start + strategy.rolling_update.partition
     unavailable = spec.replicas - len(members.keys() - unhealthy)
-    # Pods further up that are not done yet: they are in line before this one.
+    # Higher ordinals that are not updated yet and go first.
     ahead = 0
     chosen: list[Pod] = []
     for number in sorted((n for n in members if n >= boundary), reverse=True):
@@ -118,7 +118,7 @@ def _started(pod: Pod) -> bool:
 
 
 def new_pod(owner: StatefulSet, template: Mapping[str, Any], number: int, revision: str) -> Document:
-    """The pod of a number, with its claims as volumes."""
+    """The pod for an ordinal, with its claims as volumes."""
     name = f"{owner.name}-{number}"
     document = pod_of(
         owner, template, name=name, labels={NAME_LABEL: name, INDEX_LABEL: str(number), history.HASH: revision}
@@ -136,7 +136,7 @@ def new_pod(owner: StatefulSet, template: Mapping[str, Any], number: int, revisi
 
 
 def new_claims(owner: StatefulSet, number: int) -> list[Document]:
-    """The claims of a number. They outlive their pod, and the set unless it says otherwise."""
+    """The claims for an ordinal. They outlive their pod and, by default, the set."""
     selected = (owner.spec.selector or {}).get("matchLabels") or {}
     result = []
     for template in owner.spec.volume_claim_templates:
@@ -178,13 +178,13 @@ def claim_owners(owner: StatefulSet, claim: Object, number: int, pod: Pod | None
 
 
 def _doomed(owner: StatefulSet, claim: Object) -> bool:
-    """Whether the claim of a pod that is yet to be created is on its way out, with an earlier pod or set."""
+    """Whether a future pod's claim is about to be deleted with an earlier pod or set."""
     above = claim.controller
     return claim.deleting or (above is not None and above.kind in ("Pod", owner.kind) and above.uid != owner.uid)
 
 
 def _stem(claim: Object) -> str:
-    """What the claims of one template of one set have in common: all of their key but the number."""
+    """A claim's key without the ordinal."""
     return f"{claim.namespace}/{claim.name.rpartition('-')[0]}"
 
 
@@ -194,7 +194,7 @@ def _stems(owner: StatefulSet) -> list[str]:
 
 
 def status(owner: StatefulSet, owned: Collection[Pod], newest: str, now: datetime) -> Document:
-    """The status that fits what there is. A rollout is over when every pod is of the newest revision and ready."""
+    """Compute the status. A rollout is complete when every pod is updated and ready."""
     alive = [p for p in owned if not p.finished]
     ready = [p for p in alive if p.ready and not p.deleting]
     updated = sum(revision_of(p) == newest and not p.deleting for p in alive)
@@ -243,7 +243,7 @@ class StatefulSetController(Controller):
         return (key,) if number.isdecimal() and self._sets.get(key) is not None else ()
 
     async def reconcile(self, key: Key) -> float | None:
-        """Do the next step, then say what there is."""
+        """Take the next step, then update the status."""
         owner = self._sets.get(key)
         selector = selectors.from_label_selector(owner.spec.selector) if owner is not None else None
         if owner is None or owner.deleting or selector is None or selector.empty:
@@ -290,7 +290,7 @@ class StatefulSetController(Controller):
         return refused + await self._hands.create(owner, documents)
 
     async def _ensure_claims(self, owner: StatefulSet, number: int) -> bool:
-        """Create the missing claims of a number; False while an earlier one has to go first."""
+        """Create an ordinal's missing claims; False while an old one is still being deleted."""
         for document in new_claims(owner, number):
             claim = self._claims.get(Key(owner.namespace, document["metadata"]["name"]))
             if claim is None:

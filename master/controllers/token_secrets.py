@@ -1,6 +1,6 @@
 """Fills Secrets of the type `kubernetes.io/service-account-token`, and deletes them with their account.
 
-People make such a Secret for a client outside the cluster. Its token is valid for as long as the Secret is there.
+Users create such a Secret for a client outside the cluster. Its token is valid for as long as the Secret exists.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ class TokenSecretController(Controller):
         return [s.key for s in self._secrets.all() if _account_of(s) == account.key]
 
     async def run(self) -> None:
-        """As every controller, with an informer of its own."""
+        """Run the controller and its private informer."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._secrets.run(), name="informer-token-secrets")
             await super().run()
 
     async def reconcile(self, key: Key) -> float | None:
-        """Fill a Secret once its account is there; delete it when the account that it was filled for is gone."""
+        """Fill a Secret once its account exists; delete it when that account is gone."""
         secret = self._secrets.get(key)
         if secret is None or secret.deleting:
             return None
@@ -62,7 +62,7 @@ class TokenSecretController(Controller):
         return None
 
     async def _uid(self, account: Key) -> str:
-        """Asked of the API: a cache that is behind would cost a Secret."""
+        """Use a live read: a stale cache could cause a Secret to be deleted."""
         try:
             found = await self.client.get(SERVICE_ACCOUNTS, account.name, account.namespace)
         except StatusError as error:

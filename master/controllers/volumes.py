@@ -1,7 +1,7 @@
-"""Binds claims to volumes, and makes volumes in directories of nodes. Writes PersistentVolumes and their claims.
+"""Binds claims to volumes and provisions node-local directories. Writes PersistentVolumes and claims.
 
-Where a volume can wait for its pod, the scheduler chooses: it names the claim in a volume, or the node in the claim's
-annotation. Classes of other provisioners are left to these.
+With delayed binding the scheduler chooses: it sets a volume's claim, or annotates the claim with a node. Other
+provisioners handle their own classes.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def size(amounts: Mapping[str, Any] | None) -> int:
 
 
 def fits(volume: Item, claim: Item) -> bool:
-    """Whether a volume that nobody has would do for a claim, or is kept for it."""
+    """Whether an unbound volume satisfies a claim or is reserved for it."""
     spec, wanted = volume.spec, claim.spec
     owner = spec.get("claimRef")
     if owner:
@@ -81,7 +81,7 @@ def choose(claim: Item, volumes: Iterable[Item], *, waits: bool) -> Item | None:
 
 
 def unsupported(claim: Item) -> str:
-    """Why a new directory would not be what a claim asks for; empty when it would."""
+    """Why a new directory cannot satisfy a claim; empty if it can."""
     if claim.spec.get("volumeMode") == "Block":
         return "provides directories, so spec.volumeMode must be Filesystem"
     if claim.spec.get("dataSource") or claim.spec.get("dataSourceRef"):
@@ -109,7 +109,7 @@ def new_volume(claim: Item, kind: Item, node: Node, root: str) -> Document:
 
 
 def reference(claim: Item) -> Document:
-    """What a volume says of the claim that has it."""
+    """A volume's reference to its claim."""
     return {
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim.namespace, "name": claim.name,
         "uid": claim.uid,
@@ -150,7 +150,7 @@ class VolumeController(Controller):
         return [c.key for c in self._claims.all() if not c.spec.get("volumeName")]
 
     async def reconcile(self, key: Key) -> float | None:
-        """Bind or make what a claim needs; say how a volume is, and let it go when it is released."""
+        """Bind or provision a claim; update a volume's phase, and reclaim it once released."""
         if not key.namespace:
             volume = self._volumes.get(key)
             if volume is not None:
@@ -178,7 +178,7 @@ class VolumeController(Controller):
         return None
 
     async def _bind(self, claim: Item, volume: Item) -> None:
-        """The volume names the claim first: of two claims that want it, one gets it."""
+        """Write the volume first, so that only one of two competing claims gets it."""
         if (volume.spec.get("claimRef") or {}).get("uid") != claim.uid:
             meta = {
                 "uid": volume.uid,
@@ -192,7 +192,7 @@ class VolumeController(Controller):
         await self.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, patch, claim.namespace)
 
     async def _finish(self, claim: Item) -> None:
-        """Say that a claim is bound, and what it has; or that its volume is lost."""
+        """Mark a claim Bound with its volume's properties, or Lost."""
         volume = self._volumes.get(Key("", claim.spec["volumeName"]))
         before = claim.status
         if volume is None:
@@ -290,7 +290,7 @@ class VolumeController(Controller):
         await self.client.patch(PERSISTENT_VOLUMES, volume.name, patch)
 
     async def _node_is_gone(self, volume: Item) -> bool:
-        """Whether nobody is left who could remove the volume's directory."""
+        """Whether the node that would remove the volume's directory is gone."""
         document = {"metadata": {"annotations": volume.metadata.annotations}, "spec": volume.spec}
         host = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"](document)
         if any(node.metadata.labels.get(_HOSTNAME, node.name) == host for node in self._nodes.all()):
@@ -302,7 +302,7 @@ class VolumeController(Controller):
         return False
 
     async def _still_there(self, owner: Mapping[str, Any]) -> bool:
-        """Asks the API itself: nobody's data is given up because a cache is behind."""
+        """Check with a live read: a stale cache must never cause data loss."""
         try:
             found = await self.client.get(PERSISTENT_VOLUME_CLAIMS, owner["name"], owner["namespace"])
         except StatusError as error:

@@ -1,7 +1,7 @@
-"""The simulated nodes: how long their pods take to start and end, and their signs of life.
+"""Simulated nodes: pod start and stop times, and heartbeats.
 
-Writes what node agents write: the status of pods, and their end. A living node's Lease would be renewed every other
-second; that alone would be nearly all of a simulation's work. `Pulse` tells the node controller the same without it.
+Updates and removes pods as node agents do. Renewing Leases every two seconds would dominate the run time, so `Pulse`
+gives the node controller that information directly.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from master.simulation.scenario import Pods
 
 @dataclass
 class Pulse(Vitals):
-    """Signs of life that are known without being given: all nodes live, but for those that fell silent."""
+    """Implicit heartbeats: every node is alive unless it was stopped."""
 
     _silent: dict[str, float] = field(default_factory=dict)
     _wake: Callable[[str], None] = lambda _: None
 
     def attend(self, wake: Callable[[str], None]) -> None:
-        """As `Vitals.attend`: a node that lives is not looked after until it falls silent."""
+        """Register for notification; a live node needs no attention until it goes silent."""
         self._wake = wake
 
     def stop(self, node: str, last: float) -> None:
-        """The node gave its last sign at `last`."""
+        """Stop a node, whose last heartbeat was at `last`."""
         self._silent[node] = last
 
     def begin(self, node: str) -> None:
@@ -51,7 +51,7 @@ class Pulse(Vitals):
         self._wake(node)
 
     def sign(self, node: str, sign: Hashable, now: float, lease: float = 0.0) -> bool:
-        """As `Vitals.sign`; it only says that there is such a node."""
+        """Record only that the node exists."""
         self._seen[node] = now
         return False
 
@@ -60,7 +60,7 @@ class Pulse(Vitals):
         return now - self._silent.get(node, now)
 
     def left(self, node: str, now: float) -> float | None:
-        """As `Vitals.left`: there is no end to wait for while it lives."""
+        """The remaining grace period; unlimited while the node is alive."""
         return super().left(node, now) if node in self._silent else None
 
     @override
@@ -85,7 +85,7 @@ class Agents(Controller):
         self._times = times
         self._seed = seed
         self.down: set[str] = set()
-        # Pods that did not run in the cluster that was copied: nobody knows that they would here.
+        # Pods that were not running in the copied cluster, and are assumed not to run here.
         self.broken: set[str] = set()
         self._addresses = iter(range(1, 1 << 24))
         self._since: dict[str, float] = {}
@@ -99,7 +99,7 @@ class Agents(Controller):
             self.queue.add(pod.key)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Bring one pod further; the seconds until its next step."""
+        """Advance one pod; returns the seconds until its next step."""
         pod = self._pods.get(key)
         if pod is None or pod.spec.node_name in self.down:
             return None
@@ -120,10 +120,10 @@ class Agents(Controller):
         return wait if wait > 0 else None
 
     def _left(self, pod: Pod, step: str, usual: float) -> float:
-        """Seconds until a step is seen to be done: about as long as usual, and for the same pod always the same.
+        """Seconds until a step completes: the typical time, with deterministic jitter per pod.
 
-        Agents look at their containers once a second. What they see together is also answered together: with a moment
-        for each of 10,000 pods, controllers would do most of their work 10,000 times.
+        Agents poll their containers once a second, which batches the updates. With a distinct time for each of 10,000
+        pods, controllers would repeat most of their work 10,000 times.
         """
         now = self.clock.monotonic()
         since = self._since.setdefault(f"{pod.uid} {step}", now)

@@ -64,7 +64,7 @@ def resource_of(document: Mapping[str, Any]) -> Resource:
 
 
 def newest(documents: Iterable[Mapping[str, Any]]) -> datetime:
-    """When a copy was made, as far as its objects tell: the simulation goes on from there."""
+    """Estimate from its objects when a copy was taken; the simulation starts there."""
     latest = ""
     for document in documents:
         conditions = (document.get("status") or {}).get("conditions") or ()
@@ -75,7 +75,7 @@ def newest(documents: Iterable[Mapping[str, Any]]) -> datetime:
 
 
 def stuck(document: Mapping[str, Any]) -> bool:
-    """Whether a pod had a node and did not run when it was copied: nobody knows that it would here."""
+    """Whether a pod was scheduled but not running when it was copied."""
     status = document.get("status") or {}
     ready = any(c.get("type") == "Ready" and c.get("status") == "True" for c in status.get("conditions") or ())
     placed = bool((document.get("spec") or {}).get("nodeName"))
@@ -83,7 +83,7 @@ def stuck(document: Mapping[str, Any]) -> bool:
 
 
 async def put(store: MemoryStore, documents: Sequence[Document]) -> int:
-    """Put a cluster's objects into a store as its API server had them; how many were of use."""
+    """Load a cluster's objects into a store unchanged; returns how many were used."""
     count = 0
     for document in documents:
         resource = _REGISTRY.by_kind(str(document.get("apiVersion")), str(document.get("kind")))
@@ -97,7 +97,7 @@ async def put(store: MemoryStore, documents: Sequence[Document]) -> int:
 
 
 def ready(now: datetime) -> Document:
-    """The condition of a node that is well."""
+    """The condition of a healthy node."""
     times = dict.fromkeys(("lastHeartbeatTime", "lastTransitionTime"), rfc3339(now))
     return {"type": "Ready", "status": "True", "reason": "KubeletReady", **times}
 

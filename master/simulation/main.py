@@ -1,4 +1,4 @@
-"""`python -m master.simulation.main`: play a scenario, and print what came of it. `kybern simulate` runs it."""
+"""`python -m master.simulation.main`: run a scenario and print the result. `kybern simulate` runs it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _MOST_ROWS = 15
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Play; the result is the exit code."""
+    """Run the simulation and return the exit code."""
     parser = argparse.ArgumentParser(prog="kybern simulate")
     parser.add_argument("--scenario", type=json.loads, required=True, help="a scenario, as JSON")
     parser.add_argument("--folder", type=Path, default=Path(), help="base folder for its relative paths")
@@ -31,7 +31,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     if os.environ.get("PYTHONHASHSEED") != "0":
-        # Sets of texts have another order in each process, and with it what is done first.
+        # Hash randomization changes the order of string sets, and thus of actions.
         words = sys.argv[1:] if arguments is None else arguments
         os.execve(  # noqa: S606 - itself
             sys.executable,
@@ -56,7 +56,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def told(report: Report) -> str:
-    """A report for people."""
+    """Format a report as text."""
     lines = [f"{report.nodes} nodes, {report.pods} pods, {report.seconds:g} s of cluster time, seed {report.seed}"]
     for chapter in (report.beginning, *report.events):
         lines += ["", f"{chapter.at:g} s: {chapter.what}", *_chapter(chapter)]

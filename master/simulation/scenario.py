@@ -1,4 +1,4 @@
-"""What a simulation is asked: a YAML file, checked as it is read."""
+"""The simulation's input: a validated YAML file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Document = dict[str, Any]
 
 
 class ScenarioError(ValueError):
-    """A scenario that cannot be played; the text names the field and the rule."""
+    """An invalid scenario; the message names the field and the rule."""
 
 
 class Duration(float):
@@ -29,7 +29,7 @@ class Duration(float):
 
 
 class Nodes(Frozen, forbid_unknown_fields=True):
-    """Nodes of one kind. They are called `NAME-1` and so on, and lie in the zones by turns."""
+    """A group of identical nodes, named `NAME-1` and so on, assigned to zones round-robin."""
 
     count: Count = 1
     name: str = "node"
@@ -54,7 +54,7 @@ class Workload(Frozen, forbid_unknown_fields=True):
 
 
 class Scale(Frozen, forbid_unknown_fields=True):
-    """Another number of replicas for a Deployment or StatefulSet, named `NAME` or `NAMESPACE/NAME`."""
+    """A new replica count for a Deployment or StatefulSet, named `NAME` or `NAMESPACE/NAME`."""
 
     name: str
     replicas: Annotated[int, msgspec.Meta(ge=0)]
@@ -78,7 +78,7 @@ class Happening(Frozen, forbid_unknown_fields=True):
 
 
 class Pods(Frozen, forbid_unknown_fields=True):
-    """How long pods take: to start (image and readiness), to end, and to be through when they run once."""
+    """How long pods take to start (image and readiness), to stop and, in Jobs, to complete."""
 
     start: Duration = Duration(3)
     stop: Duration = Duration(1)
@@ -86,7 +86,7 @@ class Pods(Frozen, forbid_unknown_fields=True):
 
 
 class Scenario(Frozen, forbid_unknown_fields=True):
-    """All that is asked. `events` begin when the cluster has settled, and `duration` counts from there."""
+    """A whole scenario. `events` begin when the cluster has settled, and `duration` counts from there."""
 
     seed: int = 1
     duration: Duration = Duration(3600)
@@ -115,7 +115,7 @@ def read(path: Path) -> Scenario:
 
 
 def of(document: Any, folder: Path) -> Scenario:
-    """A scenario as YAML has it.
+    """Build a scenario from parsed YAML.
 
     Raises:
         ScenarioError: naming the field and the rule that it breaks.

@@ -1,4 +1,4 @@
-"""What became of the pods: who ended where, who came where, how long that took, and who waits and why."""
+"""Tracks which pods moved where, how long it took, and which are pending and why."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from kybern.key import Key
 
 
 class Moved(msgspec.Struct):
-    """A workload whose pods changed. Seconds count from what happened.
+    """A workload whose pods changed. Seconds count from the event.
 
-    `gone` and `came`: how many pods ended or were lost with their node, and how many were placed; `left` and `went` say
-    where. `whole`: when it had as many ready pods as before; None when it had not by the end.
+    `gone` and `came`: how many pods stopped or were lost with their node, and how many were placed; `left` and `went`
+    say where. `whole`: when it had as many ready pods as before; None when it never recovered.
     """
 
     workload: str
@@ -36,7 +36,7 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class Chapter(msgspec.Struct):
-    """What followed from what happened at `at` (seconds). `settled`: when the last pod had changed."""
+    """The consequences of the event at `at` seconds. `settled` is when the last pod changed."""
 
     at: float
     what: str
@@ -56,7 +56,7 @@ class _Count:
 
 @dataclass
 class Story:
-    """Follows the pods. `begin` starts a chapter, `end` tells it."""
+    """Follows the pods. `begin` starts a chapter, `end` returns it."""
 
     pods: Informer[Pod]
     sets: Informer[ReplicaSet]
@@ -71,7 +71,7 @@ class Story:
         self.pods.on_change(self._changed)
 
     def begin(self) -> None:
-        """Something happens now."""
+        """Start a chapter for a new event."""
         self._began = self._last = self.clock()
         self._counts = {}
 

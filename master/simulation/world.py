@@ -38,14 +38,14 @@ from master.simulation.story import Chapter, Story
 _CA = b"-----BEGIN CERTIFICATE-----\nnone\n-----END CERTIFICATE-----\n"
 # Room for as many nodes as can be simulated, a /24 each.
 _RANGE = "100.64.0.0/10"
-# A cluster has settled when no pod has changed for so long, and is taken as it is after the other.
+# A cluster has settled after this long without a pod change; the second value caps the wait.
 _QUIET = 30.0
 _PATIENCE = 1800.0
 _STEP = 1.0
 
 
 class Report(msgspec.Struct):
-    """The answer. `beginning` is what the cluster did until it had settled; seconds are the cluster's."""
+    """The result. `beginning` covers the time until the cluster settled; seconds are cluster time."""
 
     seed: int
     seconds: float
@@ -69,10 +69,10 @@ class World:
     phases: random.Random
 
     async def happen(self, happening: Happening) -> str:
-        """Let all of it happen at once; what it was, in words.
+        """Apply an event and return its description.
 
         Raises:
-            ScenarioError: when it names what is not there, or the API refuses it.
+            ScenarioError: when it names a missing object, or the API refuses it.
         """
         said: list[str] = []
         for name in self._nodes(happening.lose):
@@ -133,21 +133,21 @@ class World:
         return found
 
     def _lose(self, name: str) -> None:
-        """A node falls silent; its last sign was at some moment within the last interval."""
+        """Silence a node; its last heartbeat falls somewhere in the last interval."""
         self.agents.down.add(name)
         last = self.clock.monotonic() - self.phases.uniform(0, self.pulse.interval)
         self.pulse.stop(name, last)
         asyncio.get_running_loop().call_at(last + self.pulse.grace, self.pulse.overdue, name)
 
     async def _restore(self, name: str) -> None:
-        """A node is back: it says that it is ready, and looks after its pods."""
+        """Bring a node back: it reports ready and resumes managing its pods."""
         ready = [copies.ready(self.clock.now())]
         await self.client.patch(resources.NODES, name, {"status": {"conditions": ready}}, subresource="status")
         self.pulse.begin(name)
         self.agents.resume(name)
 
     async def _drain(self, name: str) -> None:
-        """Cordon a node and evict its pods, as `kubectl drain --ignore-daemonsets` does: budgets are kept."""
+        """Cordon a node and evict its pods, as `kubectl drain --ignore-daemonsets` does: budgets are respected."""
         await self.client.patch(resources.NODES, name, {"spec": {"unschedulable": True}})
         pods = self.informers.of(kinds.PODS)
         there = sorted((p for p in pods.all() if p.spec.node_name == name), key=lambda p: p.key)
@@ -236,12 +236,12 @@ async def running(scenario: Scenario, copy: Sequence[Document]) -> AsyncIterator
 
 
 async def play(scenario: Scenario, copy: Sequence[Document], say: Callable[[str], object]) -> Report:
-    """Simulate; run it on a loop in virtual time. `say` is told how far it is.
+    """Run a scenario, reporting progress to `say`. Needs a virtual-time loop.
 
     Raises:
-        ScenarioError: when the scenario names what is not there, or the API refuses a part of it.
+        ScenarioError: when the scenario names a missing object, or the API refuses a part of it.
     """
-    # Nearly everything lives to the end: looking for what does not takes a quarter of the time.
+    # Almost nothing becomes garbage, and collection takes a quarter of the run time.
     gc.disable()
     async with running(scenario, copy) as world:
         clock = world.clock.monotonic

@@ -1,7 +1,7 @@
-"""Use over time: what nodes and pods used during the last day, the coarser the older, in a bounded amount of memory.
+"""The last day of node and pod usage, downsampled with age, in bounded memory.
 
 Each subject has a row: the last hour by minutes, six hours by five minutes and a day by quarters of an hour. Coarser
-points are the means of finer ones. A number takes two bytes: its logarithm in 65,535 steps, which is exact to 0.1
+points are the means of finer ones. A number takes two bytes: its logarithm in 65,535 steps, which is accurate to 0.1
 percent. With `MOST` rows that is 30 MB; a small cluster has few.
 """
 
@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from master.usage.rates import Use
 
-# Subjects that are remembered at most.
+# Maximum number of subjects.
 MOST = 16_000
 _FIRST_ROWS = 64
 
@@ -34,15 +34,15 @@ class Tier(NamedTuple):
         return self.points + 1
 
 
-# By what people ask for.
+# Keyed by the requested window.
 TIERS: Mapping[str, Tier] = {"1h": Tier(1, 60), "6h": Tier(5, 72), "24h": Tier(15, 96)}
 _FINEST, *_COARSER = TIERS.values()
 _DAY = 24 * 60
 _MEASURES = len(Use._fields)
 
-# A millionth of a core, 1 KiB, and 1 byte a second: what is much smaller is zero.
+# A millionth of a core, 1 KiB, and 1 byte a second: much smaller values round to zero.
 _UNITS = np.array([1e-6, 1024.0, 1.0, 1.0])
-# So many steps per factor e: 65,535 of them reach to 10^14 units.
+# Steps per factor of e; 65,535 steps reach 10^14 units.
 _STEPS = 2000.0
 
 Codes = NDArray[np.uint16]
@@ -56,7 +56,7 @@ class Subject(NamedTuple):
 
 
 class Series(NamedTuple):
-    """Points of a subject, the oldest first; None where nothing is known. By the names of `Use`."""
+    """A subject's points, oldest first, under the field names of `Use`; None for no data."""
 
     subject: Subject
     values: Mapping[str, Sequence[float | None]]
@@ -70,12 +70,12 @@ def encode(values: NDArray[np.float64]) -> Codes:
 
 
 def decode(codes: Codes) -> NDArray[np.float64]:
-    """The numbers again."""
+    """The inverse of `encode`."""
     return np.where(codes == 0, np.nan, np.expm1((codes - 1.0) / _STEPS) * _UNITS)
 
 
 class History:
-    """Remembers. `now` is always in seconds since 1970; when it goes back by minutes, everything begins anew."""
+    """The usage history. `now` is Unix time; if it jumps back by minutes, the history is reset."""
 
     def __init__(self, most: int = MOST) -> None:
         self._most = most
@@ -87,7 +87,7 @@ class History:
         self._codes = {tier: np.zeros((0, tier.columns, _MEASURES), np.uint16) for tier in TIERS.values()}
         # The minute in which each row was last written.
         self._written = np.zeros(0, np.int64)
-        # The present minute, and the first one that there are points of.
+        # The current minute, and the first one with data.
         self._minute = minute
         self.since = minute * _MINUTE
         # How many subjects found no room in the present minute.
@@ -109,7 +109,7 @@ class History:
             self._codes[_FINEST][rows, self._minute % _FINEST.columns] = encode(np.array(values, np.float64))
 
     def _advance(self, minute: int) -> None:
-        """Begin a minute: finer points become coarser ones, and the oldest make room."""
+        """Start a new minute: downsample, and drop the oldest points."""
         before = self._minute
         if not before or minute < before - 1:
             self._clear(minute)
@@ -130,14 +130,14 @@ class History:
                 self._drop(subject)
 
     def _means(self, rows: slice | Sequence[int], minutes: range) -> NDArray[np.float64]:
-        """The means of rows over minutes that are still known one by one."""
+        """Row means over minutes that are still held at full resolution."""
         found = decode(self._codes[_FINEST][rows][:, [m % _FINEST.columns for m in minutes]])
         known = ~np.isnan(found)
         count = known.sum(axis=1)
         return np.where(count > 0, np.where(known, found, 0).sum(axis=1) / np.maximum(count, 1), np.nan)
 
     def _row(self, subject: Subject) -> int | None:
-        """A subject's row. When all are taken, who has been gone for longest makes room; those that live never do."""
+        """A subject's row. When full, evicts the subject that has been gone longest, but never a live one."""
         row = self._rows.get(subject)
         if row is not None:
             return row
@@ -176,7 +176,7 @@ class History:
         return (self._last(tier) - tier.points + 1) * tier.minutes * _MINUTE
 
     def _last(self, tier: Tier) -> int:
-        # The present minute is known of some and not yet of others.
+        # The current minute is incomplete.
         return (self._minute - 1) // tier.minutes
 
     def series(self, subjects: Iterable[Subject], tier: Tier) -> list[Series]:
@@ -193,13 +193,13 @@ class History:
 
 
 def _blank(codes: Codes, before: int, step: int) -> None:
-    """Forget what stood where the steps after `before`, up to `step`, will stand."""
+    """Clear the slots for the steps after `before`, up to `step`."""
     columns = codes.shape[1]
     codes[:, np.arange(max(before, step - columns) + 1, step + 1) % columns] = 0
 
 
 def _plain(values: NDArray[np.float64], name: str) -> list[float | None]:
-    """As JSON holds them: cores to four digits, the others whole."""
+    """Round for JSON: cores to four decimals, everything else to integers."""
     if name == "cpu":
         return [None if np.isnan(v) else float(f"{v:.4g}") for v in values]
     return [None if np.isnan(v) else round(v) for v in values]

@@ -1,7 +1,7 @@
-"""Asks every node regularly what it and its pods use. Writes nothing: each API server keeps figures of its own.
+"""Polls every node for its own and its pods' usage. Writes nothing: each API server keeps its own metrics.
 
-A node is asked once per interval, and the nodes one after the other over the interval. Two readings and the one from a
-minute ago are kept per node, as they came; figures are made of them when somebody asks.
+Polls are spread over the interval. The last two raw readings and one from a minute ago are kept per node, and rates are
+computed on demand.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 # Seconds between two readings of a node, and between its first two.
 INTERVAL = 15.0
 _FIRST_INTERVAL = 5.0
-# Figures that are older than this are shown to nobody.
+# Metrics older than this are not served.
 STALE = 45.0
 _MINUTE = 60
 
@@ -46,7 +46,7 @@ class _Node:
 
 
 class Meter:
-    """Figures of one API server. `nodes` tells which nodes there are, and where their agents are."""
+    """One API server's metrics. `nodes` lists the nodes and their agents' addresses."""
 
     def __init__(self, nodes: Callable[[], Mapping[str, PodLocation]], clock: Clock) -> None:
         self._locations = nodes
@@ -68,7 +68,7 @@ class Meter:
         return (span, use) if span is not None and use is not None else None
 
     def follow(self) -> None:
-        """Bring the nodes in step with those of the cluster."""
+        """Sync the set of nodes with the cluster."""
         present = self._locations()
         for name in self._nodes.keys() - present.keys():
             del self._nodes[name]
@@ -76,7 +76,7 @@ class Meter:
             self._nodes.setdefault(name, _Node(location)).location = location
 
     async def run(self, ask: Ask) -> None:
-        """Ask until cancelled."""
+        """Poll until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self.follow()
@@ -106,7 +106,7 @@ class Meter:
             node.asking = False
 
     def take(self, name: str, reading: pb.StatsResponse) -> None:
-        """Keep what a node has told."""
+        """Store a node's reading."""
         node = self._nodes.get(name)
         if node is None:
             # It was deleted in the meantime.

@@ -1,6 +1,6 @@
 """What nodes, pods and containers used between two readings of a node. Pure.
 
-Nodes tell counters that only grow. A container that was started anew counts from zero since its start.
+Nodes report cumulative counters, which reset when a container restarts.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from kybern.pb.v1 import node_agent_pb2 as pb
 
-# What a container used in its first seconds says little about it: it has no figures before that.
+# Younger containers have no metrics: their first seconds are not representative.
 YOUNGEST = 10.0
 _NANO = 1e9
 
 
 class Use(NamedTuple):
-    """Cores, bytes, and bytes a second over the network; None where the node does not tell."""
+    """CPU in cores, memory in bytes, and traffic in bytes per second; None if not reported."""
 
     cpu: float
     memory: float
@@ -59,7 +59,7 @@ class Span:
 
     @property
     def good(self) -> bool:
-        """Whether anything can be said: time has passed, and the node was not started anew."""
+        """Whether rates can be computed: time has passed and the node did not reboot."""
         return self.seconds > 0 and self._after.node.cpu_nanoseconds >= self._before.node.cpu_nanoseconds
 
     def node(self) -> Use:
@@ -71,9 +71,9 @@ class Span:
         return Use(spent / _NANO / self.seconds, self._after.node.memory_working_set_bytes, *traffic)
 
     def pod(self, namespace: str, name: str) -> PodUse | None:
-        """What a pod uses now; None while that is not known of each of its containers."""
+        """A pod's current usage; None until all its containers have metrics."""
         if self._pods is None:
-            # Asked for by few: made when the first one does.
+            # Rarely needed, so built on first use.
             self._pods = {(p.namespace, p.pod): use for p, use in self._present() if use is not None}
         return self._pods.get((namespace, name))
 
@@ -94,7 +94,7 @@ class Span:
                 yield pod, PodUse(window, tuple(found)) if found else None
 
     def means(self) -> Iterator[tuple[tuple[str, str], Use]]:
-        """What each pod used on average of the whole time, by namespace and name."""
+        """Each pod's average usage over the span, by namespace and name."""
         earlier = self._containers()
         traffic = {p.pod_uid: p.network for p in self._before.pods if p.HasField("network")}
         for pod in self._after.pods:
@@ -113,7 +113,7 @@ class Span:
         return {(pod.pod_uid, c.name): c for pod in self._before.pods for c in pod.containers}
 
     def _spent(self, after: pb.ContainerStats, before: pb.ContainerStats | None) -> int | None:
-        """CPU time between the readings; None when it is not known what was spent before the first one."""
+        """CPU time between the readings; None if there is no baseline."""
         total = after.usage.cpu_nanoseconds
         if before is not None and before.started == after.started and before.usage.cpu_nanoseconds <= total:
             return total - before.usage.cpu_nanoseconds

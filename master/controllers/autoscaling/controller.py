@@ -1,7 +1,7 @@
-"""HorizontalPodAutoscalers: sets the replicas of whatever has the subresource `scale`. Writes that and their status.
+"""HorizontalPodAutoscalers. Writes their targets' `scale` subresource and their own status.
 
-What was wanted and changed before is remembered by the process. A new leader begins with the present replicas, so that
-nothing is scaled down before a whole window has been seen.
+Past recommendations and changes are kept in memory. A new leader starts from the current replicas, so it waits a full
+window before scaling down.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Autoscaler(Object):
 
 @dataclass
 class _Look:
-    """One look at an autoscaler, and what its status will say of it."""
+    """One evaluation of an autoscaler, and the status it produces."""
 
     it: Autoscaler
     current: int
@@ -65,7 +65,7 @@ class HorizontalPodAutoscalerController(Controller):
 
     def __init__(self, context: ControllerContext, resources: Sequence[Resource], ask: Ask = nobody) -> None:
         super().__init__(context)
-        # Not for its own status: that changes with every look.
+        # Ignore status updates, which every evaluation makes.
         kind = Kind(HORIZONTAL_POD_AUTOSCALERS, Autoscaler)
         self._autoscalers = self.watch(kind, facts=lambda it: (it.uid, it.spec, it.deleting))
         pods = self.read(kinds.PODS)
@@ -121,7 +121,7 @@ class HorizontalPodAutoscalerController(Controller):
         look.say(ABLE, False, "FailedGetScale", text)
 
     async def _wanted(self, look: _Look, target: Target, past: Past) -> tuple[int, str]:
-        """The replicas to set, and why; the present ones when nobody can tell."""
+        """The desired replicas and the reason; the current count if that cannot be determined."""
         spec, current = look.it.spec, target.replicas
         least, most = spec.get("minReplicas", 1), spec["maxReplicas"]
         if not current and least:
@@ -137,7 +137,7 @@ class HorizontalPodAutoscalerController(Controller):
         for problem in found.problems:
             self.events.record(look.it, problem.reason, problem.message, type=WARNING)
         if found.replicas is None or (found.problems and found.replicas < current):
-            # A metric that says nothing might be the one that needs the replicas.
+            # The missing metric might be the one that needs the replicas.
             look.say(ACTIVE, False, *problems_for_people(found.problems))
             return current, ""
         text = f"the HPA was able to successfully calculate a replica count from {found.metric}"
@@ -170,7 +170,7 @@ class HorizontalPodAutoscalerController(Controller):
         self.events.record(it, "SuccessfulRescale", f"New size: {replicas}; reason: {reason}")
 
     def _find(self, reference: Mapping[str, Any]) -> Resource | None:
-        """The kind of an object that is referred to, in whichever version; None when there is none."""
+        """Resolve a reference's kind, in any version; None if it is not served."""
         group, kind = reference.get("apiVersion", "").rpartition("/")[0], reference["kind"]
         known = next((r for r in self._resources if (r.group, r.kind) == (group, kind)), None)
         if known is not None:

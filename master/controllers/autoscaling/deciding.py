@@ -1,7 +1,7 @@
-"""From what the metrics ask for to the replicas that are set: windows, rates and bounds. Pure; times are in seconds.
+"""Applies stabilization windows, rate limits and bounds to a recommendation. Pure; times are in seconds.
 
-An autoscaler without `behavior` has the defaults that Kubernetes documents: up at once, by 4 pods or to the double in
-15 s, down to what was wanted at most during the last 5 minutes.
+Without `behavior`, Kubernetes' defaults apply: scale up immediately, adding 4 pods or doubling per 15 s, and scale down
+to the highest recommendation of the last 5 minutes.
 """
 
 from __future__ import annotations
@@ -61,19 +61,19 @@ class Moment(NamedTuple):
 
 @dataclass
 class Past:
-    """What an autoscaler remembers: what was wanted, and by how much the replicas were changed."""
+    """An autoscaler's past recommendations and scaling events."""
 
     wanted: list[Moment] = field(default_factory=list)
     changes: list[Moment] = field(default_factory=list)
 
     def note(self, moments: list[Moment], replicas: int, now: float) -> None:
-        """Add to one of the lists what is true now, and forget what is too old to matter."""
+        """Append to one of the lists and drop expired entries."""
         moments[:] = [m for m in moments if now - m.at <= _MEMORY]
         moments.append(Moment(now, replicas))
 
 
 class Decision(NamedTuple):
-    """The replicas to set, and what the conditions AbleToScale and ScalingLimited say of it."""
+    """The replicas to set, with the AbleToScale and ScalingLimited conditions."""
 
     replicas: int
     able: Word
@@ -82,7 +82,7 @@ class Decision(NamedTuple):
 
 
 def rules_of(behavior: Mapping[str, Any] | None) -> tuple[Document, Document]:
-    """The rules for up and for down, complete."""
+    """The scale-up and scale-down rules, with defaults filled in."""
     given = behavior or {}
     up, down = given.get("scaleUp") or {}, given.get("scaleDown") or {}
     return {**_UP, **_set(up)}, {**_DOWN, **_set(down)}
@@ -116,7 +116,7 @@ def decide(
 def _stabilize(
     current: int, wanted: int, before: Sequence[Moment], up: Mapping[str, Any], down: Mapping[str, Any], now: float
 ) -> int:
-    """The nearest number to the present one that was not exceeded, or undercut, during the windows."""
+    """Clamp the current count between the lowest and highest recommendations in the windows."""
     lowest = min([wanted, *(m.replicas for m in before if now - m.at < up["stabilizationWindowSeconds"])])
     highest = max([wanted, *(m.replicas for m in before if now - m.at < down["stabilizationWindowSeconds"])])
     return min(max(current, lowest), highest)
@@ -132,7 +132,7 @@ def _limit(current: int, rules: Mapping[str, Any], changes: Sequence[Moment], no
         if policy["type"] == "Pods":
             found.append(start + policy["value"] if up else start - policy["value"])
         elif up:
-            # Rounded up: one pod more must be possible.
+            # Round up, so that at least one pod can be added.
             found.append(math.ceil(start * (100 + policy["value"]) / 100))
         else:
             found.append(int(start * (100 - policy["value"]) / 100))

@@ -1,6 +1,6 @@
 """Reads metrics and writes nothing.
 
-Those of resources come from `metrics.k8s.io`. The others are in `custom.metrics.k8s.io` and `external.metrics.k8s.io`,
+Resource metrics come from `metrics.k8s.io`. The others are in `custom.metrics.k8s.io` and `external.metrics.k8s.io`,
 which other API servers serve, if there are any.
 """
 
@@ -22,15 +22,15 @@ from kybern.client.interface import Client
 from kybern.clock import parse_duration
 from master.controllers.autoscaling.proposing import Sample, UnmeasuredError
 
-# The answer to a GET of a path below /apis that another API server serves; 404 when none does.
+# GETs a path under /apis from an extension server; 404 if none serves it.
 Ask = Callable[[str], Awaitable[bytes]]
 
 _CUSTOM = ("custom.metrics.k8s.io/v1beta2", "custom.metrics.k8s.io/v1beta1")
 _EXTERNAL = ("external.metrics.k8s.io/v1beta1",)
-# When a metric does not say over which time it was measured.
+# Default for a metric that reports no window.
 _WINDOW = 60
 
-# Values by the names of the objects that they are about, if they are about any.
+# Values with the name of the object they describe, if any.
 _Values = list[tuple[str, Sample]]
 
 
@@ -64,14 +64,14 @@ async def nobody(_: str) -> bytes:
 
 
 class Figures:
-    """What metrics say now. Every method raises UnmeasuredError when that cannot be found out."""
+    """Reads current metrics. Every method raises UnmeasuredError if they are unavailable."""
 
     def __init__(self, client: Client, ask: Ask) -> None:
         self._client = client
         self._ask = ask
 
     async def resource(self, namespace: str, pods: str, resource: str, container: str = "") -> dict[str, Sample]:
-        """What the pods that a selector finds use of a resource, by name; all their containers, or one of them."""
+        """Resource usage of the selected pods, by name, for all containers or one."""
         try:
             listed = await self._client.list(POD_METRICS, namespace, labels=pods)
         except StatusError as error:
@@ -103,7 +103,7 @@ class Figures:
         return sample.value
 
     async def external(self, namespace: str, metric: Mapping[str, Any]) -> int:
-        """The value of a metric that belongs to no object, in thousandths; those of several series together."""
+        """An external metric in milli-units, summed over its series."""
         path = f"namespaces/{quote(namespace)}/{quote(metric['name'], safe='')}"
         found = await self._values(_EXTERNAL, path, {"labelSelector": _labels(metric)}, metric["name"])
         return sum(sample.value for _, sample in found)

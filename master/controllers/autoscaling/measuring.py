@@ -1,4 +1,4 @@
-"""What all metrics of an autoscaler together ask for, and what its status says of them. Reads; writes nothing."""
+"""Combines an autoscaler's metrics into a recommendation and status entries. Read-only."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Find = Callable[[Mapping[str, Any]], Resource | None]
 
 
 class Target(NamedTuple):
-    """What is scaled, as its Scale tells: wanted and present replicas, and what its pods are selected by."""
+    """The target's Scale: desired and current replicas, and pod selector."""
 
     replicas: int
     present: int
@@ -33,7 +33,7 @@ class Target(NamedTuple):
 
 
 class Problem(NamedTuple):
-    """Why a metric says nothing: reason and message for people."""
+    """Why a metric is unavailable: reason and message."""
 
     reason: str
     message: str
@@ -41,7 +41,7 @@ class Problem(NamedTuple):
 
 @dataclass
 class Measured:
-    """The most replicas that a metric asks for, and which one does. `metrics` are as the status holds them."""
+    """The highest recommendation and the metric behind it. `metrics` are the status entries."""
 
     replicas: int | None = None
     metric: str = ""
@@ -64,7 +64,7 @@ class Measurer:
         self._selectors.pop(autoscaler, None)
 
     async def measure(self, autoscaler: Key, spec: Mapping[str, Any], target: Target) -> Measured:
-        """Look at every metric of an autoscaler; those that say nothing are among the problems."""
+        """Evaluate all of an autoscaler's metrics; unavailable ones become problems."""
         found = Measured()
         try:
             pods = self._targeted(autoscaler, target)
@@ -98,7 +98,7 @@ class Measurer:
         """The target's pods.
 
         Raises:
-            UnmeasuredError: when they cannot be told, or another autoscaler has the same ones.
+            UnmeasuredError: when they cannot be determined, or another autoscaler has the same ones.
         """
         if not target.selector:
             raise UnmeasuredError("the HPA target's scale is missing a selector", "InvalidSelector")
@@ -116,7 +116,7 @@ class Measurer:
     async def _resource(
         self, namespace: str, source: Mapping[str, Any], target: Target, pods: Collection[Pod], tolerance: Tolerance
     ) -> tuple[Proposal, str]:
-        """What the use of a resource asks for."""
+        """The recommendation from a resource metric."""
         resource, container, wanted = source["name"], source.get("container", ""), source["target"]
         samples = await self._figures.resource(namespace, target.selector, resource, container)
         goal: Goal
@@ -141,7 +141,7 @@ class Measurer:
         pods: Collection[Pod],
         tolerance: Tolerance,
     ) -> tuple[Proposal, str]:
-        """What a metric asks for that another API server knows."""
+        """The recommendation from a custom or external metric."""
         metric, wanted = source["metric"], source["target"]
         average = milli(wanted["averageValue"]) if wanted.get("averageValue") is not None else 0
         if kind == "Pods":
@@ -173,5 +173,5 @@ def _some(target: int) -> int:
 
 
 def problems_for_people(problems: Sequence[Problem]) -> Problem:
-    """The first problem, as the condition ScalingActive tells it."""
+    """The first problem, worded for the ScalingActive condition."""
     return Problem(problems[0].reason, f"the HPA was unable to compute the replica count: {problems[0].message}")

@@ -1,7 +1,7 @@
-"""How many replicas one metric asks for. Pure; values are whole thousandths, as Kubernetes counts them.
+"""Computes the replicas for one metric. Pure; values are integer milli-units, as in Kubernetes.
 
-The rule is `replicas * use / target`, rounded up. Pods that tell nothing yet count so that they make a change smaller,
-never larger: as idle when more replicas are wanted, as busy when fewer are.
+The formula is `replicas * usage / target`, rounded up. Pods without metrics can only dampen a change: they count as
+idle when scaling up and as busy when scaling down.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing_extensions import override
 from kybern.api.quantity import canonical, milli, of
 from kybern.api.types import Pod
 
-# For so long after a pod's start its use of processors may be that of its preparations.
+# For this long after a pod starts, its CPU usage may reflect initialization.
 _STARTING = timedelta(minutes=5)
 # A pod that turned unready so soon after its start has never been ready.
 _NEVER_READY = timedelta(seconds=30)
@@ -25,7 +25,7 @@ Document = dict[str, Any]
 
 
 class UnmeasuredError(Exception):
-    """A metric says nothing about how many replicas are needed; the text says why, `reason` in a word."""
+    """A metric yields no recommendation; the message and `reason` say why."""
 
     def __init__(self, text: str, reason: str = "") -> None:
         super().__init__(text)
@@ -41,28 +41,28 @@ class Sample(NamedTuple):
 
 
 class Tolerance(NamedTuple):
-    """By which part use may be off its target without a change."""
+    """The fraction by which usage may miss its target without scaling."""
 
     down: float = 0.1
     up: float = 0.1
 
     def covers(self, ratio: float) -> bool:
-        """Whether use is near enough; `ratio` is use by target."""
+        """Whether `ratio` (usage / target) is within tolerance."""
         return 1 - self.down <= ratio <= 1 + self.up
 
 
 class Proposal(NamedTuple):
-    """How many replicas a metric asks for, and its present value as the status shows it."""
+    """A metric's recommendation, and its current value for the status."""
 
     replicas: int
     current: Document
 
 
 class Goal(Protocol):
-    """What is wanted of the values of pods."""
+    """A per-pod metric target."""
 
     def compare(self, used: Mapping[str, int]) -> tuple[float, Document]:
-        """Use by target, and the present value as the status shows it."""
+        """The ratio of usage to target, and the current value for the status."""
         ...
 
     def full(self, pod: str) -> int:
@@ -88,7 +88,7 @@ class Utilization(Goal):
 
     @override
     def full(self, pod: str) -> int:
-        """As `Goal.full`: all that it requests, or more when that is the target."""
+        """The pod's full request, or the target if that is higher."""
         return self._requests[pod] * max(100, self._percent) // 100
 
 
@@ -114,10 +114,10 @@ def text(thousandths: int) -> str:
 
 
 def requests_of(pods: Iterable[Pod], resource: str, container: str = "") -> dict[str, int]:
-    """What pods request of a resource, all their containers together or one of them.
+    """The pods' requests for a resource, for all containers or one.
 
     Raises:
-        UnmeasuredError: when one of them requests nothing: there is no percentage of that.
+        UnmeasuredError: when one of them has no request, so utilization is undefined.
     """
     return {pod.name: _request(pod, resource, container) for pod in pods}
 
@@ -148,10 +148,10 @@ def by_pods(
     *,
     cpu: bool = False,
 ) -> Proposal:
-    """What the values of single pods ask for. `cpu`: values of pods that are only starting do not count.
+    """The recommendation from per-pod values. With `cpu`, starting pods are excluded.
 
     Raises:
-        UnmeasuredError: when no pod tells anything that counts.
+        UnmeasuredError: when no pod has a usable value.
     """
     used: dict[str, int] = {}
     unready, missing = [], []
@@ -178,13 +178,13 @@ def by_pods(
     used |= dict.fromkeys(idle, 0)
     again, _ = goal.compare(used)
     wanted = math.ceil(again * len(used))
-    # What is not known may make a change smaller and must not turn it round.
+    # Missing data may dampen a change but must not reverse it.
     turned = (ratio - 1) * (again - 1) < 0 or (again - 1) * (wanted - current) < 0
     return Proposal(current if turned or tolerance.covers(again) else wanted, shown)
 
 
 def _starting(pod: Pod, sample: Sample, now: datetime) -> bool:
-    """Whether a pod's use of processors says nothing yet about its work."""
+    """Whether a pod's CPU usage may still reflect startup."""
     ready, started = pod.condition("Ready"), pod.status.start_time
     if ready is None or started is None or ready.last_transition_time is None:
         return True
@@ -194,7 +194,7 @@ def _starting(pod: Pod, sample: Sample, now: datetime) -> bool:
 
 
 def by_value(current: int, value: int, target: int, ready: int, tolerance: Tolerance) -> Proposal:
-    """What one value for all pods asks for. `ready`: how many of them are at work."""
+    """The recommendation for a Value target, given `ready` pods."""
     ratio, shown = value / target, {"value": text(value)}
     if not current:
         return Proposal(math.ceil(ratio), shown)
@@ -202,7 +202,7 @@ def by_value(current: int, value: int, target: int, ready: int, tolerance: Toler
 
 
 def by_share(present: int, value: int, target: int, tolerance: Tolerance) -> Proposal:
-    """What one value asks for of which each pod is to have its share. `present`: how many pods there are."""
+    """The recommendation for an AverageValue target, given `present` pods."""
     shown = {"averageValue": text(math.ceil(value / max(1, present)))}
     near = present > 0 and tolerance.covers(value / (target * present))
     return Proposal(present if near else math.ceil(value / target), shown)

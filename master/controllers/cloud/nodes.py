@@ -1,7 +1,7 @@
-"""Keeps nodes as their machines are: who they are and where, whether they exist, and the cloud's routes to their pods.
+"""Syncs Nodes with their cloud machines, and maintains the cloud's routes to their pods.
 
-Writes Nodes: spec.providerID, the two cloud taints, labels of place and size, further addresses; deletes those whose
-machine is gone. On bare machines it has nothing to do.
+Writes spec.providerID, the two cloud taints, topology and instance type labels, and extra addresses. Deletes Nodes
+whose machine is gone. Does nothing on bare metal.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from master.controllers.nodes import taints
 log = logging.getLogger(__name__)
 
 SHUTDOWN = "node.cloudprovider.kubernetes.io/shutdown"
-# How often a machine is asked for whose node is not ready, and routes are compared, in seconds.
+# Polling intervals in seconds, for the machines of unready nodes and for routes.
 INTERVAL = 5.0
 SWEEP_INTERVAL = 60.0
 
-# Stands for the comparison of all routes.
+# The queue key for reconciling all routes.
 _ROUTES = Key("", "")
 _LABELS = {
     "topology.kubernetes.io/zone": "zone",
@@ -44,13 +44,13 @@ class CloudNodeController(Controller):
         super().__init__(context)
         self._provider = provider_of(context.cluster, self.events)
         self._nodes = self.watch(kinds.NODES, facts=_facts)
-        # The routes that this process has asked for: what a node of that name needed.
+        # The routes this process has requested, by node.
         self._routed: dict[str, object] = {}
         if self._provider is not None:
             self.queue.add(_ROUTES)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Bring one node to what its machine is."""
+        """Sync one Node with its machine."""
         cloud = self._provider
         if cloud is None:
             return None
@@ -76,7 +76,7 @@ class CloudNodeController(Controller):
             machine = await cloud.machine(node, node.spec.provider_id)
         except MachineGoneError:
             if node.ready:
-                # It speaks, so it exists: the cloud does not know it yet.
+                # The node is reporting, so it exists; the cloud does not know it yet.
                 self.events.record(node, "CloudMachineUnknown", "the cloud does not know this node's machine")
                 return INTERVAL
             log.info("node %s: its machine is gone", node.name)
@@ -87,7 +87,7 @@ class CloudNodeController(Controller):
         return None if node.ready else INTERVAL
 
     async def _write(self, node: Node, machine: pb.GetMachineResponse) -> None:
-        """Write what differs: the taints last, since pods come when they are gone."""
+        """Write the differences, taints last: removing them lets pods in."""
         addresses = {(a.type, a.address) for a in machine.addresses}
         if not addresses <= {(a.type, a.address) for a in node.status.addresses}:
             own = [{"type": a.type, "address": a.address} for a in node.status.addresses if a.type in _AGENTS]
@@ -123,7 +123,7 @@ class CloudNodeController(Controller):
         self._routed[node.name] = wanted
 
     async def _compare_routes(self, cloud: CloudProvider) -> float:
-        """Find what went while nobody led: nodes without a route, and routes without a node."""
+        """Catch up on changes missed without a leader: nodes with no route, and routes with no node."""
         present = set(await cloud.routes())
         for name in present - {node.name for node in self._nodes.all()}:
             await cloud.delete_route(name)
@@ -133,7 +133,7 @@ class CloudNodeController(Controller):
         return SWEEP_INTERVAL
 
 
-# Addresses that the node's agent tells itself.
+# Address types that the node agent reports.
 _AGENTS = ("InternalIP", "Hostname")
 
 

@@ -1,4 +1,4 @@
-"""Asks the program that the cluster's machines belong to (kybern.v1.CloudProvider), over its Unix socket."""
+"""Client for the cloud provider (kybern.v1.CloudProvider) on its Unix socket."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kybern.config.models import Cluster
 from kybern.pb.v1 import cloud_pb2 as pb
 from kybern.pb.v1 import cloud_pb2_grpc
 
-# A cloud may take long to make something; a call that takes longer is asked again.
+# Cloud operations can be slow; calls that exceed this are retried.
 _LIMIT = 60.0
 
 
@@ -23,7 +23,7 @@ class MachineGoneError(Exception):
 
 
 class CloudProvider:
-    """One program. Failures are StatusErrors, after which a controller tries again, and events about the object."""
+    """A provider client. Failures record an event and raise StatusError, so that the controller retries."""
 
     def __init__(self, target: str, events: EventRecorder) -> None:
         self._target = target
@@ -31,7 +31,7 @@ class CloudProvider:
         self._described: pb.DescribeCloudResponse | None = None
 
     async def does(self) -> pb.DescribeCloudResponse:
-        """What the provider does; asked once.
+        """The provider's features; fetched once.
 
         Raises:
             StatusError: when it does not answer.
@@ -61,11 +61,11 @@ class CloudProvider:
         await self._call("EnsureRoute", request, node, "FailedToCreateRoute")
 
     async def delete_route(self, node: str) -> None:
-        """Take a node's routes away."""
+        """Delete a node's routes."""
         await self._call("DeleteRoute", pb.DeleteRouteRequest(node=node))
 
     async def balance(self, service: Object, request: pb.EnsureLoadBalancerRequest) -> list[dict[str, str]]:
-        """Make a load balancer right; returns the entries of `status.loadBalancer.ingress`."""
+        """Create or update a load balancer; returns the entries of `status.loadBalancer.ingress`."""
         found: pb.EnsureLoadBalancerResponse = await self._call(
             "EnsureLoadBalancer", request, service, "SyncLoadBalancerFailed"
         )
@@ -74,12 +74,12 @@ class CloudProvider:
         return [*addresses, *({"hostname": name} for name in found.hostnames)]
 
     async def unbalance(self, service: Object) -> None:
-        """Take a load balancer away."""
+        """Delete a load balancer."""
         request = pb.DeleteLoadBalancerRequest(uid=service.uid)
         await self._call("DeleteLoadBalancer", request, service, "DeleteLoadBalancerFailed")
 
     async def _call(self, method: str, request: Any, about: Object | None = None, reason: str = "") -> Any:
-        # Calls are rare, and a connection of its own finds a program that was started again.
+        # Calls are rare, and a new connection each time copes with provider restarts.
         async with grpc.aio.insecure_channel(self._target) as channel:
             stub = cloud_pb2_grpc.CloudProviderStub(channel)
             call: Callable[..., Any] = getattr(stub, method)

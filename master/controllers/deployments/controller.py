@@ -46,7 +46,7 @@ class DeploymentController(Controller):
         return [d.key for d in indices.in_namespace(self._deployments, changed.namespace) if _selects(d, changed)]
 
     def _of_pod(self, pod: Pod) -> Iterable[Key]:
-        """Recreate alone waits for pods; everything else is in the ReplicaSets' status."""
+        """Only Recreate waits for pods; other strategies use the ReplicaSets' status."""
         above = pod.controller
         if above is None or (owner := self._sets.get(Key(pod.namespace, above.name))) is None:
             return ()
@@ -57,7 +57,7 @@ class DeploymentController(Controller):
         ]
 
     async def reconcile(self, key: Key) -> float | None:
-        """Do the next step of the rollout and say where it is."""
+        """Take the next rollout step and update the status."""
         deployment = self._deployments.get(key)
         if deployment is None or deployment.deleting:
             return None  # the garbage collector owns the ReplicaSets from here on
@@ -98,7 +98,7 @@ class DeploymentController(Controller):
         return any(not pod.finished for old in current.old for pod in indices.controlled(self._pods, old.uid))
 
     async def _number(self, current: Rollout) -> bool:
-        """Give the present template's ReplicaSet the highest revision, and tell the Deployment; whether it wrote."""
+        """Give the current ReplicaSet and the Deployment the highest revision; returns whether it wrote."""
         deployment, new = current.deployment, current.new
         if new is None:
             return False
@@ -143,10 +143,10 @@ class DeploymentController(Controller):
             await self._write_status(deployment, status.document(deployment, status.counts(current), stated))
 
     async def _collided(self, deployment: Deployment, name: str) -> None:
-        """The name is taken. Ours by an earlier try whose answer was lost: the cache will show it; else take another.
+        """Handle a name collision: wait for the cache if the set is ours (a lost response), else pick a new name.
 
         Raises:
-            StatusError: the API cannot be asked who has the name.
+            StatusError: the existing ReplicaSet cannot be read.
         """
         there = decode(await self.client.get(resources.REPLICA_SETS, name, deployment.namespace), ReplicaSet)
         above = there.controller

@@ -30,7 +30,7 @@ _OWN = frozenset(
 # Letters and digits that form no words and are hard to mistake.
 _ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 _HASH_LENGTH = 10
-# A ReplicaSet's history of revisions is cut at the front beyond this.
+# Maximum length of the revision history annotation; the oldest entries are dropped.
 _HISTORY_LENGTH = 2000
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -50,7 +50,7 @@ class Rollout:
 
     @property
     def active(self) -> tuple[ReplicaSet, ...]:
-        """The ReplicaSets that are to have pods."""
+        """The ReplicaSets with desired replicas."""
         return tuple(s for s in self.all if s.spec.replicas > 0)
 
 
@@ -88,7 +88,7 @@ def _without_hash(template: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def template_hash(template: Mapping[str, Any], collisions: int) -> str:
-    """A short text that depends on the template and the number of collisions alone."""
+    """A short hash of the template and the collision count."""
     digest = hashlib.sha256(msgspec.json.encode(_without_hash(template), order="deterministic"))
     digest.update(collisions.to_bytes(8, "big"))
     number = int.from_bytes(digest.digest(), "big")
@@ -108,22 +108,22 @@ def revision(of: ReplicaSet | Deployment) -> int:
 
 
 def next_revision(old: Iterable[ReplicaSet]) -> int:
-    """What the present template's ReplicaSet must have at least, so that it is the newest."""
+    """The revision that makes the current ReplicaSet the newest."""
     return max((revision(s) for s in old), default=0) + 1
 
 
 def inherited(deployment: Deployment) -> dict[str, str]:
-    """The annotations that ReplicaSets take over."""
+    """The annotations that ReplicaSets inherit."""
     return {k: v for k, v in deployment.metadata.annotations.items() if k not in _OWN}
 
 
 def size_annotations(replicas: int, surge: int) -> dict[str, str]:
-    """What a ReplicaSet was scaled for; proportional scaling and scaling events are told by them."""
+    """Annotations recording what a ReplicaSet was scaled for, to detect and apportion scaling."""
     return {DESIRED: str(replicas), MAX: str(replicas + surge)}
 
 
 def annotations_of_new(current: Rollout) -> dict[str, str]:
-    """Annotations that the present template's ReplicaSet has to get; empty when it has them."""
+    """The annotations that the current ReplicaSet still lacks."""
     new = current.new
     if new is None:
         return {}

@@ -1,4 +1,4 @@
-"""How many pods each ReplicaSet of a Deployment is to have next. Pure: one step at a time, towards the new template."""
+"""Computes the next sizes of a Deployment's ReplicaSets, one step at a time. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _DEFAULT_SHARE = "25%"
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """How many pods above the wanted count there may be, and how many below it may be available."""
+    """maxSurge and maxUnavailable, in pods."""
 
     surge: int
     unavailable: int
@@ -26,14 +26,14 @@ class Bounds:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What to do now: make the present template's ReplicaSet with that many pods, or give ReplicaSets other sizes."""
+    """The next action: create the current template's ReplicaSet at this size, or resize existing ones."""
 
     create: int | None = None
     scale: Sizes = ()
 
 
 def bounds(deployment: Deployment) -> Bounds:
-    """The bounds in pods. Both zero would mean that nothing can ever move, so one may be unavailable then."""
+    """Resolve the bounds. If both are zero, allow one unavailable pod so that the rollout can progress."""
     if deployment.spec.strategy.type == RECREATE:
         return Bounds(0, 0)
     rolling = deployment.spec.strategy.rolling_update or RollingUpdate()
@@ -91,7 +91,7 @@ def new_size(current: Rollout, new: ReplicaSet) -> int:
 
 def _room_for_new(current: Rollout, have: int) -> int:
     wanted = current.deployment.spec.replicas
-    # Shrinking a set frees room only once its pods are deleted, which its status tells.
+    # Shrinking a set frees room only once its pods are deleted, which its status shows.
     if not all(map(_observed, current.old)):
         return have
     taken = have + sum(max(s.spec.replicas, s.status.replicas) for s in current.old)
@@ -103,7 +103,7 @@ def _observed(replica_set: ReplicaSet) -> bool:
 
 
 def shrink_old(current: Rollout) -> Sizes:
-    """Smaller sizes for old ReplicaSets: first what is not available anyway, then what availability can spare."""
+    """Scale down old ReplicaSets: unavailable pods first, then any above the minimum availability."""
     least = current.deployment.spec.replicas - bounds(current.deployment).unavailable
     new_missing = 0 if current.new is None else current.new.spec.replicas - available(current.new)
     spare = sum(s.spec.replicas for s in current.all) - least - new_missing
@@ -114,7 +114,7 @@ def shrink_old(current: Rollout) -> Sizes:
         dead = min(sizes[old.name] - available(old), spare)
         sizes[old.name] -= dead
         spare -= dead
-    # Nothing is dead any more now, or nothing is left to spare: what is left is what serves beyond the least.
+    # Unavailable pods are dealt with; only available ones above the minimum can still go.
     for old in current.old:
         given_up = max(min(sizes[old.name], spare), 0)
         sizes[old.name] -= given_up
@@ -123,7 +123,7 @@ def shrink_old(current: Rollout) -> Sizes:
 
 
 def available(replica_set: ReplicaSet) -> int:
-    """Available pods that will stay: a status from before the set was made smaller tells too many."""
+    """Available pods, capped at the desired size: the status may predate a scale-down."""
     return min(replica_set.status.available_replicas, replica_set.spec.replicas)
 
 
@@ -134,9 +134,9 @@ def resized(current: Rollout) -> bool:
 
 
 def spread(current: Rollout) -> Sizes:
-    """Sizes after a change of the Deployment's count; in the middle of a rollout every set gets its share of it.
+    """Sizes after the Deployment is scaled; during a rollout the change is shared proportionally.
 
-    Sets that keep their size are in it too when they have to learn what they were scaled for.
+    Includes sets that keep their size but need new size annotations.
     """
     wanted = current.deployment.spec.replicas
     active = current.active
@@ -162,15 +162,14 @@ def _proportional(current: Rollout, active: Sequence[ReplicaSet]) -> Sizes:
     change = allowed - sum(s.spec.replicas for s in active)
     if change == 0:
         return tuple((s, s.spec.replicas) for s in active)
-    # The largest comes first and takes what rounding left over, as far as it can; of equal ones the newer grows and
-    # the older shrinks.
+    # The largest set goes first and absorbs the rounding remainder. On a tie, the newer grows and the older shrinks.
     by_age = sorted(active, key=age_order, reverse=change > 0)
     ordered = sorted(by_age, key=lambda s: -s.spec.replicas)
     sizes, given = [], 0
     for member in ordered:
         left = change - given
         share = _share(current, member, allowed)
-        # Never against the direction of the whole, and never more than is left of it.
+        # Never move against the overall direction, or by more than remains.
         share = max(min(share, left), 0) if change > 0 else min(max(share, left), 0)
         sizes.append(member.spec.replicas + share)
         given += share

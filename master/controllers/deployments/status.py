@@ -1,4 +1,4 @@
-"""What a Deployment says of itself: counts, and the conditions that `kubectl rollout status` waits for."""
+"""A Deployment's status: counts, and the conditions that `kubectl rollout status` waits for."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _NO_DEADLINE = 2**31 - 1
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """Pods by what they are."""
+    """Pod counts by state."""
 
     replicas: int
     updated: int
@@ -52,17 +52,17 @@ def counts(current: Rollout) -> Counts:
 
 
 def complete(deployment: Deployment, now: Counts) -> bool:
-    """Whether every wanted pod is of the present template and available, and no other is there."""
+    """Whether all desired pods are up to date and available, and no others remain."""
     return deployment.spec.replicas == now.updated == now.replicas == now.available
 
 
 def has_deadline(deployment: Deployment) -> bool:
-    """Whether a rollout that does not progress is ever given up."""
+    """Whether the Deployment has a progress deadline."""
     return deployment.spec.progress_deadline_seconds != _NO_DEADLINE
 
 
 def seconds_to_deadline(deployment: Deployment, now: datetime) -> float | None:
-    """Seconds until a rollout under way counts as stuck (from its condition as stored); None when none is."""
+    """Seconds until the progress deadline, from the stored condition; None if no rollout is active."""
     condition = conditions.find(deployment.status.conditions, PROGRESSING)
     if condition is None or not has_deadline(deployment) or condition.last_update_time is None:
         return None
@@ -73,7 +73,7 @@ def seconds_to_deadline(deployment: Deployment, now: datetime) -> float | None:
 
 
 def assess(current: Rollout, now: datetime) -> tuple[Condition, ...]:
-    """The conditions as they are to be now."""
+    """Compute the conditions."""
     deployment = current.deployment
     have = counts(current)
     result = _assess_availability(deployment, have, now)
@@ -100,7 +100,7 @@ def _assess_availability(deployment: Deployment, have: Counts, now: datetime) ->
 
 
 def _assess_failure(current: Rollout, have: Sequence[Condition], now: datetime) -> tuple[Condition, ...]:
-    """A ReplicaSet that cannot make its pods is the Deployment's failure; the present template's comes first."""
+    """Propagate a ReplicaSet's failure to create pods, preferring the current one's."""
     sets = ([current.new] if current.new is not None else []) + list(current.old)
     failure = next((c for s in sets if (c := conditions.find(s.status.conditions, FAILURE)) is not None), None)
     if failure is None:
@@ -129,7 +129,7 @@ def _progress(current: Rollout, have: Counts, now: datetime) -> Condition | None
         return None
     name = current.new.name
     if reason == COMPLETE and have.replicas == have.updated:
-        # Pods that come and go after the rollout are no rollout.
+        # Pod churn after a completed rollout is not a new rollout.
         return None
     if complete(deployment, have):
         return say("True", COMPLETE, f'ReplicaSet "{name}" has successfully progressed.')
@@ -172,7 +172,7 @@ def document(deployment: Deployment, have: Counts, stated: Sequence[Condition]) 
 
 
 def differs(deployment: Deployment, new: dict[str, Any]) -> bool:
-    """Whether a status would say something else than the stored one."""
+    """Whether a status differs from the stored one."""
     old = deployment.status
     have = Counts(
         old.replicas, old.updated_replicas, old.ready_replicas, old.available_replicas, old.unavailable_replicas

@@ -1,6 +1,6 @@
-"""Keeps an Endpoints object for every Service that has a selector, for clients that know no EndpointSlices.
+"""Keeps an Endpoints object for every Service that has a selector, for clients that do not support EndpointSlices.
 
-Writes the Endpoints that it manages (told by a label), nothing else.
+Writes the Endpoints that it manages (marked with a label), nothing else.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class EndpointsController(Controller):
         indices.by_namespace(self._pods)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Bring the Endpoints of a Service to what its pods are."""
+        """Sync a Service's Endpoints with its pods."""
         service = self._services.get(key)
         existing = self._endpoints.get(key)
         if service is None:

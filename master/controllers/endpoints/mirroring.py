@@ -1,7 +1,7 @@
-"""Mirrors Endpoints that people and programs write themselves into EndpointSlices, which routing and DNS go by.
+"""Mirrors user-managed Endpoints into EndpointSlices, which routing and DNS use.
 
-One key is the name of a Service without selector and of the Endpoints for it. Writes the EndpointSlices that it manages
-alone. Endpoints with the label `endpointslice.kubernetes.io/skip-mirror` have slices of their writer's.
+The key names a Service without a selector and its Endpoints. Writes only the slices it manages, and skips Endpoints
+labelled `endpointslice.kubernetes.io/skip-mirror`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ MOST = 1000
 
 
 def mirrored(service: Service | None, endpoints: Endpoints | None) -> bool:
-    """Whether Endpoints are the only word on where a Service leads: one with a selector has its pods."""
+    """Whether to mirror these Endpoints; a Service with a selector uses its pods instead."""
     if service is None or endpoints is None or service.deleting or endpoints.deleting or service.spec.selector:
         return False
     meta = endpoints.metadata
@@ -97,7 +97,7 @@ class EndpointSliceMirroringController(Controller):
         return (Key(changed.namespace, changed.service),) if ours else ()
 
     async def reconcile(self, key: Key) -> float | None:
-        """Bring the mirror slices of one Service to what its Endpoints say; without these there are none."""
+        """Sync a Service's mirrored slices with its Endpoints, deleting them if there are none."""
         existing = list(self._slices.indexed("mirrored", str(key)))
         endpoints = self._endpoints.get(key)
         if endpoints is None or not mirrored(self._services.get(key), endpoints):

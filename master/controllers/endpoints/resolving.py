@@ -54,7 +54,7 @@ def family(address: str) -> str:
 
 def _families(service: Service) -> frozenset[str]:
     given = [a for a in (service.spec.cluster_ips or (service.spec.cluster_ip,)) if a and a != "None"]
-    # A headless Service has no address that would tell.
+    # A headless Service has no address to take the family from.
     return frozenset(map(family, given)) or frozenset(service.spec.ip_families) or frozenset((IPV4, IPV6))
 
 
@@ -82,7 +82,7 @@ def _ports(pod: Pod) -> Iterable[ContainerPort]:
 
 
 def endpoint(service: Service, pod: Pod, address: str, zone: Callable[[str], str | None]) -> Endpoint:
-    """What a slice says of a pod."""
+    """A pod's entry in a slice."""
     serving = pod.ready
     ready = service.spec.publish_not_ready_addresses or (serving and not pod.deleting)
     return Endpoint(
@@ -106,7 +106,7 @@ def reference(pod: Pod) -> ObjectReference:
 
 
 def facts(pod: Pod) -> object:
-    """All of a pod that endpoints depend on: whatever else changes in it is of no concern."""
+    """The pod fields that affect endpoints; other changes are ignored."""
     ports = [(p.name, p.container_port, p.protocol) for p in _ports(pod) if p.name]
     return (
         pod.metadata.labels,

@@ -1,4 +1,4 @@
-"""Keeps EndpointSlices for every Service that has a selector. Writes the EndpointSlices that it manages alone."""
+"""Maintains EndpointSlices for every Service with a selector. Writes only the slices it manages."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MANAGER = "endpointslice-controller.k8s.io"
 HEADLESS = "service.kubernetes.io/headless"
 ZONE = "topology.kubernetes.io/zone"
 
-# Seconds in which changes of pods are gathered: a rollout changes many of them together.
+# Seconds to batch pod changes, since a rollout changes many at once.
 GATHER = 0.1
 
 
@@ -69,7 +69,7 @@ class EndpointSliceController(Controller):
         return (Key(changed.namespace, changed.service),) if _managed(changed) else ()
 
     async def reconcile(self, key: Key) -> float | None:
-        """Bring the slices of a Service to what its pods are."""
+        """Sync a Service's slices with its pods."""
         service = self._services.get(key)
         if service is None or service.deleting or not service.spec.selector:
             return None  # the garbage collector takes the slices of a deleted Service

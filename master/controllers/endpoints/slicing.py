@@ -13,7 +13,7 @@ MOST = 100
 
 @dataclass(slots=True)
 class Content:
-    """What a slice is to hold; `of` is the existing slice, None for a new one."""
+    """A slice's desired contents; `of` is the existing slice, None for a new one."""
 
     group: Group
     endpoints: list[Endpoint]
@@ -44,7 +44,7 @@ def plan(existing: Iterable[EndpointSlice], wanted: Groups, most: int = MOST) ->
 
 
 def _placeholder(by_group: dict[Group, list[EndpointSlice]], changes: Changes) -> None:
-    """So that whoever looks sees that the Service was looked at."""
+    """An empty slice, to show that the Service has been reconciled."""
     slices = [s for group in by_group.values() for s in group]
     kept = next((s for s in slices if not s.endpoints), None) or next(iter(slices), None)
     changes.delete += [s for s in slices if s is not kept]
@@ -66,7 +66,7 @@ def _plan_group(
         missing.update({e.addresses[0]: e for e in kept[most:]})
         (untouched if tuple(content.endpoints) == current.endpoints else touched).append(content)
     rest = list(missing.values())
-    # Slices that are written anyway take new endpoints for nothing.
+    # Slices that are written anyway take new endpoints at no extra cost.
     for content in touched:
         rest = _fill(content, rest, most)
     if rest and len(rest) < most:

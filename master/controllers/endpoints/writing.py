@@ -1,4 +1,4 @@
-"""Writes EndpointSlices: what a plan says is created, patched and deleted. Two controllers keep slices this way."""
+"""Applies a plan to EndpointSlices. Shared by the slice and mirroring controllers."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from master.controllers.endpoints.slicing import Content
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """What slices are made of: the object that owns them, and the labels that all of them have."""
+    """The slices' owner and their common labels."""
 
     owner: Object
     labels: Mapping[str, str]
 
 
 def document(source: Source, content: Content) -> dict[str, Any]:
-    """A slice's fields but for its name."""
+    """A slice's fields except its name."""
     return {
         "metadata": {"labels": dict(source.labels)},
         "addressType": content.group.address_type,
@@ -42,7 +42,7 @@ def _port(port: EndpointPort) -> dict[str, Any]:
 
 
 async def bring(client: ActingClient, source: Source, existing: Iterable[EndpointSlice], wanted: Groups) -> None:
-    """Bring the slices of a source to what is wanted.
+    """Sync a source's slices with the desired endpoints.
 
     Raises:
         StatusError: when a write was refused.

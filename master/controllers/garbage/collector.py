@@ -1,7 +1,7 @@
-"""Deletes what lost all its owners, and finishes deletions that wait for dependents or spare them.
+"""Deletes objects whose owners are all gone, and completes foreground and orphaning deletions.
 
 Reads the metadata of every kind. Deletes any object; writes metadata.ownerReferences and the collector's two
-finalizers. An owner that the caches do not show is asked for by the API itself before anything is deleted.
+finalizers. An owner missing from the cache is checked with a live read before anything is deleted.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from master.controllers.garbage import references
 from master.controllers.garbage.references import Action, Decision, Owner
 
 _OWNER, _UID = "owner", "uid"
-# Seconds until a deletion is looked at again for which not every cache is filled.
+# Seconds before retrying a deletion while some caches are still syncing.
 _UNSYNCED = 0.2
-# Events are many, have no owners and end by themselves.
+# Events are numerous, have no owners and expire on their own.
 _IGNORED = frozenset((resources.EVENTS,))
 
 
@@ -60,7 +60,7 @@ class GarbageCollector(Controller):
         self._endings.append(definitions.on_change(self._defined))
 
     def _defined(self, old: CustomResourceDefinition | None, new: CustomResourceDefinition | None) -> None:
-        """A definition has changed: read its objects from now on, or no longer."""
+        """Start or stop watching a custom resource after its definition changes."""
         found = served.resources_of(new) if new is not None else []
         before = served.resources_of(old) if old is not None else []
         if found == before:
@@ -79,7 +79,7 @@ class GarbageCollector(Controller):
         cache = self._caches[resource.qualified] = self.read(kind)
         cache.index(_OWNER, _owners)
         self._custom[resource.qualified] = (kind, cache.on_change(partial(self._changed, resource)))
-        # Objects that it owns were let alone as long as nobody knew what it is.
+        # Its dependents were skipped while the kind was unknown.
         for other in list(self._caches.values()):
             for item in other.all():
                 if any(
@@ -94,13 +94,13 @@ class GarbageCollector(Controller):
         self.context.informers.drop(kind)
 
     def close(self) -> None:
-        """As every controller, with the kinds that came later."""
+        """Stop listening, including to kinds added later."""
         super().close()
         for _, end in self._custom.values():
             end()
 
     def _changed(self, resource: Resource, old: Object | None, new: Object | None) -> None:
-        """Most changes (status) concern no owner: only those of references, finalizers and deletion are looked at."""
+        """React only to changes in owner references, finalizers and deletion; most changes are to status."""
         if new is None:
             if old is not None:
                 self._dependents_too(old)
@@ -119,7 +119,7 @@ class GarbageCollector(Controller):
             self.queue.add(pack(resource, dependent.key))
 
     def _owners_too(self, dependent: Object) -> None:
-        """Owners that are being deleted may have waited for it."""
+        """Also queue terminating owners, which may be waiting for this object."""
         for ref in dependent.metadata.owner_references:
             resource = self._registry.by_kind(ref.api_version, ref.kind)
             if resource is None:
@@ -135,7 +135,7 @@ class GarbageCollector(Controller):
                 yield cache.kind.resource, dependent
 
     async def reconcile(self, key: Key) -> float | None:
-        """Look at one object's owners and dependents and do what they call for."""
+        """Act on the state of one object's owners and dependents."""
         qualified, _, namespace = key.namespace.partition("/")
         cache = self._caches.get(qualified)
         item = cache.get(Key(namespace, key.name)) if cache is not None else None
@@ -143,7 +143,7 @@ class GarbageCollector(Controller):
             return None
         waits = {references.FOREGROUND, references.ORPHAN}.intersection(item.metadata.finalizers)
         if item.deleting and waits and not all(c.has_synced for c in self._caches.values()):
-            # Dependents of a kind that has just come would be missed.
+            # Dependents of a newly added kind would be missed.
             return _UNSYNCED
         resource = cache.kind.resource
         owners = [] if item.deleting else [(r, await self._owner(item, r)) for r in item.metadata.owner_references]

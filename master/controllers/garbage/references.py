@@ -1,4 +1,4 @@
-"""What an object's owners mean for it. Pure."""
+"""Decides an object's fate from the state of its owners. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Owner(Enum):
     # It is being deleted in the foreground and waits for its dependents.
     WAITING = auto()
     GONE = auto()
-    # Of a kind that nobody serves now: nothing can be said, so nothing is done.
+    # Its kind is not served, so no action is safe.
     UNKNOWN = auto()
 
 
@@ -28,12 +28,12 @@ class Action(Enum):
     """What to do with an object."""
 
     NOTHING = auto()
-    # Other owners keep it: only the references to those that are gone are taken away.
+    # Other owners remain: only remove the dangling references.
     LOOSEN = auto()
     DELETE = auto()
     # A deletion in the foreground has nothing left to wait for.
     RELEASE_FOREGROUND = auto()
-    # A deletion that spares its dependents: they must forget it first.
+    # An orphaning deletion: remove the dependents' references first.
     ORPHAN_DEPENDENTS = auto()
 
 
@@ -62,20 +62,20 @@ def decide(item: Object, owners: Sequence[tuple[OwnerReference, Owner]], depende
     if keep:
         return Decision(Action.LOOSEN, keep)
     if Owner.WAITING in states and any(not d.deleting for d in dependents):
-        # The owner is to outlive all that depends on it, so this one's own dependents go before it as well.
+        # The owner must outlive indirect dependents too, so delete this one in the foreground.
         return Decision(Action.DELETE, propagation=Propagation.FOREGROUND)
     return Decision(Action.DELETE, propagation=_propagation(item))
 
 
 def _propagation(item: Object) -> Propagation:
-    """An object that already has a finalizer of the collector keeps to the way of deletion that it stands for."""
+    """The propagation policy implied by an object's existing finalizers."""
     if ORPHAN in item.metadata.finalizers:
         return Propagation.ORPHAN
     return Propagation.FOREGROUND if FOREGROUND in item.metadata.finalizers else Propagation.BACKGROUND
 
 
 def blocking(owner: Object, dependents: Collection[Object]) -> bool:
-    """Whether a deletion of the owner in the foreground must wait for one of them."""
+    """Whether any dependent blocks the owner's foreground deletion."""
     return any(
         ref.uid == owner.uid and ref.block_owner_deletion for d in dependents for ref in d.metadata.owner_references
     )

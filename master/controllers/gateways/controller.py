@@ -54,7 +54,7 @@ class GatewayController(Controller):
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
         self._kinds: dict[type[Object], Kind[Any]] = {}
-        # Of each Secret that is referred to: the revision that was checked, and what is wrong with it.
+        # For each referenced Secret: the revision checked and any problem found.
         self._checked: dict[Key, tuple[int, str]] = {}
         self._definitions = self.watch(
             kinds.CUSTOM_RESOURCE_DEFINITIONS, lambda d: [TABLE] if d.spec.group == GROUP else []
@@ -71,7 +71,7 @@ class GatewayController(Controller):
         return [TABLE] if self._kinds else []
 
     async def reconcile(self, key: Key) -> float | None:
-        """Publish the table, then say in the statuses what it holds."""
+        """Publish the routing table, then update the statuses."""
         if not await self._follow():
             return CACHE_WAIT
         classes = {c.name: c for c in self._all(GatewayClass) if c.spec.controller_name == CONTROLLER}
@@ -111,7 +111,7 @@ class GatewayController(Controller):
 
     def _proxies(self) -> dict[tuple[str, int], list[str]]:
         found: dict[tuple[str, int], list[str]] = defaultdict(list)
-        # Agents that do not name their ports are of a version without Gateways.
+        # Agents that report no ports predate Gateway support.
         for node in (n for n in self._nodes.all() if PORT_LABELS["HTTP"] in n.metadata.labels):
             for door in proxy_ports(node).items():
                 found[door] += [node.internal_ip] if node.ready and node.internal_ip else []

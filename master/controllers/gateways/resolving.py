@@ -219,7 +219,7 @@ def _invalid(route: HttpRoute, backend: Backend, facts: Facts) -> Problem | None
 
 
 def _attach(route: HttpRoute, parent: Reference, listeners: Sequence[_Listening], facts: Facts) -> Problem | None:
-    """Enter the route in the listeners that take it."""
+    """Attach the route to the listeners that accept it."""
     named = [o for o in listeners if parent.section_name in ("", o.spec.name) and parent.port in (0, o.spec.port)]
     if not named:
         return Problem("NoMatchingParent", "the Gateway has no listener with this sectionName and port")

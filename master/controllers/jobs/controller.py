@@ -1,4 +1,4 @@
-"""Runs Jobs: creates their pods until enough have succeeded. Writes Pods and Jobs' status; deletes Jobs when told."""
+"""Runs Jobs: creates their pods until enough have succeeded. Writes Pods and Jobs' status; deletes expired Jobs."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _MANAGER = "kubernetes.io/job-controller"
 
 
 def new_pod(job: Job, index: int, attempt: Attempt) -> Document:
-    """A pod of the Job; one with an index knows it, by annotation, label, host name and environment."""
+    """Build a Job's pod. Any index goes into its annotations, labels, hostname and environment."""
     document = pod_of(job, job.spec.template)
     metadata, spec = document["metadata"], document["spec"]
     metadata["finalizers"] = [*(metadata.get("finalizers") or ()), TRACKING]
@@ -95,7 +95,7 @@ class JobController(Controller):
             yield from (j.key for j in indices.in_namespace(self._jobs, pod.namespace) if _selects(j, pod))
 
     async def reconcile(self, key: Key) -> float | None:
-        """Count what has ended, then create or stop pods, then say how far it is."""
+        """Count finished pods, create or stop pods, then update the status."""
         job, now = self._jobs.get(key), self.clock.now()
         await self._release_abandoned(key, job)
         if job is None or job.deleting:
@@ -145,17 +145,17 @@ class JobController(Controller):
         return min((w for w in waits if w > 0), default=None)
 
     async def _stop(self, job: Job, pods: Collection[Pod]) -> list[StatusError]:
-        """Delete pods that are not needed: nobody counts them, so they wait for nobody."""
+        """Delete surplus pods. They are not counted, so their finalizer is removed."""
         await self._release(pods)
         return await self._hands.delete(job, pods)
 
     async def _release(self, ended: Iterable[Pod]) -> None:
-        """Take the finalizer off pods; they may go from here on."""
+        """Remove the tracking finalizer, so that the pods can be deleted."""
         if refused := await self._track(ended, tracked=False):
             raise refused[0]
 
     async def _track(self, pods: Iterable[Pod], *, tracked: bool) -> list[StatusError]:
-        """Put the finalizer on pods, or take it off."""
+        """Add or remove the tracking finalizer."""
 
         async def one(pod: Pod) -> None:
             kept = [f for f in pod.metadata.finalizers if f != TRACKING] + ([TRACKING] if tracked else [])
@@ -169,7 +169,7 @@ class JobController(Controller):
         return await batches.together(one(p) for p in pods if (TRACKING in p.metadata.finalizers) != tracked)
 
     async def _release_abandoned(self, key: Key, job: Job | None) -> None:
-        """Nobody counts pods that were orphaned, or whose Job is gone or was replaced by another of its name."""
+        """Release pods that were orphaned, or whose Job was deleted or replaced."""
         uid = job.uid if job is not None and not job.deleting else None
         tracked = self._pods.indexed(TRACKING, str(key))
         await self._release([p for p in tracked if p.controller is None or p.controller.uid != uid])
@@ -226,7 +226,7 @@ class JobController(Controller):
     def _conditions(
         self, job: Job, counts: Tally, outcome: tuple[str, str, str], *, quiet: bool, now: datetime
     ) -> Sequence[Condition]:
-        """The verdict is announced first, and final when no pod runs and all are counted."""
+        """Set the interim condition first, and the final one once all pods have stopped and been counted."""
         told: Sequence[Condition] = job.status.conditions
         kind, reason, message = outcome
         if kind:
@@ -259,7 +259,7 @@ class JobController(Controller):
 
 
 def _same(job: Job, status: Document) -> bool:
-    """Whether the stored status says this already."""
+    """Whether the stored status is up to date."""
     old = msgspec.to_builtins(job.status)
     old["conditions"] = [conditions.document(c) for c in job.status.conditions]
     for field in ("startTime", "completionTime"):

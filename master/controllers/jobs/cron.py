@@ -1,4 +1,4 @@
-"""Makes Jobs by the clock. Writes Jobs (creates, deletes old ones) and CronJobs' status."""
+"""Creates Jobs on a schedule. Writes Jobs (creates, deletes old ones) and CronJobs' status."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ from master.controllers.hands import COUNTING_CACHE_WAIT
 Document = dict[str, Any]
 
 TIMESTAMP = "batch.kubernetes.io/cronjob-scheduled-timestamp"
-# So many moments may have been missed before it looks like a clock that jumped.
+# More missed runs than this suggest a clock jump.
 _MANY_MISSED = 100
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """The latest moment that has come and not been served, how many were missed before it, and the next one."""
+    """The latest run that is due, the number missed before it, and the next run time."""
 
     moment: datetime | None
     missed: int
     following: datetime | None
-    # Whether a moment went unserved until its starting deadline.
+    # Whether a run missed its starting deadline.
     too_late: bool = False
 
 
@@ -64,7 +64,7 @@ def due(cron: CronJob, now: datetime) -> Due:
 
 
 def new_job(cron: CronJob, moment: datetime) -> Document:
-    """The Job of a moment: its name says which, so that it cannot be made twice."""
+    """Build the Job for a run. Its name encodes the scheduled time, so it cannot be created twice."""
     template = cron.spec.job_template
     meta = template.get("metadata") or {}
     return {
@@ -82,7 +82,7 @@ def new_job(cron: CronJob, moment: datetime) -> Document:
 
 
 def outdated(cron: CronJob, owned: Collection[Job]) -> list[Job]:
-    """Finished Jobs beyond those that are kept."""
+    """Finished Jobs beyond the history limits."""
     result: list[Job] = []
     limits = {"Complete": cron.spec.successful_jobs_history_limit, "Failed": cron.spec.failed_jobs_history_limit}
     for kind, limit in limits.items():
@@ -92,7 +92,7 @@ def outdated(cron: CronJob, owned: Collection[Job]) -> list[Job]:
 
 
 def _recorded(cron: CronJob, job: Job) -> bool:
-    """Whether the status has a Job's run and its success. Until then the Job stays, or its moment would run again."""
+    """Whether the status records a Job's run and success. Deleting it earlier would repeat the run."""
     minute = job.name.removeprefix(f"{cron.name}-")
     scheduled = TIMESTAMP in job.metadata.annotations and minute.isdecimal()
     if scheduled and int(minute) * 60 > (cron.status.last_schedule_time or _NEVER).timestamp():
@@ -117,7 +117,7 @@ class CronJobController(Controller):
         return (Key(job.namespace, above.name),) if above is not None and above.kind == CRON_JOBS.kind else ()
 
     async def reconcile(self, key: Key) -> float | None:
-        """Make the Job that is due, tidy up old ones, and come again when the next is due."""
+        """Create the Job that is due, prune old ones, and requeue for the next run."""
         cron = self._crons.get(key)
         if cron is None or cron.deleting:
             return None
@@ -140,7 +140,7 @@ class CronJobController(Controller):
         return (when.following - now).total_seconds() if when.following is not None else None
 
     async def _start(self, cron: CronJob, moment: datetime, active: list[Job]) -> bool:
-        """Make a moment's Job; False when an earlier one forbids it."""
+        """Create the Job for a run; False if an active Job forbids it."""
         document = new_job(cron, moment)
         if self._jobs.get(Key(cron.namespace, document["metadata"]["name"])) is not None:
             return True  # only the status is missing; the policy must not turn against this very Job

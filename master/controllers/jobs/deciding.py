@@ -1,7 +1,7 @@
 """What is next for a Job: pure functions of the Job, its pods and the time.
 
-Every pod of a Job has a finalizer, so that none disappears uncounted. An ended pod is first named in the status
-(`uncountedTerminatedPods`), then loses its finalizer, then is counted: whatever is interrupted goes on where it was.
+Every pod of a Job has a finalizer, so that none disappears uncounted. A finished pod is first listed in the status
+(`uncountedTerminatedPods`), then loses its finalizer, then is counted, so counting survives a crash at any step.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _BACKOFF, _LONGEST = 10.0, 600.0
 
 @dataclass
 class Tally:
-    """What has ended: the counts to store, and the same with those that are not counted yet."""
+    """Finished pods: the counts to store, and the totals including uncounted pods."""
 
     succeeded: int
     failed: int
@@ -58,7 +58,7 @@ def failed(job: Job, pod: Pod) -> bool:
 
 
 def tally(job: Job, owned: Collection[Pod]) -> Tally:
-    """Take in the pods that have ended since the last time."""
+    """Add the pods that have finished since the last tally."""
     stored, known = job.status, job.status.uncounted_terminated_pods
     tracked = {p.uid: p for p in owned if TRACKING in p.metadata.finalizers}
     kept = Uncounted(tuple(u for u in known.succeeded if u in tracked), tuple(u for u in known.failed if u in tracked))
@@ -107,7 +107,7 @@ def _take_failure(job: Job, pod: Pod, result: Tally, bad: list[str]) -> None:
         result.given_up |= {indexes.of(pod)}
 
 
-# A verdict that is told while pods still end.
+# Interim conditions, set while pods are still terminating.
 _ANNOUNCED = {"FailureTarget": "Failed", "SuccessCriteriaMet": "Complete"}
 
 
@@ -132,7 +132,7 @@ def latest_by_index(job: Job, owned: Iterable[Pod]) -> Mapping[int, Pod]:
 
 
 def _failed_by_itself(job: Job, pod: Pod) -> bool:
-    """Pods that the controller stops lose their finalizer first, and are no failures."""
+    """Pods that the controller stops lose their finalizer first, and do not count as failures."""
     return failed(job, pod) and (not pod.deleting or TRACKING in pod.metadata.finalizers)
 
 
@@ -154,12 +154,12 @@ def awaiting_successor(job: Job, counts: Tally, owned: Collection[Pod]) -> froze
 
 
 def verdict(job: Job, counts: Tally, owned: Collection[Pod], now: datetime) -> tuple[str, str, str]:
-    """`Complete` or `Failed` with reason and message; empty texts while the Job goes on."""
+    """`Complete` or `Failed` with reason and message; empty strings while the Job is running."""
     spec = job.spec
     for target, kind in _ANNOUNCED.items():
         told = next((c for c in job.status.conditions if c.type == target and c.true), None)
         if told is not None:
-            # What it rests on may be gone: a failed pod is looked at once.
+            # Keep the announced verdict: the pod that caused it may be gone.
             return kind, told.reason, told.message
     if counts.verdict[0]:
         return "Failed", *counts.verdict
@@ -214,7 +214,7 @@ def to_create(job: Job, counts: Tally, owned: Collection[Pod], resting: Collecti
         free = (i for i in range(spec.completions or 0) if i not in busy)
         return list(islice(free, room))
     if spec.completions is None:
-        # A queue of work: when one has found it empty, no more are needed.
+        # Work queue: once a pod succeeds, the queue is empty and no more are needed.
         return [] if counts.all_succeeded else [-1] * room
     return [-1] * min(room, max(0, spec.completions - counts.all_succeeded - len(occupied)))
 
@@ -222,7 +222,7 @@ def to_create(job: Job, counts: Tally, owned: Collection[Pod], resting: Collecti
 def surplus(job: Job, counts: Tally, owned: Collection[Pod]) -> Sequence[Pod]:
     """Live pods that are not needed: their index is taken, finished or out of range, or there are too many."""
     spec = job.spec
-    # Those that have come furthest stay.
+    # Keep the pods that are furthest along.
     alive = sorted(filter(pods.live, owned), key=lambda p: (not p.ready, str(p.metadata.creation_timestamp), p.name))
     most = spec.parallelism
     if spec.completions is not None:
@@ -238,7 +238,7 @@ def surplus(job: Job, counts: Tally, owned: Collection[Pod]) -> Sequence[Pod]:
 
 
 def wait(job: Job, owned: Collection[Pod], now: datetime) -> float:
-    """Seconds until the next pod may be created: failures in a row make a Job wait longer and longer."""
+    """Seconds until the next pod may be created; consecutive failures increase the backoff."""
     if job.spec.backoff_limit_per_index is not None:
         return 0.0
     ends = sorted((_ended(p) or now, p.status.phase == "Succeeded") for p in owned if p.finished and not p.deleting)

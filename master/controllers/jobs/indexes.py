@@ -10,7 +10,7 @@ INDEX = "batch.kubernetes.io/job-completion-index"
 
 
 def parse(text: str, below: int) -> frozenset[int]:
-    """The indexes in a text that are below a number; what cannot be read is left out."""
+    """Parse indexes below a limit, skipping invalid parts."""
     found: set[int] = set()
     for part in text.split(","):
         first, _, last = part.strip().partition("-")

@@ -1,4 +1,4 @@
-"""What a Job's policies make of pods that failed, and of indexes that succeeded."""
+"""Evaluates a Job's pod failure policy and success policy."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Evicts pods from nodes whose taints they do not tolerate (effect NoExecute), when their time is up.
 
-Deletes Pods; writes their DisruptionTarget condition before. Time counts for each pod and each taint from when this
-process saw the pod under it, on its monotonic clock; when the taint goes, so does the time.
+Deletes Pods; writes their DisruptionTarget condition first. There is a monotonic timer per pod and taint, which starts
+when this process first sees both and is cleared with the taint.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ class TaintEvictionController(Controller):
         self._nodes = self.watch(kinds.NODES, self._on_node, facts=lambda n: n.spec.taints)
         self._pods = self.watch(kinds.PODS, self._of_pod)
         indices.by_node(self._pods)
-        # At once, and not when the pod's turn comes: by then the node may have the taint again.
+        # Clear timers immediately: by the time the pod is reconciled, the taint may be back.
         self._endings.append(self._nodes.on_change(self._relieve))
 
     def _relieve(self, old: Node | None, new: Node | None) -> None:
-        """Forget the time under troubles that ended."""
+        """Clear the timers of taints that were removed."""
         before = {taints.trouble(t) for t in _evicting(old)} if old is not None else set()
         after = {taints.trouble(t) for t in _evicting(new)} if new is not None else set()
         if old is None or not before - after:
@@ -53,10 +53,10 @@ class TaintEvictionController(Controller):
         return (pod.key,) if node is not None and _evicting(node) else ()
 
     async def reconcile(self, key: Key) -> float | None:
-        """Evict one pod if its time is up; otherwise come again when it is."""
+        """Evict a pod if its time is up; otherwise requeue it for then."""
         pod = self._pods.get(key)
         node = self._nodes.get(Key("", pod.spec.node_name)) if pod is not None and pod.spec.node_name else None
-        # Pods of nodes that are no more are the pod collector's.
+        # The pod garbage collector handles pods of deleted nodes.
         present = _evicting(node) if node is not None else ()
         if pod is None or pod.deleting or pod.finished or not present:
             self._since.pop(key, None)

@@ -1,7 +1,7 @@
-"""Judges nodes by their Leases and status, and says so: conditions, taints, and the readiness of a lost node's pods.
+"""Derives node conditions, taints and pod readiness from Leases and node status.
 
 Writes Nodes (status.conditions of a silent node; spec.taints of the keys that are its own) and, for a lost node, the
-Ready condition of its pods. Evicting is the taints' consequence, see eviction.py.
+Ready condition of its pods. The taints trigger eviction; see eviction.py.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from master.controllers.nodes import taints
 from master.controllers.nodes.health import Bucket, Vitals, eviction_rate
 
 REGION, ZONE = "topology.kubernetes.io/region", "topology.kubernetes.io/zone"
-# Indices of nodes. Every zone's name has a slash, so none is called like `_ANY_ZONE`.
+# Node indices. Zone names contain a slash, so none collides with `_ANY_ZONE`.
 _IN_ZONE, _READY_IN_ZONE, _ANY_ZONE = "zone", "ready-in-zone", "*"
 
 LEASE_NAMESPACE = "kube-node-lease"
 
-# What a node that says nothing is said to be; NetworkUnavailable is not the agent's and stays.
+# Conditions set to Unknown on a silent node. NetworkUnavailable is not the agent's, so it is kept.
 _JUDGED = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
 _SILENT = ("NodeStatusUnknown", "Kubelet stopped posting node status.")
 _NEVER = ("NodeStatusNeverUpdated", "Kubelet never posted node status.")
@@ -42,7 +42,7 @@ class NodeLifecycleController(Controller):
         self._vitals.attend(lambda name: self.queue.add(Key("", name)))
         self._buckets: dict[str, Bucket] = {}
         self._disrupted = False
-        # Nodes that were allowed to evict; they stay so until they are ready again.
+        # Nodes cleared for eviction, until they are ready again.
         self._given_up: set[str] = set()
         self._nodes = self.watch(kinds.NODES)
         self._leases = self.read(kinds.LEASES)
@@ -54,7 +54,7 @@ class NodeLifecycleController(Controller):
         self._endings.append(self._leases.on_change(lambda _, new: self._renewed(new) if new is not None else None))
 
     def _renewed(self, lease: Lease) -> None:
-        # Thousands of renewals a second are the ordinary case: only those that change a judgement are looked into.
+        # Thousands of renewals per second are normal, so only queue those that change a node's state.
         if lease.namespace == LEASE_NAMESPACE and self._nodes.get(Key("", lease.name)) is not None:
             self._note(lease.name)
 
@@ -70,7 +70,7 @@ class NodeLifecycleController(Controller):
             self.queue.add(node.key)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Judge one node; comes again when its silence would become too long."""
+        """Assess one node, and requeue it for the end of its grace period."""
         node = self._nodes.get(key)
         if node is None:
             self._vitals.forget(key.name)
@@ -97,7 +97,7 @@ class NodeLifecycleController(Controller):
         return node.uid, renewed, ready.last_heartbeat_time if ready is not None else None
 
     def _notice_disruption(self, now: float) -> None:
-        """When everybody is silent at once nobody is evicted; when that ends, everybody starts afresh."""
+        """Suspend eviction while all nodes are silent, and restart all grace periods afterwards."""
         silent = self._vitals.all_silent(now)
         if silent == self._disrupted:
             return
@@ -109,7 +109,7 @@ class NodeLifecycleController(Controller):
             self.queue.add(node.key)
 
     async def _say_unknown(self, node: Node) -> bool:
-        """Write that nothing is known of a silent node; whether there was something to write."""
+        """Set a silent node's conditions to Unknown; returns whether anything changed."""
         now = self.clock.now()
         result = node.status.conditions
         for kind in _JUDGED:
@@ -131,7 +131,7 @@ class NodeLifecycleController(Controller):
         return True
 
     async def _unready_pods(self, node: Node) -> None:
-        """Say that a lost node's pods are not ready, so that nothing is routed to them any more."""
+        """Mark a lost node's pods not ready, so that they get no traffic."""
         ready = [p for p in indices.on_node(self._pods, node.name) if p.ready]
         refused = await batches.together(self._unready(pod) for pod in ready)
         if refused:
@@ -154,14 +154,14 @@ class NodeLifecycleController(Controller):
             self.events.record(pod, "NodeNotReady", "Node is not ready", type="Warning")
 
     async def _taint(self, node: Node, *, lost: bool) -> float:
-        """Bring the node's taints to its state; returns the seconds after which to look again at the latest."""
+        """Sync the node's taints with its state; returns the maximum delay until the next check."""
         wait = float(self.context.cluster.node_grace_period)
         evict = False
         trouble = taints.problem(node)
         if not trouble:
             self._given_up.discard(node.name)
         elif not self._disrupted:
-            # Unreachable by an earlier judgement, and not silent for long enough by our own: leave it at that.
+            # Already marked unreachable, though our own grace period has not passed: leave it.
             settled = trouble == taints.NOT_READY or lost
             evict, wait = self._may_evict(node, wait) if settled else (_evicts(node), wait)
         new = taints.merged(node, taints.wanted(node, evict=evict), self.clock.now())
@@ -188,10 +188,10 @@ class NodeLifecycleController(Controller):
 
 
 def zone_of(node: Node) -> str:
-    """Region and zone of a node; nodes that say neither are a zone of their own."""
+    """A node's region and zone. Nodes with neither form one zone."""
     return f"{node.metadata.labels.get(REGION, '')}/{node.metadata.labels.get(ZONE, '')}"
 
 
 def _evicts(node: Node) -> bool:
-    """Whether it has the taint already that its problem calls for."""
+    """Whether the node already has the taint for its problem."""
     return any(t.effect == taints.NO_EXECUTE and t.key == taints.problem(node) for t in node.spec.taints)

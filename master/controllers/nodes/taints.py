@@ -19,7 +19,7 @@ OUT_OF_SERVICE = "node.kubernetes.io/out-of-service"
 NO_SCHEDULE = "NoSchedule"
 NO_EXECUTE = "NoExecute"
 
-# Conditions beside Ready: the taint while they are True.
+# Conditions other than Ready, and the taint that applies while each is True.
 _PRESSURES = {
     "MemoryPressure": "node.kubernetes.io/memory-pressure",
     "DiskPressure": "node.kubernetes.io/disk-pressure",
@@ -33,7 +33,7 @@ _OURS = {
 
 
 def problem(node: Node) -> str:
-    """The taint key for a node that is not ready: by its own word, or because it says nothing. Empty when it is."""
+    """The taint key for a node that is not ready or unreachable; empty if it is ready."""
     ready = conditions.find(node.status.conditions, "Ready")
     if ready is None or ready.status == "False":
         return NOT_READY
@@ -58,7 +58,7 @@ def _holds(node: Node, kind: str) -> bool:
 
 
 def merged(node: Node, keys: Iterable[tuple[str, str]], now: datetime) -> tuple[Taint, ...] | None:
-    """The node's taints with ours as `keys` say and all others untouched; None when nothing changes."""
+    """The node's taints with ours set to `keys` and others untouched; None if unchanged."""
     target = set(keys)
     kept = tuple(t for t in node.spec.taints if not _is_ours(t) or (t.key, t.effect) in target)
     have = {(t.key, t.effect) for t in kept}
@@ -70,12 +70,12 @@ def _is_ours(taint: Taint) -> bool:
     return taint.key in _OURS.get(taint.effect, frozenset())
 
 
-# What a pod's patience is with: a taint's key and value.
+# Identifies a toleration timer: a taint's key and value.
 Trouble = tuple[str, str]
 
 
 def trouble(taint: Taint) -> Trouble:
-    """What is wrong, by a taint. A lost node is one trouble, whether it says so itself or says nothing any more."""
+    """The timer for a taint. The not-ready and unreachable taints share one."""
     return (NOT_READY, "") if taint.key in _OURS[NO_EXECUTE] else (taint.key, taint.value)
 
 
@@ -90,7 +90,7 @@ def document(taint: Taint) -> dict[str, Any]:
 
 
 def patience(tolerations: Sequence[Toleration], taints: Sequence[Taint]) -> float | None:
-    """Seconds that a pod may stay under taints that evict: 0 when one is not tolerated, None when it may stay."""
+    """Seconds a pod tolerates the NoExecute taints: 0 if one is not tolerated, None for no limit."""
     limits: list[int] = []
     for taint in taints:
         fitting = [t for t in tolerations if tolerates(t, taint)]

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 @dataclass
 class Backoff:
-    """Exponential back-off with jitter: `base`, then `factor` times as much each time, at most `cap` seconds.
+    """Exponential backoff with jitter: `base`, then `factor` times as much each time, at most `cap` seconds.
 
     Jitter subtracts up to `jitter` of a wait (0.2: a fifth), so that clients that failed together do not retry
     together. `rng` is passed in to make tests and simulations repeatable.

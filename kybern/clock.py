@@ -1,6 +1,6 @@
 """Injectable clocks, so that tests and simulations can control time.
 
-Production code takes a `Clock` and never calls `time` or `datetime.now` itself. Sleeping and time-outs go through
+Production code takes a `Clock` and never calls `time` or `datetime.now` itself. Sleeping and timeouts go through
 asyncio as usual: a test that wants virtual time runs the whole loop on it with `run_virtual`.
 """
 

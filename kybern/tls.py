@@ -33,7 +33,7 @@ Stamp = tuple[tuple[int, int, int] | None, ...]
 
 
 def stamp(tls: Tls) -> Stamp:
-    """A value that changes when any of the files is replaced; cheap enough for every connection."""
+    """A value that changes when any of the files is replaced; cheap enough forevery connection."""
     return tuple(_file_stamp(path) for path in (tls.cert, tls.key, tls.ca))
 
 
@@ -49,7 +49,7 @@ class Renewed(Generic[T]):
         """Build the initial value.
 
         Raises:
-            StartupError: when a file cannot be read, or is not what it should be.
+            StartupError: when a file cannot be read, or is invalid.
         """
         self._tls = tls
         self._make = make
@@ -114,7 +114,7 @@ def server_context(
     """A long-lived server context that uses the latest certificate and CA for each handshake.
 
     Raises:
-        StartupError: when a file cannot be read, or is not what it should be.
+        StartupError: when a file cannot be read, or is invalid.
     """
 
     def make() -> ssl.SSLContext:

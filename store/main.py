@@ -1,7 +1,6 @@
 """`kybern-store --config /etc/kybern/store.yaml`: one member of the store.
 
-`kybern-store restore`, `recover` and `join` work on the data directory of a member that does not run; `kybern store`
-runs them.
+`kybern-store restore`, `recover` and `join` work on the data directory of a stopped member; `kybern store` runs them.
 """
 
 from __future__ import annotations
@@ -31,10 +30,10 @@ OPERATIONS = ("restore", "recover", "join")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the daemon, or what is asked for instead; the result is the exit code."""
+    """Run the daemon or a subcommand, and return the exit code."""
     words = list(sys.argv[1:] if arguments is None else arguments)
     if words and words[0] in OPERATIONS:
-        # Only here: as with the consensus below.
+        # Imported lazily, like Raft below.
         from store.ops import commands  # noqa: PLC0415
 
         return commands.main(NAME, words)
@@ -76,7 +75,7 @@ def check(config: StoreConfig) -> None:
 
 async def serve(config: StoreConfig, process: daemon.Daemon) -> None:
     """Run a member until the process is asked to stop."""
-    # Only here: the services are tested without the consensus below them.
+    # Imported lazily: the services are tested without Raft.
     from store.raft.datadir import is_joining  # noqa: PLC0415
     from store.raft.node import RaftNode  # noqa: PLC0415
 
@@ -84,12 +83,12 @@ async def serve(config: StoreConfig, process: daemon.Daemon) -> None:
         config = msgspec.structs.replace(config, initial_state="existing")  # type: ignore[type-var] # it is a struct
     raft = RaftNode(config)
     member = StoreMember.create(config, raft, SystemClock())
-    # What holds the keys is there for good, and the collector takes too long to look at it: some 60 ms each time, with
-    # 500,000 keys. A leader's snapshot brings new ones.
+    # The key containers are permanent, and scanning them costs the collector about 60 ms with 500,000 keys. Installing
+    # a snapshot creates new ones.
     member.core.machine.on_loaded(gc.freeze)
     await member.start()
     gc.freeze()
-    # gRPC's calls leave rings of objects behind, some dozens each: by default the collector looks every few calls.
+    # Each gRPC call leaves dozens of objects in cycles; by default the collector would run every few calls.
     gc.set_threshold(20_000, 50, 100)
     try:
         await _until_stopped(config, member, raft.failed(), process)

@@ -278,7 +278,7 @@ class FakeClient(Client):
             return _encode(self._store(resource, key, new, old))
         return _encode(self._remove(resource, key, old))
 
-    # --- within
+    # --- internals
 
     async def _enter(self, verb: str) -> None:
         await asyncio.sleep(0)

@@ -381,7 +381,7 @@ class GrpcClient(Client):
         answer: pb.DeleteResponse = await self._call(lambda m: m.stub.Delete(request, timeout=_CALL_TIMEOUT))
         return answer.object.json
 
-    # --- within
+    # --- internals
 
     async def _call(self, call: Callable[[_Master], Awaitable[T]], *, again: bool = False) -> T:
         """Call a master; with `again`, try others if the failure is not caused by the request."""

@@ -155,7 +155,7 @@ class MemoryStore(StoreClient):
         for _, timer, _ in self._leases.values():
             timer.cancel()
 
-    # --- within
+    # --- internals
 
     async def _enter(self) -> None:
         await asyncio.sleep(0)

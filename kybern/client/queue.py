@@ -1,4 +1,4 @@
-"""A queue of keys to work on: serial per key, parallel across keys, with delays and back-off.
+"""A queue of keys to work on: serial per key, parallel across keys, with delays and backoff.
 
 Queued keys are deduplicated; a key added while being processed is requeued afterwards.
 """

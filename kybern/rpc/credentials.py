@@ -43,7 +43,7 @@ def server_credentials(tls: Tls, *, strangers: bool = False) -> grpc.ServerCrede
     The files are reloaded when they change (`kybern.tls.Renewed`).
 
     Raises:
-        StartupError: when a file cannot be read, or is not what it should be.
+        StartupError: when a file cannot be read, or is invalid.
     """
 
     def make() -> grpc.ServerCertificateConfiguration:

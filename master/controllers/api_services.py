@@ -64,7 +64,7 @@ def _of(definition: CustomResourceDefinition) -> list[str]:
 
 
 class ApiServiceController(Controller):
-    """One key is one APIService."""
+    """Reconciles one APIService per key."""
 
     name = "api-service-controller"
 

@@ -42,7 +42,7 @@ def claims_of(pod: Pod) -> Iterator[Key]:
 
 
 class AttachmentController(Controller):
-    """One key is one node."""
+    """Reconciles one node per key."""
 
     name = "attachdetach-controller"
 

@@ -78,7 +78,7 @@ def _names(request: x509.CertificateSigningRequest) -> list[x509.GeneralName]:
 
 
 class CertificateController(Controller):
-    """One key is one CertificateSigningRequest."""
+    """Reconciles one CertificateSigningRequest per key."""
 
     name = "certificate-controller"
 

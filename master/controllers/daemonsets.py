@@ -163,7 +163,7 @@ def status(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Docum
 
 
 class DaemonSetController(Controller):
-    """One key is one DaemonSet."""
+    """Reconciles one DaemonSet per key."""
 
     name = "daemonset-controller"
     cache_wait = COUNTING_CACHE_WAIT

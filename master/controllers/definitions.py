@@ -77,7 +77,7 @@ def stated(verdict: Verdict, *, established: bool) -> list[Condition]:
 
 
 class DefinitionController(Controller):
-    """One key is one definition."""
+    """Reconciles one definition per key."""
 
     name = "customresourcedefinition-controller"
 

@@ -67,7 +67,7 @@ def assess(spec: Mapping[str, Any], pods: Collection[Pod], expected: int, evicte
 
 
 class DisruptionController(Controller):
-    """One key is one PodDisruptionBudget."""
+    """Reconciles one PodDisruptionBudget per key."""
 
     name = "disruption-controller"
 

@@ -33,7 +33,7 @@ def claims_of(document: dict[str, Any], owner: dict[str, Any]) -> list[dict[str,
 
 
 class EphemeralClaimController(Controller):
-    """One key is one pod."""
+    """Reconciles one pod per key."""
 
     name = "ephemeral-volume-controller"
 

@@ -41,7 +41,7 @@ class FlowSchema(Object):
 
 
 class FlowSchemaController(Controller):
-    """One key is one FlowSchema."""
+    """Reconciles one FlowSchema per key."""
 
     name = "flow-schema-controller"
 

@@ -100,5 +100,5 @@ async def keep(client: ActingClient, owner: Object, todo: Plan) -> None:
 
 
 def template_by_name(revisions: Sequence[ControllerRevision], name: str, present: Template) -> Template:
-    """The template of a revision; the present one when it is not known."""
+    """The template of a revision; the current one when it is not known."""
     return next((template_of(r) for r in revisions if r.name == name), present)

@@ -19,7 +19,7 @@ from kybern.client.controller import Controller, ControllerContext
 from kybern.key import Key
 from master.controllers import conditions, served
 
-# Seconds for every API server to learn of a storage version that was changed along with the migration.
+# Seconds forevery API server to learn of a storage version that was changed along with the migration.
 _SETTLE = 5.0
 
 
@@ -39,7 +39,7 @@ class Migration(Object):
 
 
 class MigrationController(Controller):
-    """One key is one migration."""
+    """Reconciles one migration per key."""
 
     name = "storage-version-migrator-controller"
     workers = 1

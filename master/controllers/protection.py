@@ -45,7 +45,7 @@ class _Protection(Controller):
 
 
 class ClaimProtectionController(_Protection):
-    """One key is one claim."""
+    """Reconciles one claim per key."""
 
     name = "pvc-protection-controller"
     finalizer = CLAIM_FINALIZER
@@ -71,7 +71,7 @@ class ClaimProtectionController(_Protection):
 
 
 class VolumeProtectionController(_Protection):
-    """One key is one volume."""
+    """Reconciles one volume per key."""
 
     name = "pv-protection-controller"
     finalizer = VOLUME_FINALIZER

@@ -61,7 +61,7 @@ def _counted_as(name: str) -> str:
 
 
 class QuotaController(Controller):
-    """One key is one ResourceQuota."""
+    """Reconciles one ResourceQuota per key."""
 
     name = "resourcequota-controller"
 

@@ -18,7 +18,7 @@ CLUSTER_ROLES = Kind(rbac.CLUSTER_ROLES, ClusterRole)
 
 
 class RoleAggregationController(Controller):
-    """One key is one ClusterRole."""
+    """Reconciles one ClusterRole per key."""
 
     name = "clusterrole-aggregation-controller"
 

@@ -21,7 +21,7 @@ _DESCRIPTION = {
 
 
 class RootCaPublisher(Controller):
-    """One key is one Namespace."""
+    """Reconciles one Namespace per key."""
 
     name = "root-ca-certificate-publisher"
 

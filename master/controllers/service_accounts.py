@@ -15,7 +15,7 @@ DEFAULT = "default"
 
 
 class ServiceAccountController(Controller):
-    """One key is one Namespace."""
+    """Reconciles one Namespace per key."""
 
     name = "serviceaccount-controller"
 

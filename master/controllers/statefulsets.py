@@ -215,7 +215,7 @@ def status(owner: StatefulSet, owned: Collection[Pod], newest: str, now: datetim
 
 
 class StatefulSetController(Controller):
-    """One key is one StatefulSet."""
+    """Reconciles one StatefulSet per key."""
 
     name = "statefulset-controller"
     cache_wait = COUNTING_CACHE_WAIT
@@ -275,7 +275,7 @@ class StatefulSetController(Controller):
     ) -> list[StatusError]:
         documents, refused = [], []
         try:
-            # A pod whose claim was deleted before it had a node would wait for ever.
+            # A pod whose claim was deleted before it had a node would wait forever.
             for pod in owned:
                 if pods.live(pod) and not pod.spec.node_name and ordinal(owner, pod) in wanted_ordinals(owner):
                     await self._ensure_claims(owner, ordinal(owner, pod))

@@ -26,7 +26,7 @@ _FOR_GOOD = 1 << 32
 
 
 class TokenSecretController(Controller):
-    """One key is one Secret."""
+    """Reconciles one Secret per key."""
 
     name = "serviceaccount-token-controller"
     workers = 1

@@ -75,7 +75,7 @@ class Pulse(Vitals):
 
 
 class Agents(Controller):
-    """The agents of all nodes. One key is one pod. A node in `down` is cut off: its agent does nothing more."""
+    """The agents of all nodes. Reconciles one pod per key. A node in `down` is cut off: its agent does nothing more."""
 
     name = "kubelet"
     workers = 32

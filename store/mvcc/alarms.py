@@ -1,7 +1,7 @@
-"""Alarms: what a person must see to. Part of the replicated state, so that all members refuse the same commands.
+"""Alarms: conditions that need an operator. Replicated, so that all members reject the same commands.
 
-NOSPACE is raised by the member that finds its quota exceeded, and stays until it is disarmed: whoever freed space says
-so. While it is on, what makes the store grow is refused; deletions, compactions and reads go on.
+A member raises NOSPACE when its quota is exceeded, and it stays until disarmed. Meanwhile, commands that grow the store
+are rejected; deletions, compactions and reads still work.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 
 NOSPACE = maintenance_pb2.NOSPACE
 
-# A member's number and the kind of alarm.
+# A member id and an alarm type.
 Alarm = tuple[int, int]
 
 
 class AlarmTable:
-    """The alarms that are on."""
+    """The active alarms."""
 
     def __init__(self) -> None:
         self._on: set[Alarm] = set()
@@ -44,7 +44,7 @@ class AlarmTable:
         return found
 
     def replace(self, alarms: Iterable[Alarm]) -> None:
-        """Have these on and no others."""
+        """Replace the active alarms."""
         self._on = set(alarms)
 
 

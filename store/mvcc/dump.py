@@ -1,9 +1,9 @@
 """The whole state as a stream of bytes, and back. For snapshots.
 
-MessagePack frames, each with its length (4 bytes, big-endian) before it: a head, then portions of records, leases and
+MessagePack frames, each prefixed with its length (4 bytes, big-endian): a header, then chunks of records, leases and
 outcomes of sessions, alarms, and how many records there were. Records are never altered, and a dump keeps compaction
-from taking them out, so it is consistent as of the moment in which it was begun, however long it is read. Beginning one
-copies nothing that grows with the number of keys.
+from removing them, so it is consistent as of its start, however long it is read. Beginning one copies nothing that
+grows with the number of keys.
 """
 
 from __future__ import annotations
@@ -27,12 +27,11 @@ if TYPE_CHECKING:
     from store.mvcc.machine import StoreMachine
 
 FORMAT = 3
-# As 3, and the head names a level above 1: versions that know of no levels read none of this format.
+# Format 3 plus a level above 1, so that versions without levels reject it.
 LEVELLED = 4
-# In 2, all outcomes of a session stood together.
+# Format 2 stored all of a session's outcomes together.
 _READABLE = (2, FORMAT, LEVELLED)
-# A frame has at most so many rows, and ends once its records (or outcomes) have so many bytes: a frame is made in one
-# turn of the loop, and a message to a client is made of it.
+# Row and byte limits per frame. A frame is built in one loop iteration and becomes one client message.
 _PORTION = 1024
 _PORTION_BYTES = 256 * 1024
 
@@ -41,7 +40,7 @@ _Row = tuple[bytes, bytes, int, int, int, int]
 
 
 class Head(msgspec.Struct, frozen=True):
-    """What a dump begins with."""
+    """A dump's header."""
 
     format: int
     revision: int
@@ -50,12 +49,12 @@ class Head(msgspec.Struct, frozen=True):
     now_ms: int
     # How many keys exist.
     keys: int
-    # The group's.
+    # The group's level.
     level: int = 1
 
 
 class BadDump(Exception):  # noqa: N818 - said of the data
-    """The bytes are not a dump, or not a whole one."""
+    """The dump is invalid or incomplete."""
 
 
 class OtherLevel(BadDump):
@@ -63,9 +62,9 @@ class OtherLevel(BadDump):
 
 
 class Dump:
-    """An iterator over the portions of a dump. `close` it when it is not read to its end.
+    """An iterator over the chunks of a dump. `close` it when it is not read to its end.
 
-    Raises StateReplaced when a leader's snapshot took the place of the state meanwhile.
+    Raises StateReplaced when a leader's snapshot replaced the state meanwhile.
     """
 
     def __init__(self, machine: StoreMachine) -> None:
@@ -85,7 +84,7 @@ class Dump:
         # Small tables that change in place; outcomes are values.
         tables: dict[str, Sequence[Any]] = {
             "leases": [(lease.id, lease.ttl, lease.renewals) for lease in machine.leases.leases.values()],
-            # For readers of this format that do not know it, which skip it, not a part of the above.
+            # A separate table, so that older readers of this format skip it.
             "grants": [(lease.id, lease.granted) for lease in machine.leases.leases.values() if lease.granted],
             "sessions": [
                 (client, session.floor, list(session.outcomes.items()))
@@ -106,7 +105,7 @@ class Dump:
             raise
 
     def close(self) -> None:
-        """Let compaction go on."""
+        """Allow compaction to resume."""
         if self._pinned:
             self._pinned = False
             self._keys.unpin()
@@ -163,12 +162,12 @@ class Dump:
 
 
 def dump(machine: StoreMachine) -> Dump:
-    """The state as it is now, in portions; the machine may go on while they are read."""
+    """The current state in chunks; the machine may keep applying while they are read."""
     return Dump(machine)
 
 
 class Loader:
-    """Takes a dump in portions, cut anywhere, and in the end puts its state in the place of a machine's."""
+    """Loads a dump in arbitrary chunks, then replaces a machine's state with it."""
 
     def __init__(self, machine: StoreMachine) -> None:
         self._machine = machine
@@ -185,7 +184,7 @@ class Loader:
         self._ended = False
 
     def feed(self, part: bytes) -> None:
-        """Take a portion.
+        """Consume a chunk.
 
         Raises:
             BadDump: when the bytes are not a dump.
@@ -210,7 +209,7 @@ class Loader:
         """Replace the machine's state.
 
         Raises:
-            BadDump: when the dump is not whole; the machine is as it was.
+            BadDump: when the dump is incomplete; the machine is unchanged.
         """
         if self._head is None or not self._ended:
             raise BadDump("the dump ends early")
@@ -259,7 +258,7 @@ class Loader:
                 self._ended = True
 
     def _move_leases(self, records: Sequence[Record]) -> None:
-        """Note which keys live by which lease, from the records as they follow each other."""
+        """Rebuild each lease's key set from consecutive records."""
         if not self._lease_keys and not any(record.lease for record in records):
             return
         live = self._keys.live
@@ -290,7 +289,7 @@ def load(machine: StoreMachine, frames: Iterable[bytes]) -> None:
     """Replace a machine's state by a dump's. `frames` may be cut anywhere.
 
     Raises:
-        BadDump: when the bytes are not a dump; the machine is as it was.
+        BadDump: when the bytes are not a dump; the machine is unchanged.
     """
     loader = Loader(machine)
     for part in frames:
@@ -299,7 +298,7 @@ def load(machine: StoreMachine, frames: Iterable[bytes]) -> None:
 
 
 def _cut(items: Iterable[_T], size: Callable[[_T], int]) -> Iterator[list[_T]]:
-    """The items in portions that are neither too many nor too large."""
+    """Split items into chunks bounded by count and size."""
     portion: list[_T] = []
     total = 0
     for item in items:

@@ -1,6 +1,6 @@
-"""What a command or a question can fail with: values, not exceptions, since applying never raises.
+"""Command and query errors. They are values, not exceptions, since applying never raises.
 
-Texts and gRPC codes are etcd's, because clients tell errors apart by them.
+Messages and gRPC codes are etcd's, because clients match on them.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ TTL_TOO_LARGE = StoreError("OUT_OF_RANGE", "etcdserver: too large lease TTL")
 NO_LEADER = StoreError("UNAVAILABLE", "etcdserver: no leader")
 TIMED_OUT = StoreError("UNAVAILABLE", "etcdserver: request timed out")
 NO_SPACE = StoreError("RESOURCE_EXHAUSTED", "etcdserver: mvcc: database space exceeded")
-# What no version can do, and clients are not let propose. A command of another version ends the member instead.
+# Invalid in every version, and rejected when proposed. A command from another version is fatal instead.
 UNREADABLE_COMMAND = StoreError("INTERNAL", "kybern-store: the log holds a command that cannot be read")
-# The store keeps a client's outcomes until the client has seen them; this number was said to have been seen.
+# The client already acknowledged this call's outcome, so the store dropped it.
 OUTCOME_FORGOTTEN = StoreError("FAILED_PRECONDITION", "kybern-store: the outcome of this call is no longer kept")

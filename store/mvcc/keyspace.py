@@ -4,8 +4,7 @@
 are chained from new to old. So reads of the present are plain reads of one sorted dictionary, and only reads of the
 past walk chains.
 
-What a compaction makes superfluous is taken out in portions, and not while a dump is being made: nothing that is read
-from here shows whether that has been done yet.
+Compacted records are freed incrementally, and never during a dump. Reads cannot tell whether that has happened.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from sortedcontainers import SortedDict
 
 from store.mvcc.records import NO_BOUND, ChangeLog, Record
 
-# What a record costs beside its key and value: the object, its place in a dictionary or in the log. About.
+# Approximate overhead per record: the object and its slot in a dictionary or the log.
 _RECORD_BYTES = 200
-# Records that are taken out at a time, so that no command waits for long: some ten milliseconds.
+# Records freed per step (about ten milliseconds), so that commands are not delayed.
 _TRIM = 10_000
-# Keys that are deleted in one go rather than each by itself, which looks for its place in the order twice.
+# Delete in bulk from this many keys on; a single delete searches the sorted order twice.
 _TOGETHER = 100
 _replace: Callable[[Any, bytes, Record], None] = dict.__setitem__
 
@@ -40,22 +39,22 @@ class KeySpace:
         self.log = ChangeLog()
         # Bytes of keys and values, history included.
         self.bytes = 0
-        # Up to which compaction superfluous records have been taken out, and who keeps that from going on.
+        # The compaction up to which records have been freed, and the pins that block freeing.
         self._trimmed = 0
         self._pins = 0
-        # Grows when everything is replaced: what was being read in portions is no longer there then.
+        # Incremented when the state is replaced, which invalidates incremental reads.
         self.generation = 0
-        # What an earlier state held, being freed in portions.
+        # Earlier states, being freed incrementally.
         self._retired: list[KeySpace] = []
 
     @property
     def footprint(self) -> int:
-        """About how many bytes of memory all this takes."""
+        """Approximate memory usage in bytes."""
         return self.bytes + _RECORD_BYTES * (len(self.live) + len(self.log))
 
     @property
     def superfluous(self) -> int:
-        """How many changes a compaction has made superfluous that are not taken out yet."""
+        """The number of compacted changes not yet freed."""
         return self.log.position(self.compacted) if self._trimmed != self.compacted else 0
 
     # --- reading
@@ -111,7 +110,7 @@ class KeySpace:
     # --- writing
 
     def put(self, key: bytes, value: bytes, lease: int, revision: int) -> Record:
-        """Set a key at a revision that is not before the present one."""
+        """Set a key at a revision that is not before the current one."""
         old = self.live.get(key)
         if old is None:
             record = Record(key, value, revision, revision, 1, lease, self.dead.pop(key, None))
@@ -119,7 +118,7 @@ class KeySpace:
         else:
             # The chain's records share one key object: a key's bytes are kept once.
             record = Record(old.key, value, old.create, revision, old.version + 1, lease, old)
-            # Not as the sorted dictionary would: its order stays as it is.
+            # Bypass the sorted dictionary, since the order is unchanged.
             _replace(self.live, old.key, record)
         self.log.append(record)
         self.bytes += len(key) + len(value)
@@ -163,7 +162,7 @@ class KeySpace:
         self.trim()
 
     def trim(self) -> None:
-        """Take out a portion of what is superfluous; to be called again now and then."""
+        """Free some compacted records. Call this periodically."""
         if self._retired and not self._retired[-1]._free():
             self._retired.pop()
         if self._pins or self._trimmed == self.compacted:
@@ -182,14 +181,14 @@ class KeySpace:
             self._forget_previous(record)
         self._trimmed = self.compacted
 
-    # --- reading in portions, see `store.mvcc.walks`
+    # --- reading in chunks, see `store.mvcc.walks`
 
     def pin(self) -> None:
         """Keep every record that is here now, also when it is compacted, until `unpin`."""
         self._pins += 1
 
     def unpin(self) -> None:
-        """Give up one `pin`."""
+        """Release one `pin`."""
         self._pins -= 1
 
     def heads_after(
@@ -197,8 +196,8 @@ class KeySpace:
     ) -> tuple[list[Record], bytes | None]:
         """The last records of about `limit` keys after `start` and before `end` (None: no bound), in the keys' order.
 
-        Keys whose last change is a deletion are among them. Also returns where the next portion starts, None at the
-        end. Pinned, portions that are taken while keys change fit together: a change adds records and takes none away.
+        Keys whose last change is a deletion are among them. Also returns where the next chunk starts, None at the
+        end. While pinned, chunks are consistent despite writes, which only add records.
         """
         sides = (start is None or inclusive, False)
         live, dead = self.live, self.dead
@@ -215,7 +214,7 @@ class KeySpace:
         return heads, bound
 
     def base_after(self, cursor: bytes | None, compacted: int, limit: int) -> tuple[list[Record], bytes | None]:
-        """Records that a compaction at `compacted` left and that are older than its log; portions as `heads_after`."""
+        """Records that a compaction at `compacted` left and that are older than its log; chunks as `heads_after`."""
         heads, cursor = self.heads_after(cursor, None, limit)
         base = []
         for head in heads:
@@ -261,7 +260,7 @@ class KeySpace:
         self.bytes += sum([change.size for change in changes])
 
     def adopt(self, other: KeySpace, revision: int, compacted: int) -> None:
-        """Replace everything by what `other` was loaded with. What was here is freed in portions, by `trim`."""
+        """Take over the contents of `other`. `trim` frees the old state incrementally."""
         old = KeySpace()
         old.live, old.dead, old.log = self.live, self.dead, self.log
         self._retired.append(old)
@@ -270,13 +269,13 @@ class KeySpace:
         self._trimmed = compacted
         self.generation += 1
 
-    # --- within
+    # --- internals
 
     def _free(self) -> bool:
-        """Let go of a portion of everything; False when nothing was left."""
+        """Free one chunk; returns False if nothing was left."""
         if self.log.drop_last(_TRIM):
             return True
-        # As plain dictionaries: their order is of no use any more.
+        # Treat them as plain dictionaries: the order no longer matters.
         for records in (self.live, self.dead):
             if records:
                 for _ in range(min(_TRIM, len(records))):

@@ -1,4 +1,4 @@
-"""Which leases there are and which keys live by them. Time is not kept here: see `store.server.expiry`."""
+"""Leases and their attached keys. For timing, see `store.server.expiry`."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ MAX_TTL = 9_000_000_000
 class Lease:
     """A lease of `ttl` seconds.
 
-    `renewals` counts renewals, so that an expiry can tell that it came too late, and `granted` is the number of the
-    command that granted it (0: not known), so that it can tell that it was meant for an earlier lease of that number.
+    Two fields detect a stale expiry: `renewals` counts renewals, and `granted` is the index of the granting command (0
+    if unknown), which distinguishes leases that reuse an id.
     """
 
     id: int
@@ -25,7 +25,7 @@ class Lease:
 
 
 class LeaseTable:
-    """All leases by number."""
+    """All leases by id."""
 
     def __init__(self) -> None:
         self.leases: dict[int, Lease] = {}
@@ -34,21 +34,21 @@ class LeaseTable:
         return lease in self.leases
 
     def get(self, lease: int) -> Lease | None:
-        """The lease with a number."""
+        """Look up a lease by id."""
         return self.leases.get(lease)
 
     def grant(self, lease: int, ttl: int, command: int) -> Lease:
-        """Add a lease; its number must be free. `command` is the number of the command that asks for it."""
+        """Add a lease with an unused id. `command` is the index of the granting command."""
         added = Lease(lease, max(ttl, MIN_TTL), granted=command)
         self.leases[lease] = added
         return added
 
     def end(self, lease: int) -> None:
-        """Take a lease out."""
+        """Remove a lease."""
         self.leases.pop(lease, None)
 
     def move(self, key: bytes, old: int, new: int) -> None:
-        """A key that lived by `old` lives by `new` now (0: by none)."""
+        """Move a key from lease `old` to lease `new` (0 for none)."""
         if old == new:
             return
         if old and (was := self.leases.get(old)) is not None:

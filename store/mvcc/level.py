@@ -1,17 +1,16 @@
-"""The levels of the state machine: what changes what a command means, or adds one, gets a level of its own.
+"""State machine levels. Adding a command or changing its meaning requires a new level.
 
-All members apply the same log. While two versions run side by side, what differs between them in applying a command, or
-in what a dump holds, must go by `StoreMachine.level`, which is the same for all of them at any entry; and only members
-whose machine has reached a level propose what came with it. That goes for fields too: a newer client's message reaches
-the log as it came, through members that do not know them. How the group rises: `store.raft.level`.
+All members apply the same log. Any difference between versions in applying a command or writing a dump must depend on
+`StoreMachine.level`, which is the same on all members at any entry. A member proposes a new command only once it has
+reached its level. This covers new fields too, since older members pass clients' messages into the log unchanged.
+`store.raft.level` raises the level.
 
-    1   what there was before there were levels; logs, snapshots and dumps without one are of this level
+1   the initial level, assumed for logs, snapshots and dumps that have none
 """
 
 from __future__ import annotations
 
-# The highest that this version can apply. The group rises to it once all members can.
+# The highest supported level. The group moves to it once all members support it.
 LEVEL = 1
-# The lowest whose log and snapshots it can still apply, for members that come from an earlier version. A version that
-# raises it has to see to new groups too, which begin at level 1.
+# The lowest level whose logs and snapshots are supported. Raising it also affects new groups, which start at level 1.
 LOWEST_LEVEL = 1

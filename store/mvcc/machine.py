@@ -1,7 +1,7 @@
 """The state machine: applies the log's commands to keys, leases and sessions.
 
-Deterministic, and never raises: whatever a command holds, every member comes to the same state and outcome. Only what
-came with another version raises `UnknownCommand`, which ends the member.
+Deterministic, and never raises: whatever a command holds, every member comes to the same state and outcome. The
+exception is a command from another version: `UnknownCommand` stops the member.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ from store.raft.interface import Applied, Levels, UnknownCommand
 
 
 class LeaseObserver(Protocol):
-    """Hears of leases as commands about them are applied."""
+    """Notified as lease commands are applied."""
 
     def lease_renewed(self, lease: int, ttl: int) -> None:
-        """A lease was granted or renewed: it now lives `ttl` seconds."""
+        """A lease was granted or renewed for `ttl` seconds."""
         ...
 
     def lease_ended(self, lease: int) -> None:
@@ -73,12 +73,12 @@ class _NoObserver:
 
 
 class StoreMachine:
-    """The replicated state, and what is local to this member: who is told of changes."""
+    """The replicated state, plus this member's local observers."""
 
     def __init__(self, levels: Levels = _LEVELS) -> None:
-        """`levels`: those that this software can apply."""
+        """`levels` are those that this version supports."""
         self.levels = levels
-        # The group's: part of the state.
+        # The group's level; part of the replicated state.
         self.level = 1
         self.keys = KeySpace()
         self.leases = LeaseTable()
@@ -112,7 +112,7 @@ class StoreMachine:
         try:
             message = store_pipe_pb2.StoreCommand.FromString(command)
         except DecodeError:
-            # No version can read it, so this is what all answer. A client can cause it, by nesting too deeply.
+            # No version can decode it, so all members agree. A client can cause this by nesting too deeply.
             return UNREADABLE_COMMAND
         match message.WhichOneof("command"):
             case "calls":
@@ -136,11 +136,11 @@ class StoreMachine:
             case "alarm":
                 return self._alarm(message.alarm)
             case _:
-                # Another version would do something here: whatever was answered, the states would part.
+                # Another version would apply this command, so continuing would make the states diverge.
                 raise UnknownCommand(_UNKNOWN.format(applied.index))
 
     def rise(self, level: int) -> None:
-        """The group has risen to a level; a lower one than the present changes nothing."""
+        """Raise the level; a lower level is ignored."""
         self.level = max(self.level, level)
 
     def caught_up(self) -> None:
@@ -150,15 +150,15 @@ class StoreMachine:
         self.keys.trim()
 
     def dump(self) -> Dump:
-        """The state as it is now, in portions; the machine may go on while they are read."""
+        """The current state in chunks; the machine may keep applying while they are read."""
         return Dump(self)
 
     def load(self) -> Loader:
-        """Take a dump; its `finish` replaces the state."""
+        """Start loading a dump; `finish` replaces the state."""
         return Loader(self)
 
     def replace_leases(self, leases: dict[int, Lease]) -> None:
-        """The end of a load: who counts the leases' time, and who follows changes, is told of the new state."""
+        """Finish a load: notify the lease clock and change observers of the new state."""
         gone = self.leases.leases.keys() - leases.keys()
         self.leases.leases = leases
         for number in gone:
@@ -175,7 +175,7 @@ class StoreMachine:
         return read_range(self.keys, request, revision=self.keys.revision)
 
     def read_txn(self, request: kv_pb2.TxnRequest) -> TxnOutcome | StoreError:
-        """Do a transaction that holds nothing but reads."""
+        """Run a read-only transaction."""
         return Transaction(self.keys, self.leases).txn(request)
 
     # --- commands
@@ -248,7 +248,7 @@ class StoreMachine:
             return COMPACTED
         if revision > self.keys.revision:
             return FUTURE_REVISION
-        # Watchers must have what this takes away.
+        # Deliver events to watchers before compacting them.
         self.caught_up()
         self.keys.compact(revision)
         return CompactOutcome(self.keys.revision)
@@ -274,7 +274,7 @@ class StoreMachine:
         renewed = request.renewals >= 0 and request.renewals != lease.renewals
         another = request.granted and lease.granted and request.granted != lease.granted
         if renewed or another:
-            # It was renewed, or granted anew, after the leader had found its time to be over, and lives on.
+            # It was renewed or granted again after the leader saw it expire.
             return LeaseOutcome(self.keys.revision, lease.id, lease.ttl)
         self.leases.end(request.id)
         transaction = Transaction(self.keys, self.leases)

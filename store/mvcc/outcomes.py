@@ -1,4 +1,4 @@
-"""What applying a command or reading a range comes to: light objects, made into messages only where somebody asked."""
+"""Results of commands and reads: lightweight objects, converted to messages only for a waiting caller."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from store.mvcc.records import Record
 
 
 class RangeOutcome(Frozen, gc=False):
-    """Keys that were read as of `revision`; `count` is how many the range has, `more` that the limit cut it."""
+    """Keys read at `revision`; `count` is the range's total, and `more` is set if the limit truncated it."""
 
     revision: int
     records: Sequence[Record]
@@ -27,7 +27,7 @@ class PutOutcome(Frozen, gc=False):
 
 
 class DeleteOutcome(Frozen, gc=False):
-    """`deleted` keys went at `revision`; `previous` has them when they were asked for."""
+    """`deleted` keys were removed at `revision`; `previous` holds them if requested."""
 
     revision: int
     deleted: int
@@ -43,7 +43,7 @@ class TxnOutcome(Frozen, gc=False):
 
 
 class SwapOutcome(Frozen, gc=False):
-    """A key was set at `revision`, or it was not: then `current` is what it is, when that was asked for."""
+    """A swap's result. If it failed, `current` is the existing key, if requested."""
 
     revision: int
     succeeded: bool

@@ -23,7 +23,7 @@ _SORT_KEYS: dict[int, Callable[[Record], Any]] = {
 
 
 def check_range(request: _Request) -> StoreError | None:
-    """What is wrong with a request by itself."""
+    """Validate a request without looking at the state."""
     if not request.key:
         return EMPTY_KEY
     if request.sort_target not in _SORT_KEYS or request.sort_order not in (0, 1, 2):
@@ -41,7 +41,7 @@ def check_revision(keys: KeySpace, revision: int) -> StoreError | None:
 
 
 def read_range(keys: KeySpace, request: _Request, *, revision: int) -> RangeOutcome | StoreError:
-    """Answer a request. `revision` is the present one: that of the transaction in which the request stands."""
+    """Read a range. `revision` is the current one, or that of the enclosing transaction."""
     error = check_revision(keys, request.revision)
     if error is not None:
         return error
@@ -53,7 +53,7 @@ def read_range(keys: KeySpace, request: _Request, *, revision: int) -> RangeOutc
         records = keys.find_at(request.key, request.range_end, request.revision)
         count = len(records)
     elif limit and not ordered and not bounded:
-        # One more than asked for tells whether there are more.
+        # Fetch one extra key to see whether there are more.
         records = keys.find(request.key, request.range_end, limit=limit + 1)
         count = keys.count(request.key, request.range_end)
     else:
@@ -81,7 +81,7 @@ def may_be_large(keys: KeySpace, request: _Request, most: int) -> bool:
 
 
 def is_ordered(request: _Request) -> bool:
-    """Whether another order than that of the keys is asked for."""
+    """Whether the request sorts in anything but key order."""
     return request.sort_order != _Request.NONE or request.sort_target != _Request.KEY
 
 
@@ -91,7 +91,7 @@ def sort_key(request: _Request) -> Callable[[Record], Any]:
 
 
 def is_bounded(request: _Request) -> bool:
-    """Whether keys are left out by their revisions."""
+    """Whether the request filters by revision."""
     return bool(
         request.min_mod_revision
         or request.max_mod_revision
@@ -101,7 +101,7 @@ def is_bounded(request: _Request) -> bool:
 
 
 def is_within(record: Record, request: _Request) -> bool:
-    """Whether a record has the revisions that are asked for."""
+    """Whether a record passes the revision filters."""
     return (
         record.mod >= request.min_mod_revision
         and (not request.max_mod_revision or record.mod <= request.max_mod_revision)

@@ -12,7 +12,7 @@ NO_BOUND = b"\0"
 
 
 class Record(msgspec.Struct, eq=False, gc=False):
-    """A key after one change. Never altered once it is here, but that compaction cuts `previous`.
+    """A key after one change. Immutable, except that compaction clears `previous`.
 
     Without `gc`: a record is never part of a cycle, and a collector that looks at half a million of them stops the
     process for longer than anything else does.
@@ -51,7 +51,7 @@ class ChangeLog:
 
     def __init__(self) -> None:
         self._records: list[Record] = []
-        # Adds the newest change. The list is the same one always, and this is called for every change.
+        # Bound once for speed: it is called forevery change, and the list is never replaced.
         self.append: Callable[[Record], None] = self._records.append
 
     def __len__(self) -> int:
@@ -62,7 +62,7 @@ class ChangeLog:
         self._records += records
 
     def between(self, first: int, last: int, limit: int) -> Sequence[Record]:
-        """Changes of the revisions from `first` to `last`: about `limit` of them, but no revision in part."""
+        """Changes of the revisions from `first` to `last`: about `limit` of them, in whole revisions."""
         begin = bisect_left(self._records, first, key=_revision)
         end = bisect_right(self._records, last, lo=begin, key=_revision)
         if end - begin > limit:
@@ -70,7 +70,7 @@ class ChangeLog:
         return self._records[begin:end]
 
     def position(self, revision: int) -> int:
-        """Where the changes of `revision` begin; holds until changes are taken out."""
+        """Where the changes of `revision` start; valid until changes are removed."""
         return bisect_left(self._records, revision, key=_revision)
 
     def portion(self, begin: int, end: int) -> Sequence[Record]:
@@ -78,14 +78,14 @@ class ChangeLog:
         return self._records[begin:end]
 
     def drop_before(self, revision: int, limit: int) -> Sequence[Record]:
-        """Take out the oldest changes before `revision`, at most `limit` of them, and return them."""
+        """Remove the oldest changes before `revision`, at most `limit` of them, and return them."""
         end = bisect_left(self._records, revision, hi=min(limit, len(self._records)), key=_revision)
         dropped = self._records[:end]
         del self._records[:end]
         return dropped
 
     def drop_last(self, limit: int) -> bool:
-        """Take out the newest changes, at most `limit` of them; whether there were any."""
+        """Remove up to `limit` of the newest changes; returns whether there were any."""
         gone = self._records[-limit:]
         del self._records[-limit:]
         for record in gone:
@@ -93,7 +93,7 @@ class ChangeLog:
         return bool(gone)
 
     def __del__(self) -> None:
-        # A long chain that is let go at its head would be freed by recursion, deeper than the stack.
+        # Releasing a long chain from its head would free it recursively and overflow the stack.
         self.drop_last(len(self._records))
 
     def all(self) -> Sequence[Record]:

@@ -1,6 +1,6 @@
-"""Outcomes of clients' numbered transactions, kept until the client has seen them, so that sending again is harmless.
+"""Deduplicates retries by keeping each numbered transaction's outcome until the client has seen it.
 
-Part of the replicated state: every member answers a repetition alike, whichever it reaches.
+Replicated, so that a retry gets the same response from any member.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from store.mvcc.outcomes import CallOutcome
 
-# Bounds of memory, not of use: a cluster has a handful of clients, each with fewer calls in flight.
+# Memory bounds, far above normal use: a cluster has a handful of clients with fewer calls in flight.
 MAX_SESSIONS = 256
 MAX_OUTCOMES = 4096
 
@@ -33,12 +33,12 @@ class Session:
         """Drop the outcomes that the client has seen."""
         if number > self.floor:
             self.floor = number
-            # A new one is cheaper than taking out what was seen, which is most of it.
+            # Rebuilding is cheaper than deleting, since most entries go.
             self.outcomes = {n: outcome for n, outcome in self.outcomes.items() if n >= number}
 
 
 class SessionTable:
-    """Sessions by the client's number; the one that was used longest ago goes first."""
+    """Sessions by client id, with LRU eviction."""
 
     def __init__(self) -> None:
         self.sessions: OrderedDict[int, Session] = OrderedDict()

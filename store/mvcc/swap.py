@@ -1,7 +1,7 @@
-"""The transaction that nearly all writes of a control plane are: set one key if it is as it was last seen.
+"""Fast path for a single-key compare-and-swap, which nearly all control plane writes are.
 
-Clients of the pipe have a message for it, others write it as etcd's transaction. Either is done here in a tenth of the
-time that the general way takes, with the same effect; any other transaction is left to that.
+It arrives as a pipe `Swap` or as an etcd transaction. The effect equals that of the general path, which handles all
+other transactions, in a tenth of the time.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MOD = kv_pb2.Compare.MOD
 
 
 def compare_and_swap(keys: KeySpace, leases: LeaseTable, request: store_pipe_pb2.Swap) -> SwapOutcome | StoreError:
-    """Do what a client of the pipe asks for."""
+    """Apply a `Swap` from the pipe."""
     key = request.key
     if not key:
         return EMPTY_KEY
@@ -35,10 +35,9 @@ def compare_and_swap(keys: KeySpace, leases: LeaseTable, request: store_pipe_pb2
 
 
 def swap(keys: KeySpace, leases: LeaseTable, request: kv_pb2.TxnRequest) -> TxnOutcome | None:
-    """Do the transaction, or do nothing and return None when it is not of this kind or does not succeed.
+    """Apply the transaction if it is a successful swap; otherwise do nothing and return None.
 
-    Of this kind: at most one comparison, of the revision of the key itself; then a plain put of it; otherwise at most
-    one read.
+    A swap has at most one comparison, on the key's revision; a plain put on success; and at most one read on failure.
     """
     success = request.success
     if len(success) != 1:
@@ -72,7 +71,7 @@ def swap(keys: KeySpace, leases: LeaseTable, request: kv_pb2.TxnRequest) -> TxnO
 
 
 def _set(keys: KeySpace, leases: LeaseTable, key: bytes, value: bytes, old_lease: int, lease: int) -> int:
-    """Set a key that lived by `old_lease`; the revision that this makes."""
+    """Set a key previously attached to `old_lease`; returns the new revision."""
     revision = keys.revision + 1
     record = keys.put(key, value, lease, revision)
     keys.revision = revision

@@ -1,6 +1,6 @@
-"""Transactions: what is wrong with one by itself, whether its comparisons hold, and doing one of its branches.
+"""Transactions: validation, comparisons and execution.
 
-A transaction is checked as a whole against the state before anything of it is done, so that an error leaves no trace.
+The whole transaction is checked against the state before any of it is applied, so an error has no effect.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from store.mvcc.ranges import check_range, check_revision, read_range
 from store.mvcc.records import NO_BOUND, Record
 
 MAX_OPS = 128
-# Transactions within transactions; the decoder's own limit on depth is far beyond.
+# Maximum nesting depth, well below the decoder's own limit.
 _MAX_DEPTH = 16
 
 _RELATIONS: dict[int, Callable[[Any, Any], bool]] = {
@@ -36,7 +36,7 @@ _RELATIONS: dict[int, Callable[[Any, Any], bool]] = {
     kv_pb2.Compare.LESS: lambda a, b: a < b,
     kv_pb2.Compare.NOT_EQUAL: lambda a, b: a != b,
 }
-# What the record has, what the comparison names, and what an absent key has.
+# Getters for the record's and the comparison's value, and the value for an absent key.
 _TARGETS: dict[int, tuple[Callable[[Record], Any], Callable[[kv_pb2.Compare], Any]]] = {
     kv_pb2.Compare.VERSION: (lambda r: r.version, lambda c: c.version),
     kv_pb2.Compare.CREATE: (lambda r: r.create, lambda c: c.create_revision),
@@ -51,7 +51,7 @@ _ABSENT = Record(b"", b"", 0, 0, 0, 0, None)
 
 
 def check_put(request: kv_pb2.PutRequest) -> StoreError | None:
-    """What is wrong with a put by itself."""
+    """Validate a put without looking at the state."""
     if not request.key:
         return EMPTY_KEY
     if request.ignore_value and request.value:
@@ -62,17 +62,17 @@ def check_put(request: kv_pb2.PutRequest) -> StoreError | None:
 
 
 def check_delete(request: kv_pb2.DeleteRangeRequest) -> StoreError | None:
-    """What is wrong with a deletion by itself."""
+    """Validate a deletion without looking at the state."""
     return None if request.key else EMPTY_KEY
 
 
 def check_txn(request: kv_pb2.TxnRequest) -> StoreError | None:
-    """What is wrong with a transaction by itself: bounds, empty keys, a key that is written twice."""
+    """Validate a transaction without looking at the state: limits, empty keys, duplicate writes."""
     error = _check_shape(request, MAX_OPS, _MAX_DEPTH)
     if error is not None:
         return error
     for branch in (request.success, request.failure):
-        # One operation alone cannot contradict itself, unless it is a transaction.
+        # A single operation cannot conflict with itself, unless it is a transaction.
         alone = len(branch) <= 1 and not (branch and branch[0].HasField("request_txn"))
         if not alone and _writes(branch) is None:
             return DUPLICATE_KEY
@@ -87,7 +87,7 @@ def _check_shape(request: kv_pb2.TxnRequest, most: int, depth: int) -> StoreErro
         return EMPTY_KEY
     for branch in (request.success, request.failure):
         for op in branch:
-            # As with etcd, a transaction within may have as many as this one has left.
+            # As in etcd, a nested transaction gets the remaining operation budget.
             error = _check_op(op, most - longest, depth)
             if error is not None:
                 return error
@@ -105,7 +105,7 @@ def _check_op(op: kv_pb2.RequestOp, most: int, depth: int) -> StoreError | None:
         case "request_txn":
             return _check_shape(op.request_txn, most, depth - 1)
         case _:
-            # An operation that says nothing, in etcd's words.
+            # etcd's error for an empty operation.
             return KEY_NOT_FOUND
 
 
@@ -115,7 +115,7 @@ _Writes = tuple[set[bytes], list[tuple[bytes, bytes]]]
 def _writes(branch: Sequence[kv_pb2.RequestOp]) -> _Writes | None:
     """Keys that a branch sets and ranges that it deletes; None when it sets a key twice, or sets and deletes one.
 
-    The two branches of a transaction within may write the same keys: only one of them is done.
+    The two branches of a nested transaction may write the same keys: only one of them runs.
     """
     puts: set[bytes] = set()
     deletes: list[tuple[bytes, bytes]] = []
@@ -160,7 +160,7 @@ def _overlap(puts: set[bytes], deletes: list[tuple[bytes, bytes]]) -> bool:
 
 
 class Transaction:
-    """Does one transaction on the key space at the next revision, which it makes the present one if it wrote."""
+    """Runs one transaction at the next revision, which becomes current if it writes."""
 
     def __init__(self, keys: KeySpace, leases: LeaseTable) -> None:
         self._keys = keys
@@ -170,24 +170,24 @@ class Transaction:
 
     @property
     def revision(self) -> int:
-        """The revision that the transaction has come to so far."""
+        """The transaction's revision so far."""
         return self._next if self._wrote else self._keys.revision
 
     def finish(self) -> int:
-        """Make the revision the present one; returns it."""
+        """Make the revision current and return it."""
         if self._wrote:
             self._keys.revision = self._next
         return self._keys.revision
 
     def txn(self, request: kv_pb2.TxnRequest) -> TxnOutcome | StoreError:
-        """Do the branch that the comparisons choose, unless something of it cannot be done."""
+        """Run the branch that the comparisons select, unless any of it would fail."""
         path: list[bool] = []
         self._choose(request, path)
         of_reads: list[StoreError] = []
         error = self._check_branches(request, iter(path), of_reads)
         if error is not None:
             return error
-        # As with etcd, what is wrong with any put comes first.
+        # As in etcd, put errors take precedence.
         if of_reads:
             return of_reads[0]
         return self._do(request, iter(path))
@@ -205,8 +205,8 @@ class Transaction:
         return PutOutcome(self._next, old if request.prev_kv else None)
 
     def check_put_state(self, request: kv_pb2.PutRequest) -> StoreError | None:
-        """What the state has against a put that stands alone."""
-        # Within transactions etcd looks the other way round.
+        """Validate a standalone put against the state."""
+        # Inside transactions, etcd checks in the opposite order.
         return self._missing_lease(request) or self._missing_key(request)
 
     def delete(self, request: kv_pb2.DeleteRangeRequest) -> DeleteOutcome:
@@ -226,7 +226,7 @@ class Transaction:
             self._leases.move(record.key, record.lease, 0)
             self._wrote = True
 
-    # --- within
+    # --- internals
 
     def _missing_key(self, request: kv_pb2.PutRequest) -> StoreError | None:
         kept = request.ignore_value or request.ignore_lease
@@ -236,7 +236,7 @@ class Transaction:
         return LEASE_NOT_FOUND if request.lease and request.lease not in self._leases else None
 
     def _choose(self, request: kv_pb2.TxnRequest, path: list[bool]) -> None:
-        """Whether each transaction of the branches to be done succeeds, in the order in which they are done."""
+        """Evaluate the comparisons of every transaction on the selected path, in execution order."""
         succeeded = all(self._holds(compare) for compare in request.compare)
         path.append(succeeded)
         for op in request.success if succeeded else request.failure:
@@ -259,7 +259,7 @@ class Transaction:
     def _check_branches(
         self, request: kv_pb2.TxnRequest, path: Iterator[bool], of_reads: list[StoreError]
     ) -> StoreError | None:
-        """What the state has against a put; what it has against reads is added to `of_reads`."""
+        """Validate against the state: returns a put's error, and adds read errors to `of_reads`."""
         for op in request.success if next(path) else request.failure:
             error: StoreError | None = None
             match op.WhichOneof("request"):
@@ -276,7 +276,7 @@ class Transaction:
         return None
 
     def _check_read(self, revision: int) -> StoreError | None:
-        # As with etcd: below 0 is the present for a range that stands alone, but within a transaction it is long gone.
+        # As in etcd, a negative revision means "current" in a standalone range but "compacted" in a transaction.
         return COMPACTED if revision < 0 else check_revision(self._keys, revision)
 
     def _do(self, request: kv_pb2.TxnRequest, path: Iterator[bool]) -> TxnOutcome:

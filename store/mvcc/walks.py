@@ -1,7 +1,7 @@
-"""What looks at very many keys, in portions: the loop has other work in between, and yet all is of one moment.
+"""Incremental scans of many keys, which yield to the loop but see one consistent revision.
 
-Each of these is a generator that does a little between two `yield`s and returns what it came to. As it begins, it pins
-the key space: compactions move the boundary meanwhile but take nothing out, and what is written has later revisions.
+Each is a generator that does a little work per `yield` and returns its result. It pins the key space, so compaction
+frees nothing meanwhile, and concurrent writes have later revisions.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from store.mvcc.ranges import check_revision, is_bounded, is_ordered, is_within,
 from store.mvcc.records import NO_BOUND, Record
 
 T = TypeVar("T")
-# Something that is done bit by bit.
+# An incremental computation.
 Walk = Generator[None, None, T]
 
 # Keys that are looked at between two yields: well below a millisecond.
@@ -29,11 +29,11 @@ _SORTED = 2048
 
 
 class StateReplaced(Exception):  # noqa: N818 - names what happened
-    """A leader's snapshot took the place of the state while it was looked at: begin again."""
+    """A snapshot replaced the state during the scan; start over."""
 
 
 def finish(walk: Walk[T]) -> T:
-    """Do all of it at once."""
+    """Run a walk to completion without yielding."""
     while True:
         try:
             next(walk)
@@ -51,10 +51,10 @@ class Checksum(NamedTuple):
 
 
 def checksum(keys: KeySpace, revision: int = 0) -> Walk[Checksum | StoreError]:
-    """The checksum up to a revision, or up to the present one (0), unless it cannot be read.
+    """The checksum up to a revision, or up to the current one (0), unless it cannot be read.
 
     Raises:
-        StateReplaced: see there.
+        StateReplaced: when a snapshot is installed meanwhile.
     """
     error = check_revision(keys, revision)
     if error is not None:
@@ -68,17 +68,17 @@ def checksum(keys: KeySpace, revision: int = 0) -> Walk[Checksum | StoreError]:
                 if record.mod <= revision and (record.version or record.mod >= compacted):
                     numbers = f"{record.create},{record.mod},{record.version},{record.lease},{len(record.key)};"
                     crc = zlib.crc32(record.value, zlib.crc32(record.key, zlib.crc32(numbers.encode(), crc)))
-                # What is older than the compaction's view of the key is gone, taken out or not.
+                # Ignore compacted records, whether or not they have been freed.
                 record = record.previous if record.mod > compacted else None
         yield
     return Checksum(crc, revision, compacted)
 
 
 def read_range(keys: KeySpace, request: kv_pb2.RangeRequest) -> Walk[RangeOutcome | StoreError]:
-    """As `store.mvcc.ranges.read_range` of the present moment.
+    """An incremental `store.mvcc.ranges.read_range`.
 
     Raises:
-        StateReplaced: see there.
+        StateReplaced: when a snapshot is installed meanwhile.
     """
     error = check_revision(keys, request.revision)
     if error is not None:
@@ -87,7 +87,7 @@ def read_range(keys: KeySpace, request: kv_pb2.RangeRequest) -> Walk[RangeOutcom
     at = request.revision if request.revision > 0 else present
     bounded, ordered = is_bounded(request), is_ordered(request)
     limit = max(0, request.limit)
-    # One more than asked for tells whether there are more.
+    # Fetch one extra key to see whether there are more.
     enough = limit + 1 if limit and not ordered else 0
     found: list[Record] = []
     count = 0
@@ -113,7 +113,7 @@ def read_range(keys: KeySpace, request: kv_pb2.RangeRequest) -> Walk[RangeOutcom
 
 
 def _sorted(records: Sequence[Record], request: kv_pb2.RangeRequest, limit: int) -> Walk[list[Record]]:
-    """The records in the order that is asked for, the first `limit` of them (0: all); equal ones as they were."""
+    """Stable-sort the records as requested and keep the first `limit` (0 for all)."""
     key, descending = sort_key(request), request.sort_order == kv_pb2.RangeRequest.DESCEND
     runs = []
     for at in range(0, len(records), _SORTED):
@@ -130,7 +130,7 @@ def _sorted(records: Sequence[Record], request: kv_pb2.RangeRequest, limit: int)
 
 
 def _heads(keys: KeySpace, start: bytes | None, end: bytes | None) -> Iterator[Sequence[Record]]:
-    """The last records of all keys in a range, `start` included, in portions, of the state that is there now."""
+    """The latest record of each key in a range, including `start`, in chunks."""
     generation = keys.generation
     keys.pin()
     try:

@@ -1,4 +1,4 @@
-"""`kybern-store restore`, `recover` and `join`: what is done to a data directory while no member uses it."""
+"""`kybern-store restore`, `recover` and `join`: offline operations on a data directory."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from store.raft import failpoints
 from store.raft.datadir import vacate
 
 _CONFIG = Path("/etc/kybern/store.yaml")
-# What shells say of a program that ended by Ctrl-C.
+# The conventional exit code for Ctrl-C.
 _INTERRUPTED = 130
 
 
 def main(program: str, arguments: Sequence[str]) -> int:
-    """Run a command line that begins with one of them; the result is the exit code."""
+    """Run one of these commands and return the exit code."""
     parser = argparse.ArgumentParser(prog=program)
     commands = parser.add_subparsers(dest="command", required=True)
     _add_restore(commands.add_parser("restore", help="create a data directory from a snapshot file"))
@@ -118,7 +118,7 @@ def _restore(options: argparse.Namespace) -> None:
 
 
 def listed(order: Order, source: str) -> str:
-    """The members of the new group, which `source` names, and how to have others: all of them count for a majority."""
+    """List the new group's members from `source`, and how to change them; all count towards quorum."""
     names = sorted(order.members)
     width = max(map(len, names))
     rows = [f"  {n:{width}}  {order.members[n]}{'  (this one)' if n == order.name else ''}" for n in names]
@@ -202,7 +202,7 @@ def _join(options: argparse.Namespace) -> None:
 
 
 def described(config: StoreConfig, survey: Survey) -> str:
-    """What a member has, for comparing survivors with each other."""
+    """Describe a member's state, for comparing survivors."""
     others = ", ".join(f"{m.name or '?'} ({m.peer_address})" for m in survey.others) or "nobody"
     lines = [
         f"Member {config.name} of the cluster {config.cluster_name}, in {config.data_dir}:",
@@ -216,7 +216,7 @@ def described(config: StoreConfig, survey: Survey) -> str:
 
 
 def warned(config: StoreConfig, survey: Survey, bump: int) -> str:
-    """What recovering a member means."""
+    """The warning shown before recovery."""
     name, revision = config.name, survey.revision + bump
     others = " and ".join(m.name or m.peer_address for m in survey.others) or "the others"
     history = "history before is compacted, so that watchers start over."
@@ -237,7 +237,7 @@ members can be started again with their disks, start those instead.
 
 
 def _say(text: str) -> None:
-    """What somebody who waits wants to know."""
+    """Print a progress message."""
     print(f"{text} ...", file=sys.stderr, flush=True)
 
 

@@ -1,8 +1,7 @@
-"""`kybern store recover`: one member of a group that has lost its quorum goes on alone, with all that it has.
+"""`kybern store recover`: after quorum is lost, continue with one member and all its data.
 
-A snapshot of the state that the member's whole log leads to, with the member as the only one in it, is written beside
-what there is, and takes the place of the log at the next start, as a leader's snapshot does. Its rename is the moment
-in which everything changes: before it the directory is the old member's, after it the new group's.
+The member's whole log is replayed into a snapshot that lists it as the only member. Like a leader's snapshot, it
+replaces the log at the next start. Its rename is the atomic switch from the old group to the new.
 """
 
 from __future__ import annotations
@@ -40,11 +39,11 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What the member has. `others` are the members that it knows besides itself."""
+    """A summary of the member's state. `others` are its known peers."""
 
     own: Member
     others: Sequence[Member]
-    # Whether the group, as this member knows it, has this member in it.
+    # Whether this member is in its own latest configuration.
     belongs: bool
     last_index: int
     last_term: int
@@ -55,7 +54,7 @@ class Survey:
 
 
 class Survivor:
-    """The data directory of a member that does not run, locked until `close`."""
+    """A stopped member's data directory, locked until `close`."""
 
     def __init__(self, config: StoreConfig, directory: DataDir) -> None:
         self._config = config
@@ -92,12 +91,12 @@ class Survivor:
         return survivor
 
     def close(self) -> None:
-        """Let a member start with the directory."""
+        """Unlock the directory."""
         self._journal.close()
         self._directory.close()
 
     def survey(self) -> Survey:
-        """What the member has."""
+        """Summarize the member's state."""
         own = self._own()
         keys = self.machine.keys
         return Survey(
@@ -113,14 +112,14 @@ class Survivor:
         )
 
     def recover(self, now: datetime, bump: int) -> tuple[Path, int]:
-        """Make this member the only one of a new group; where what was is kept, and the revision now.
+        """Make this the only member of a new group; returns the old data's path and the new revision.
 
         Args:
-            now: Names the folder in which what was is kept.
-            bump: Revisions that are left out; see `skip_revisions`.
+            now: Names the folder for the old data.
+            bump: Revisions to skip; see `skip_revisions`.
 
         Raises:
-            StartupError: when the disk does not take it. Either nothing has changed, or all has and only what is
+            StartupError: when the write fails. Either nothing has changed, or all has and only what is
                 superfluous could not be removed: the member's next start will.
         """
         survey = self.survey()
@@ -145,7 +144,7 @@ class Survivor:
             log.warning("obsolete files remain until the member starts: %s", error)
         return kept, self.machine.keys.revision
 
-    # --- within
+    # --- internals
 
     def _read(self) -> None:
         self._journal.open()
@@ -185,7 +184,7 @@ class Survivor:
         self.machine.caught_up()
 
     def _own(self) -> Member:
-        """This member as it is in the new group: it votes, and is reached where its configuration says."""
+        """This member's entry in the new group: a voter at its configured addresses."""
         config, known = self._config, self._configuration
         own = known.with_id(self._directory.load_id()) or known.named(config.name)
         if own is None:
@@ -200,7 +199,7 @@ class Survivor:
         )
 
     def _header(self, survey: Survey) -> Header:
-        """After everything that the log has, in a term that nobody has led in."""
+        """A header past the end of the log, in an unused term."""
         gone = tuple(member.id for member in survey.others)
         configuration = Configuration(
             (survey.own,), removed=(*self._configuration.removed, *gone), group=secrets.token_hex(16)
@@ -216,7 +215,7 @@ class Survivor:
         )
 
     def _keep(self, now: datetime) -> Path:
-        """A copy of the directory in a folder of its own, by links: what is there is only ever replaced or removed."""
+        """Copy the directory with hard links, which is safe because its files are only replaced or removed."""
         root = self._directory.path
         kept = root / f"before-recovery-{now:%Y%m%dT%H%M%SZ}"
         temporary = root / "before-recovery.new"
@@ -241,7 +240,7 @@ class Survivor:
 
 
 class _Nobody:
-    """The node around the snapshots of a member that does not run: nothing is asked of it."""
+    """A stub owner for a stopped member's snapshots; never called."""
 
     def position(self) -> Position:
         """No snapshot is taken."""

@@ -1,8 +1,7 @@
-"""`kybern store snapshot restore`: the data directory of a member of a new group, out of a file.
+"""`kybern store snapshot restore`: builds a data directory for a new group from a snapshot file.
 
-Every member of the new group is given the same file and the same members, and makes the same state of them. The group's
-identity is a checksum of all that decides that state, so members that were given something else, and members of the
-group that the file is of, have no part in it.
+Every member gets the same file and member list, and derives the same state. The group's identity is a checksum of these
+inputs, which excludes members restored differently and those of the original group.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ _TERM = 1
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What is to be restored, and for whom. `members` and `clients` are names with peer and client addresses."""
+    """A restore request. `members` and `clients` map names to peer and client addresses."""
 
     file: Path
     data_dir: Path
@@ -45,9 +44,9 @@ class Order:
     clients: Mapping[str, str] = field(default_factory=dict)
     cluster: str = "kybern"
     check: bool = True
-    # Revisions that are left out; see `skip_revisions`.
+    # Revisions to skip; see `skip_revisions`.
     bump: int = 0
-    # Tells groups apart that are made of the same file for the same members.
+    # Distinguishes groups restored from the same file with the same members.
     token: str = ""
 
 
@@ -62,7 +61,7 @@ class Restored:
 
 
 class _Seed(Frozen, array_like=True):
-    """All that decides what a restored member starts with; two members are of one group when it is the same."""
+    """The inputs that determine a restored state; members with equal seeds form one group."""
 
     file: str
     cluster: str
@@ -72,10 +71,10 @@ class _Seed(Frozen, array_like=True):
 
 
 def restore(order: Order) -> Restored:
-    """Make the data directory; a member that is started with it is one of the new group.
+    """Create the data directory for a member of the new group.
 
-    Keys, history, leases (with their whole time) and the outcomes of clients' numbered transactions are those of the
-    file. Alarms are not: they are about members that there are no more.
+    Keys, history, leases (with their full TTL) and session outcomes are restored. Alarms are not, since they refer to
+    the old members.
 
     Raises:
         StartupError: when the file is damaged or the members contradict each other (nothing was changed), when the
@@ -143,7 +142,7 @@ def _group(order: Order, checksum: str) -> str:
 
 
 def _members(order: Order, group: str) -> tuple[Member, ...]:
-    """The new group's members; none has an id that a member of another group has."""
+    """The new group's members, with ids unique to that group."""
     return tuple(
         Member(member_id(f"{order.cluster}/{group}", name), name, order.members[name], order.clients.get(name, ""))
         for name in sorted(order.members)

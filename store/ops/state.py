@@ -1,4 +1,4 @@
-"""The state out of a file, and into a member's data directory, without a member that runs."""
+"""Reads state from a snapshot file and writes it into a stopped member's data directory."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from store.mvcc.dump import BadDump, Loader, OtherLevel, dump
 from store.mvcc.machine import StoreMachine
 from store.raft.snapshots import PART_BYTES, Header, SnapshotFile, SnapshotWriter
 
-# Revisions that are left out by default, more than any store makes between a copy and its loss: whoever has seen
-# revisions that are lost must not take later ones for them.
+# Revisions skipped by default: more than any store writes after a backup, so that clients never mistake new revisions
+# for lost ones.
 BUMP = 1_000_000_000
 MOST_BUMP = 1 << 50
 
@@ -50,9 +50,9 @@ def read_file(path: Path, *, check: bool) -> tuple[StoreMachine, str]:
 
 
 def skip_revisions(machine: StoreMachine, count: int) -> None:
-    """Let the next revisions come after `count` that nobody made; history before is compacted (0: nothing changes).
+    """Skip `count` revisions and compact all earlier history; 0 does nothing.
 
-    Watches that go on from any revision up to there are told that it was compacted, so that they begin anew.
+    Watches that resume from an earlier revision get a compaction error and start over.
     """
     if count:
         machine.keys.revision += count
@@ -60,10 +60,10 @@ def skip_revisions(machine: StoreMachine, count: int) -> None:
 
 
 def write_state(folder: Path, header: Header, machine: StoreMachine) -> SnapshotFile:
-    """Write a snapshot that takes the place of the log at the member's next start; it counts once this returns.
+    """Write a snapshot that replaces the log at the member's next start; it counts once this returns.
 
     Raises:
-        OSError: when the disk does not take it; nothing has changed then.
+        OSError: when the write fails; nothing has changed then.
     """
     writer = SnapshotWriter(folder, header, installed=True)
     try:

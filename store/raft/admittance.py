@@ -1,4 +1,4 @@
-"""Whom a member lets in: what its certificate and its hello say, against what the group knows. Pure."""
+"""Decides whether to admit a peer, by checking its certificate and hello against the group's state. Pure."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from store.raft.standing import NOTHING, Standing, lacks
 
 
 class Admittance:
-    """What is known of the members, until `configure` by the configuration's file alone.
+    """The known members; until `configure`, only those in the configuration file.
 
-    `peers`: addresses of the others by name, `awaited`: those of members that have none yet. `behind`: there may be
-    members that were added since. `leads`: this member leads, so that there is none that it has not in its log.
+    `peers`: peer addresses by name. `awaited`: addresses of members that have no name yet. `behind`: members may have
+    been added that this one has not seen. `leads`: this member is the leader, so its log has every member.
     """
 
     def __init__(self, config: StoreConfig) -> None:
@@ -26,40 +26,40 @@ class Admittance:
         self._cluster = config.cluster_name
         self.peers = {name: address for name, address in config.members.items() if name != config.name}
         self.awaited: frozenset[str] = frozenset()
-        # Ids of those that are gone.
+        # Ids of removed members.
         self._removed: frozenset[int] = frozenset()
         self._members: dict[str, Member] = {}
         self._newest: frozenset[int] = frozenset()
         self._behind = self._leads = False
-        # The group's, as far as this member has applied the log.
+        # The group's level, as of the last applied entry.
         self._level = 1
         self.group = "" if config.initial_state == "existing" else FIRST_GROUP
 
     def configure(
         self, configurations: Sequence[Configuration], *, behind: bool, leads: bool = False, level: int = 1
     ) -> bool:
-        """Go by the members of any of these, of which the first is committed and the last is the newest.
+        """Admit the members of any of these configurations, from the committed one to the newest.
 
-        False when they have none. `level`: what who is let in must be able to apply.
+        Returns False if they have no members. Peers must support `level`.
         """
         self._behind, self._leads, self._level = behind, leads, level
         members = [member for configuration in configurations for member in configuration.members]
         if not members:
             return False
         self.group = configurations[-1].group
-        # Later ones count more.
+        # Later configurations take precedence.
         self._members = {member.name: member for member in members if member.name not in ("", self._name)}
         self.peers = {name: member.peer_address for name, member in self._members.items()}
         self.awaited = frozenset(member.peer_address for member in members if not member.name)
         self._newest = frozenset(member.id for member in configurations[-1].members)
-        # Who is told that it was removed ends for good: a removal that is not committed may yet be cut off.
+        # Only committed removals: a member told of its removal exits for good, and an uncommitted one may be undone.
         self._removed = frozenset(configurations[0].removed) - {member.id for member in members}
         return True
 
     def refusal(self, identity: Identity, hello: Hello, expected: str, known: Standing = NOTHING) -> str | None:
-        """Why a peer is not let in; None when it is.
+        """Why a peer is rejected; None if it is admitted.
 
-        `expected`: who was dialled, if anybody was. `known`: where it stood once.
+        `expected` is the dialled member, if any; `known` is its last known standing.
         """
         name = hello.name
         if GROUP_MEMBERS not in identity.groups:
@@ -88,7 +88,7 @@ class Admittance:
         return self._too_low(hello)
 
     def parting(self, hello: Hello) -> str | None:
-        """Why a peer that was let in is no longer; None when it is."""
+        """Why an admitted peer must be disconnected; None if it may stay."""
         if (reason := self._of_another_group(hello)) is not None:
             return reason
         if self._was_removed(hello) or not self._knows(hello):
@@ -98,9 +98,9 @@ class Admittance:
         return self._too_low(hello)
 
     def last_word(self, identity: Identity, hello: Hello, known: Standing = NOTHING) -> Message | None:
-        """What a peer that is not let in should know before the connection ends; `known`: where it stood once.
+        """The final message for a rejected peer; `known` is its last known standing.
 
-        Nothing across groups: whoever recovered a group that was not lost must not end its members.
+        Nothing is sent to other groups: recovering a live group by mistake must not stop its members.
         """
         if self._of_another_group(hello) is not None or hello.cluster != self._cluster:
             return None
@@ -121,31 +121,30 @@ class Admittance:
         return LevelTooLow(self._level) if self._too_low(hello) is not None else None
 
     def may_know_better(self, identity: Identity, hello: Hello) -> bool:
-        """Whether a peer that is not let in may be of this member's group, and know why this member is not.
+        """Whether a rejected peer may belong to this member's real group and have a final message for it.
 
-        One that founded a group alone, and has lost its disk, founds another one: it knows nobody.
+        A sole founder that loses its disk founds a new group and knows none of its former peers.
         """
         if GROUP_MEMBERS not in identity.groups or identity.name != hello.name or hello.name == self._name:
             return False
         return hello.cluster == self._cluster and hello.protocol == PROTOCOL and self._of_another_group(hello) is None
 
     def _knows(self, hello: Hello) -> bool:
-        """Whether this is a member, or may be one: it comes from where one that has no name yet is awaited."""
+        """Whether the peer is a member, or comes from the address of an expected, unnamed one."""
         if hello.name in self.peers or (not hello.id and hello.peer_address in self.awaited):
             return True
         return self._behind and hello.id != 0
 
     def _joins_unawares(self, hello: Hello) -> bool:
-        """Whether one is awaited where the peer is, which takes itself for a founder: it was not told that it joins."""
+        """Whether the peer is expected to join but believes that it is a founder."""
         if hello.name in self._members or hello.peer_address not in self.awaited:
             return False
         return hello.id == member_id(self._cluster, hello.name)
 
     def _surely(self, member: Member) -> bool:
-        """Whether nobody can have been given this one's name since.
+        """Whether the peer's name cannot have been reassigned without this member knowing.
 
-        Who joins knows no id yet. Whoever has missed that the name was given to it knows an earlier member of that
-        name, with another directory.
+        A joining peer has no id yet, so a lagging member could mistake it for an earlier one with the same name.
         """
         return self._leads and member.id in self._newest
 
@@ -159,7 +158,7 @@ class Admittance:
         )
 
     def _of_another_group(self, hello: Hello) -> str | None:
-        """Why the peer has no part in this group, whoever it is; None when it may have one."""
+        """Why the peer belongs to a different group; None if it may belong to this one."""
         if not hello.group or not self.group or hello.group == self.group:
             return None
         return (
@@ -172,10 +171,10 @@ class Admittance:
         return hello.cluster == self._cluster and hello.id in self._removed
 
     def _other_directory(self, hello: Hello) -> Member | None:
-        """The member that the peer says it is, when that one came with another data directory.
+        """The member that the peer claims to be, if its data directory is not the recorded one.
 
-        Not one of a later id: this member may not know yet that the name was given to another. Who has nothing, and was
-        not told that it joins, takes the id of a founder, which is earlier than any that was given since.
+        Peers with a later id are exempt: the name may have been reassigned. An empty peer that was not told to join
+        uses a founder's id, which is earlier than any assigned one.
         """
         member = self._members.get(hello.name)
         if member is None or hello.id not in (0, member.id, member_id(self._cluster, hello.name)):

@@ -1,4 +1,4 @@
-"""The state machine, and how far it has come: committed entries become commands, and their results answers."""
+"""Applies committed entries to the state machine and delivers the results."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from store.raft.snapshots import Header
 
 log = logging.getLogger(__name__)
 
-# An entry takes up the turn as so many commands as it has times so many bytes, if that is more than it has.
+# For the per-turn budget, this many bytes count as one command.
 _BYTES_AS_A_COMMAND = 512
 
 
 class Applying:
-    """Feeds one machine, and tells the proposals of this member's callers what came of them."""
+    """Feeds one state machine and completes local proposals with their results."""
 
     def __init__(self, machine: StateMachine, proposals: Proposals) -> None:
         self._machine = machine
         self._proposals = proposals
         self._commands_applied = self._entries_applied = 0
-        # Whether the machine has to be told that nothing more is to be applied for now.
+        # Whether the state machine is due a `caught_up` call.
         self._applied_any = False
         self._levels = machine.levels
-        # Of the last command that was applied: its number, and the leader's clock in its entry.
+        # Index of the last applied command, and the leader's clock in its entry.
         self.command_index = 0
         self.now_ms = 0
 
@@ -37,11 +37,11 @@ class Applying:
 
     @property
     def levels(self) -> Levels:
-        """Those that the machine can apply."""
+        """The levels that the state machine supports."""
         return self._levels
 
     def entry(self, term: int, entry: bytes) -> tuple[int, bool]:
-        """Apply an entry that is no configuration: how much work it was, in commands; whether another member waits.
+        """Apply a non-configuration entry; returns its cost in commands, and whether a peer is waiting for it.
 
         Raises:
             InvalidEntry: another version wrote it; nothing of it was applied.
@@ -68,11 +68,11 @@ class Applying:
                 self._command(command, Applied(self.command_index, term, now_ms), proposal)
         self._commands_applied += count
         self._applied_any = True
-        # A command may be a batch of transactions: what it takes goes by its bytes.
+        # A command may be a batch of transactions, so estimate its cost by size.
         return max(count, len(entry) // _BYTES_AS_A_COMMAND), awaited
 
     def counted(self) -> None:
-        """One more entry, of whatever kind."""
+        """Count an applied entry of any kind."""
         self._entries_applied += 1
 
     def caught_up(self) -> None:
@@ -86,7 +86,7 @@ class Applying:
             log.exception("the state machine raised when it had caught up")
 
     def restored(self, header: Header) -> None:
-        """The state is a snapshot's: go on counting where it ends."""
+        """Resume counting from a restored snapshot."""
         self.command_index, self.now_ms = header.command_index, header.now_ms
 
     def metrics(self) -> Mapping[str, float]:
@@ -106,7 +106,7 @@ class Applying:
         except UnknownCommand:
             raise
         except Exception as error:
-            # The machine's contract forbids it; the command counts as applied everywhere all the same.
+            # This violates the state machine's contract; the command still counts as applied everywhere.
             log.critical("the state machine raised at command %d", applied.index, exc_info=True)
             if proposal is not None and waiting:
                 proposal.future.set_exception(error)

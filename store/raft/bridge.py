@@ -1,5 +1,5 @@
 # ruff: noqa: N802 - PySyncObj's names
-"""Between PySyncObj and what is ours: its log is our journal, its messages (dicts) are ours on the wire."""
+"""Adapts Kybern's journal and wire messages to PySyncObj's log and message dicts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from store.raft.journal import Journal
 
 
 class Wire(Protocol):
-    """Sends a message to a member; False when it was not taken (no connection, or too much waits for it already)."""
+    """Sends a message to a member; returns False if there is no connection or its buffer is full."""
 
     def send(self, peer: str, message: messages.Message) -> bool:
         """Never blocks and never raises."""
@@ -27,20 +27,20 @@ class LogView:
     """The journal as PySyncObj reads and writes its log: a sequence of (payload, index, term)."""
 
     def __init__(self, journal: Journal, configurations: Configurations, configured: Callable[[], None]) -> None:
-        """`configured` is called when the newest configuration is another one."""
+        """`configured` is called when the newest configuration changes."""
         self.journal = journal
         self._configurations = configurations
         self._configured = configured
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Append an entry. A configuration holds from its entry on."""
+        """Append an entry. A configuration takes effect immediately."""
         self.journal.append(idx, term, command)
         if command[0] == CONFIGURATION:
             self._configurations.append(idx, decode(command))
             self._configured()
 
     def deleteEntriesFrom(self, position: int) -> None:
-        """Cut the log; only ever asked for after a real conflict. Configurations that were cut off hold no more."""
+        """Truncate the log after a real conflict, reverting any truncated configurations."""
         index = self.journal.base_index + position
         self.journal.truncate_from(index)
         if self._configurations.truncate_from(index):
@@ -50,7 +50,7 @@ class LogView:
         return self.journal.last_index - self.journal.base_index + 1
 
     def __getitem__(self, item: int | slice) -> Any:
-        # Payloads stay on disk: PySyncObj's own code looks at index and term alone, everything else is overridden.
+        # Payloads stay on disk: the PySyncObj code that is not overridden only reads index and term.
         count = len(self)
         if isinstance(item, slice):
             return [self._entry(position) for position in range(*item.indices(count))]
@@ -61,7 +61,7 @@ class LogView:
         return b"", index, self.journal.term_at(index)
 
     def setRaftCommitIndex(self, index: int) -> None:
-        """Not kept: a leader tells it again, and it is never to be trusted over the log."""
+        """Not persisted: the leader resends it, and it must never override the log."""
 
     def setCurrentTerm(self, term: int, voted: str | None) -> None:
         """Saved already, by the override that calls this."""
@@ -74,7 +74,7 @@ class LogView:
 
 
 class RaftTransport(Transport):
-    """Between PySyncObj's dicts and the wire's messages."""
+    """Converts between PySyncObj's dicts and wire messages."""
 
     def __init__(self, wire: Wire) -> None:
         super().__init__(None, None, None)
@@ -130,7 +130,7 @@ def from_wire(message: messages.Message) -> dict[str, Any]:
     """PySyncObj's dict for a message.
 
     Raises:
-        InvalidMessage: when its entries do not follow each other.
+        InvalidMessage: when its entries are not consecutive.
     """
     match message:
         case messages.Append():

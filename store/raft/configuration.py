@@ -1,8 +1,8 @@
-"""Who belongs to the group: configurations, the changes that lead from one to the next, and which of them holds where.
+"""Group membership: configurations and the changes between them.
 
-A configuration is an entry of the log, and holds from its entry on, committed or not: when the log is cut, the one
-before holds again. What the file says (`members`) holds only until the log has one. A change adds or takes away at most
-one vote, so that any majority before it and any majority after it have a member in common.
+A configuration is a log entry that takes effect when appended, committed or not; truncation restores the previous one.
+The file's `members` apply only until the log has a configuration. Each change adds or removes at most one voter, so the
+majorities before and after it overlap.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from store.raft.members import members_of
 
 # Each learner is sent the whole log by the leader.
 MAX_LEARNERS = 2
-# Removed members that are told so when they come back; of those removed earlier, none is let in either.
+# How many removed members are remembered and told so; older ones are simply rejected.
 _MAX_REMOVED = 256
-# The group that a cluster begins with, of members that the file names.
+# A cluster's initial group, with the members from the file.
 FIRST_GROUP = "first"
 
 
@@ -35,8 +35,7 @@ class Configuration(Frozen, array_like=True):
     rising: tuple[int, ...] = ()
     # Ids of members that were removed.
     removed: tuple[int, ...] = ()
-    # Which group of this cluster's name it is: another one after it was restored from a file or recovered from a lost
-    # quorum, so that members of the one before have no part in it. Empty: not known yet.
+    # The group's identity. Restore and recovery change it, to shut out the old group's members. Empty if not known yet.
     group: str = FIRST_GROUP
 
     def named(self, name: str) -> Member | None:
@@ -54,12 +53,12 @@ class Configuration(Frozen, array_like=True):
 
     @property
     def learners(self) -> frozenset[str]:
-        """Names of the learners that have been heard of."""
+        """Names of the learners that have connected."""
         return frozenset(member.name for member in self.members if member.learner and member.name)
 
 
 class Add(Frozen, array_like=True, tag="add"):
-    """A new member, as a learner; `learner`: it stays one until somebody promotes it."""
+    """Add a member as a learner; with `learner`, it is not promoted automatically."""
 
     name: str
     peer_address: str
@@ -80,16 +79,16 @@ class Remove(Frozen, array_like=True, tag="remove"):
 
 
 class Update(Frozen, array_like=True, tag="update"):
-    """A member is reached elsewhere."""
+    """A member's peer address changes."""
 
     id: int
     peer_address: str
 
 
 class Publish(Frozen, array_like=True, tag="publish"):
-    """What a member says of itself when it comes: its certificate's name, where its clients connect to, its directory.
+    """What a member reports on connecting: its certificate name, client address and directory id.
 
-    The directory is that of the first time: who comes with another one has lost what it had acknowledged.
+    The first directory id is kept: a member that returns with another has lost acknowledged writes.
     """
 
     id: int
@@ -134,7 +133,7 @@ def changed(before: Configuration, change: Change, new_id: int) -> tuple[Configu
 
 
 def check_votes(before: Configuration, after: Configuration, active: Iterable[str]) -> None:
-    """Refuse a change of the voting members after which those that can be reached would be no quorum.
+    """Reject a voter change that would leave no reachable quorum.
 
     Raises:
         MembershipError: NOT_ENOUGH_STARTED when nobody would be left, UNHEALTHY when too few could be reached.
@@ -154,7 +153,7 @@ def added_id(cluster_name: str, peer_address: str, index: int) -> int:
 
 
 def initial(config: StoreConfig) -> Configuration:
-    """What holds before the log has a configuration: the file's members, or nobody for a member that joins."""
+    """The configuration until the log has one: the file's members, or none for a joining member."""
     if config.initial_state == "new":
         return Configuration(tuple(members_of(config)))
     return Configuration(group="")
@@ -183,9 +182,9 @@ class Configurations:
     """The configurations of a log, by the index of their entries."""
 
     def __init__(self, base: Configuration, index: int = 0, entries: Mapping[int, bytes] | None = None) -> None:
-        """`base` holds up to the first entry that is a configuration; its `index` is 0 when no entry holds it.
+        """`base` applies until the first configuration entry; its `index` is 0 if it is not from the log.
 
-        `entries` up to `index`, which a snapshot has, are not looked at.
+        `entries` up to `index` are covered by a snapshot and ignored.
 
         Raises:
             InvalidEntry: when one of the entries, found in the log, holds no configuration.
@@ -197,7 +196,7 @@ class Configurations:
 
     @property
     def current(self) -> Configuration:
-        """The newest: the one that this member goes by."""
+        """The newest configuration, which is the one in effect."""
         return self._known[-1][1]
 
     @property
@@ -206,15 +205,15 @@ class Configurations:
         return self._known[-1][0]
 
     def as_of(self, index: int) -> Configuration:
-        """What held at an entry: for a snapshot up to there."""
+        """The configuration in effect at an entry, for a snapshot."""
         return next(known for at, known in reversed(self._known) if at <= index or at == self._known[0][0])
 
     def append(self, index: int, configuration: Configuration) -> None:
-        """The log has one more."""
+        """Record a new configuration entry."""
         self._known.append((index, configuration))
 
     def truncate_from(self, index: int) -> bool:
-        """The log was cut before `index`; whether that took away the newest."""
+        """Drop configurations from `index` on; returns whether the newest was dropped."""
         newest = len(self._known)
         self._known = [self._known[0], *(pair for pair in self._known[1:] if pair[0] < index)]
         return len(self._known) < newest
@@ -225,7 +224,7 @@ class Configurations:
             del self._known[0]
 
     def rebase(self, index: int, configuration: Configuration, last: int) -> None:
-        """A snapshot up to `index` has this one; of the log after it, entries up to `last` are still there."""
+        """Adopt the configuration of a snapshot at `index`, keeping later entries up to `last`."""
         self._known = [(index, configuration), *(pair for pair in self._known if index < pair[0] <= last)]
 
 

@@ -11,43 +11,43 @@ from store.raft import messages
 from store.raft.messages import LENGTH, Hello, InvalidMessage, LastWord, Message, Ping
 from store.raft.standing import Standing
 
-# Before a peer has said who it is, it may send no more than that.
+# Frame size limit until the peer has identified itself.
 _MAX_HELLO_BYTES = 4096
-# From here on, to copy a message costs more than to write twice.
+# Above this size, copying a message costs more than a second write.
 _LARGE = 64 << 10
-# Bytes that come in many small parts are put together earlier.
+# Join the buffered chunks early if there are this many.
 _MAX_PARTS = 512
-# What may wait for a peer; more is not taken, and Raft sends it again.
+# Send buffer limit per peer; excess messages are dropped and Raft resends them.
 MAX_BUFFERED_BYTES = 4 << 20
 
 GROUP_MEMBERS = "kybern:store"
 
 
 class Owner(Protocol):
-    """Whose connections these are."""
+    """Callbacks from a connection to its transport."""
 
     def made(self, connection: Connection) -> None:
         """TLS is established; nothing is known of the peer but its certificate's authority."""
         ...
 
     def ending(self, who: str, reason: str) -> None:
-        """This side ends the connection with a member, or with somebody at an address: to be logged."""
+        """Log that this side is closing the connection to a member or address."""
         ...
 
     def accepts(self, identity: Identity, hello: Hello, expected: str) -> str | None:
-        """Why the peer is not let in; None when it is."""
+        """Why the peer is rejected; None if it is admitted."""
         ...
 
     def last_word(self, identity: Identity, hello: Hello) -> Message | None:
-        """What a peer that is not let in is told; None when nothing."""
+        """The final message for a rejected peer, if any."""
         ...
 
     def may_know_better(self, identity: Identity, hello: Hello) -> bool:
-        """Whether a peer that is not let in may have a last word for this side."""
+        """Whether a rejected peer may have a final message for this side."""
         ...
 
     def told(self, peer: str, word: LastWord) -> None:
-        """The last word of a peer that was not let in."""
+        """Handle a rejected peer's final message."""
         ...
 
     def opened(self, connection: Connection) -> None:
@@ -55,11 +55,11 @@ class Owner(Protocol):
         ...
 
     def received(self, connection: Connection, message: Message) -> None:
-        """A message came; InvalidMessage closes the connection."""
+        """A message arrived; InvalidMessage closes the connection."""
         ...
 
     def drained(self, connection: Connection) -> None:
-        """There is room again for what was refused."""
+        """The send buffer has room again."""
         ...
 
     def closed(self, connection: Connection) -> None:
@@ -81,14 +81,14 @@ class Connection(asyncio.Protocol):
         self._now = now
         self._transport: asyncio.Transport | None = None
         self._identity = Identity("")
-        # Of a frame that is not whole, which is put together once, and how many bytes of it are still to come.
+        # Chunks of an incomplete frame, joined once at the end, and the bytes still missing.
         self._parts: list[bytes] = []
         self._missing = 0
         self._refused = False
-        # Who was not let in, and may yet say why it does not let this side in.
+        # A rejected peer, which may still send its own reason for rejecting us.
         self._turned_away = ""
         self.peer = ""
-        # What the peer said of itself; its name is that of its certificate.
+        # The peer's hello, with the name from its certificate.
         self.hello = Hello("", "", 0)
         self.heard = self.pinged = now()
 
@@ -125,7 +125,7 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
 
     def part(self, reason: str, last_word: Message | None = None) -> None:
-        """Close once the peer has taken what was sent; nothing that comes from it counts any more."""
+        """Close after flushing, and ignore further input."""
         if self._transport is None or self._transport.is_closing():
             return
         self._owner.ending(self.peer or self._remote(), reason)
@@ -146,15 +146,15 @@ class Connection(asyncio.Protocol):
             return
         self._identity = identity_of_der(der)
         if GROUP_MEMBERS not in self._identity.groups:
-            # Before the hello: who is no member learns no name.
+            # Check before the hello, so that non-members learn no names.
             self.close(f"the certificate of {self._identity.name!r} is not a store member's (O={GROUP_MEMBERS})")
             return
         self._owner.made(self)
-        # Made only now: it says where this member stands.
+        # Built at the last moment, since it carries this member's current standing.
         self.send(self._hello())
 
     def data_received(self, data: bytes) -> None:
-        """Take frames out of what came."""
+        """Extract frames from the received bytes."""
         self.heard = self._now()
         if self._parts:
             self._parts.append(data)
@@ -172,10 +172,10 @@ class Connection(asyncio.Protocol):
             self._parts.append(data[at:])
 
     def _take(self, data: bytes) -> tuple[int, int]:
-        """Dispatch the frames that are there; where the first that is not whole begins, and how much of it is missing.
+        """Dispatch complete frames; returns the start of the first incomplete one and its missing bytes.
 
         Raises:
-            InvalidMessage: when it is not what a member sends.
+            InvalidMessage: when a frame is invalid.
         """
         at, view = 0, memoryview(data)
         while len(data) - at >= LENGTH.size:
@@ -231,6 +231,6 @@ class Connection(asyncio.Protocol):
             self._owner.received(self, message)
 
     def _remote(self) -> str:
-        """The peer's host, without the port: that is another one each time."""
+        """The peer's host, without the ephemeral port."""
         address = self._transport.get_extra_info("peername") if self._transport is not None else None
         return str(address[0]) if address else "a peer"

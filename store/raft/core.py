@@ -1,9 +1,9 @@
 # ruff: noqa: N802, N803 - overridden names are PySyncObj's
-"""PySyncObj's Raft, with the repairs that make it safe: `overrides.OVERRIDDEN` lists each one and why.
+"""PySyncObj's Raft, with the fixes that make it safe: `overrides.OVERRIDDEN` lists each one and why.
 
-PySyncObj decides elections (what is repaired there is in `elections`), log matching and commit. It reads and writes the
-log through `LogView`, speaks through `RaftTransport` (dicts inside, `messages` outside), and is driven by `tick` and
-`receive` on the daemon's loop. Nothing in here waits: what must reach the disk first is held back until `on_durable`.
+PySyncObj decides elections (see `elections`), log matching and commit. It reads and writes the log through `LogView`,
+speaks through `RaftTransport` (dicts inside, `messages` outside), and is driven by `tick` and `receive` on the daemon's
+loop. Nothing here blocks: messages that depend on a disk write are held back until `on_durable`.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from store.raft.standing import NOTHING, Standing, both
 
 log = logging.getLogger(__name__)
 
-# Uncommitted entries that a leader has at a time: more proposals wait and make the next group larger.
+# Maximum uncommitted entries; further proposals wait and form a larger batch.
 MAX_UNCOMMITTED = 4
-# Payload of one append; a larger single entry goes alone and whole.
+# Payload limit per append; a larger entry is sent whole, by itself.
 _APPEND_BYTES = 1 << 20
-# Payload that one turn sends a follower, but for one large entry: encryption takes the loop's time.
+# Payload limit per follower and turn, except for one large entry: encryption blocks the loop.
 _TURN_BYTES = 2 << 20
-# A follower whose disk is this far behind takes nothing more until it has caught up.
+# A follower whose disk is this far behind accepts no more entries until it has caught up.
 _MAX_PENDING_BYTES = 64 << 20
 # About how many commands are applied in one tick, so that a replay does not hold up heartbeats.
 _APPLY_PER_TICK = 512
@@ -49,13 +49,13 @@ class Progress:
     """What a leader knows of a follower besides PySyncObj's nextIndex and matchIndex."""
 
     sent_commit: int = 0
-    # Highest sequence that a reply of this term brought back.
+    # Highest sequence echoed by a reply in this term.
     answered: int = 0
     # Resets that answer appends up to here are stale: the follower was sent other entries since.
     reset_floor: int = 0
-    # Replies to appends up to here are of another member, which had the name before.
+    # Replies to appends up to here come from an earlier member with this name.
     since: int = 0
-    # The append that asked whether the follower has the last entry that it had acknowledged, and which one that was.
+    # The append that checks whether the follower still has its last acknowledged entry, and that entry.
     probe: int = 0
     probe_index: int = 0
 
@@ -82,23 +82,23 @@ class HardenedRaft(ElectingRaft):
         wire: Wire,
         hooks: Hooks,
     ) -> None:
-        # Of those that are sent the log: the other voting members and the learners.
+        # Progress of every replication target: other voters and learners.
         self._progress: dict[Node, Progress] = {}
         self._held: list[_Held] = []
-        # Set while an append is handled: what its reply must bring back, and whether it holds entries.
+        # Set while handling an append: the sequence to echo, and whether it has entries.
         self._answering = 0
         self._answering_entries = False
         self.append_sequence = 0
-        # How far the log was committed when the tick began, and where PySyncObj was told to look from.
+        # The commit index at the start of the tick, and where PySyncObj was told to search from.
         self._commit_before = 0
         self._commit_from = 0
         self._last_clock_ms = self._clock_floor = 0
-        # Set while a leader's snapshot takes the place of log and state.
+        # Set while a leader's snapshot replaces log and state.
         self.paused = False
         # Followers whose next entry is no longer in the log.
         self._behind: set[Node] = set()
         self.stale_replies = 0
-        # Whether a follower waits to hear what is committed; and whether the last tick kept it from one.
+        # Whether a follower is waiting for the commit index, and whether the last tick withheld it.
         self.news_awaited = False
         self._news_withheld = False
         super().__init__(name, configurations, timing, journal, votes, wire, hooks)
@@ -110,7 +110,7 @@ class HardenedRaft(ElectingRaft):
         self._onTick(0.0)
 
     def append_waiting(self) -> None:
-        """As the leader, append what waits and send it: the part of a tick that a proposal needs."""
+        """As the leader, append and send pending commands: the part of a tick that a proposal needs."""
         self._checkCommandsToApply()
 
     def receive(self, peer: str, message: messages.Message) -> None:
@@ -128,18 +128,18 @@ class HardenedRaft(ElectingRaft):
             raise
 
     def connected(self, peer: str) -> None:
-        """A connection to the peer is there: what the last one swallowed is sent again."""
+        """A peer connected: resend whatever the last connection lost."""
         node = self._node(peer)
         self._SyncObj__onNodeConnected(node)
         if self._isLeader() and node in self._progress:
             self._progress[node].sent_commit = 0
             match = self._SyncObj__raftMatchIndex[node]
-            # Without a match of this term yet, the next append finds out where the logs part.
+            # Without a match of this term yet, the next append finds out where the logs diverge.
             if match > self.journal.base_index:
                 self._SyncObj__raftNextIndex[node] = match + 1
 
     def on_durable(self) -> None:
-        """The disk has more of the log: send the acknowledgements that waited for it."""
+        """More of the log is durable: send the acknowledgements that were waiting for it."""
         ready = [held for held in self._held if held.index <= self.journal.durable_index]
         self._held = [held for held in self._held if held.index > self.journal.durable_index]
         for held in ready:
@@ -150,7 +150,7 @@ class HardenedRaft(ElectingRaft):
             self._hooks.kick()
 
     def appends_now(self, waiting_bytes: int) -> bool:
-        """Whether a tick would make an entry of commands of so many bytes; False: they go with the next commit's."""
+        """Whether a tick would append commands of this size; otherwise they wait for the next commit."""
         uncommitted = self.journal.last_index - self.commit_index
         return not uncommitted or (waiting_bytes >= WORTH_AN_ENTRY and uncommitted < MAX_UNCOMMITTED)
 
@@ -177,7 +177,7 @@ class HardenedRaft(ElectingRaft):
 
     @property
     def commit_told(self) -> int:
-        """As the leader: every follower that can be reached has been sent that entries up to here are committed."""
+        """As the leader: the commit index already sent to every reachable follower."""
         connected = self._SyncObj__connectedNodes
         told = (progress.sent_commit for node, progress in self._progress.items() if node in connected)
         return min(told, default=self.commit_index)
@@ -188,30 +188,30 @@ class HardenedRaft(ElectingRaft):
         return self._isLeader() and self.commit_index >= self._SyncObj__noopIDx
 
     def holds(self) -> Standing:
-        """Where this member stands (see `standing.Holder`); what it owes, it stands for."""
+        """This member's standing, including what it owes (see `standing.Holder`)."""
         end = self.journal.durable_index
         standing = Standing(self.term, self._SyncObj__votedForNodeId or "", end, self.journal.term_at(end))
         return both(standing, self.owed) if self.owed is not None else standing
 
     def vouches(self) -> Standing:
-        """Where this member will never stand behind (see `standing.Holder`)."""
+        """The standing that this member will never fall below (see `standing.Holder`)."""
         end = max(min(self.commit_index, self.journal.durable_index), self.journal.base_index)
         return Standing(self.term, self._SyncObj__votedForNodeId or "", end, self.journal.term_at(end))
 
     def acknowledged(self, peer: str) -> Standing:
-        """What a peer has of what is committed (see `standing.Holder`)."""
+        """The committed entries that a peer is known to have (see `standing.Holder`)."""
         node = self._node(peer)
         if self._isLeader():
-            # Of the members alone, learners too; 0 until it has acknowledged anything in this term.
+            # Only tracked for members, including learners; 0 until the first acknowledgement in this term.
             end = min(self._SyncObj__raftMatchIndex.get(node, 0), self.commit_index)
         elif node == self._SyncObj__raftLeader:
-            # Of what it had committed as the leader, what this member has of it.
+            # The peer is the leader: its commit index, as far as our log reaches.
             end = min(self.leader_commit, self.commit_index)
         else:
             end = 0
         if not end:
             return NOTHING
-        # What comes before the log's begin it has too, but of which term that is, is not known any more.
+        # The terms of entries before the start of the log are no longer known.
         return Standing(self.term, "", end, self.journal.term_at(end)) if end >= self.journal.base_index else NOTHING
 
     def metrics(self) -> dict[str, float]:
@@ -232,18 +232,18 @@ class HardenedRaft(ElectingRaft):
         return count > (len(self._SyncObj__otherNodes) + 1) / 2
 
     def restored(self, index: int, now_ms: int) -> None:
-        """A snapshot has given the state as of the entry `index`, stamped `now_ms`; the log reaches that far."""
-        # What was known of later entries went with them, if the log has ended with the snapshot's since.
+        """The state was restored from a snapshot at `index`, stamped `now_ms`; the log reaches that far."""
+        # If the log was reset to the snapshot, any later commit index is void.
         self._SyncObj__raftCommitIndex = max(min(self.commit_index, self.journal.last_index), index)
         self._SyncObj__raftLastApplied = index
         self._last_clock_ms = max(self._last_clock_ms, now_ms)
         self._clock_floor = max(self._clock_floor, now_ms)
-        # What waited for the disk may be an entry that the snapshot took the place of.
+        # Held acknowledgements may refer to entries that the snapshot replaced.
         self._held = []
 
     @property
     def behind(self) -> set[str]:
-        """As the leader: members that can be reached and need a snapshot, because the log has not what they miss."""
+        """As the leader: reachable members that need a snapshot because their next entry was trimmed."""
         if not self._behind or not self._isLeader():
             return set()
         return {str(node.id) for node in self._behind & self._SyncObj__connectedNodes}
@@ -285,7 +285,7 @@ class HardenedRaft(ElectingRaft):
         self._hooks.configured()
 
     def adopt(self, index: int, configuration: Configuration) -> None:
-        """A snapshot up to `index` took the place of the log there: its members hold, or those of later entries."""
+        """Adopt the configuration of a snapshot at `index`, unless a later entry supersedes it."""
         self.configurations.rebase(index, configuration, self.journal.last_index)
         self._configure()
 
@@ -299,7 +299,7 @@ class HardenedRaft(ElectingRaft):
         return self.journal.last_index + 1
 
     def change(self, configuration: Configuration) -> int:
-        """Append a configuration, which holds from now on; the index of its entry. Only when `may_change`."""
+        """Append a configuration, effective immediately; returns its index. Requires `may_change`."""
         if not self.may_change:
             raise RuntimeError("the previous change is not committed, or this member does not lead")
         index = self.next_index()
@@ -307,30 +307,30 @@ class HardenedRaft(ElectingRaft):
         return index
 
     def rise(self, level: int) -> int:
-        """Append an entry by which the group rises to a level; its index. Only when `may_change`."""
+        """Append an entry that raises the group's level; returns its index. Requires `may_change`."""
         index = self.next_index()
         self._SyncObj__raftLog.add(encode_level(level), index, self.term)
         return index
 
     def active(self) -> set[str]:
-        """As the leader: who can be reached and has answered lately, this member included."""
+        """As the leader: the reachable members that replied recently, including this one."""
         since = stock.monotonicTime() - self._timing.election_min
         answered = self._SyncObj__lastResponseTime
         reached = self._progress.keys() & self._SyncObj__connectedNodes
         return {self._name} | {str(node.id) for node in reached if answered[node] > since}
 
     def caught_up(self, peer: str) -> bool:
-        """As the leader: whether the peer has all but what is on its way, so that its vote would hold nothing up."""
+        """As the leader: whether the peer lacks only in-flight entries, so that promoting it delays nothing."""
         node = self._node(peer)
         if peer not in self.active() or node not in self._progress:
             return False
         match = self._SyncObj__raftMatchIndex[node]
-        # With the entry that names it: a member whose log names no group votes for nobody.
+        # It needs the entry that adds it: a member whose log has no configuration never votes.
         return bool(match >= self.configurations.index and match + 2 * MAX_UNCOMMITTED >= self.journal.last_index)
 
     # --- a tick
 
-    # Repairs: a campaign raises the term without asking first, so a member that was cut off disturbs the others.
+    # Fixes: a campaign raises the term without asking first, so a member that was cut off disturbs the others.
     def _onTick(self, timeToWait: float = 0.0) -> None:
         self._commit_before = self.commit_index
         self._commit_from = 0
@@ -353,8 +353,8 @@ class HardenedRaft(ElectingRaft):
     def _tick_stock(self, may_campaign: bool) -> None:
         """PySyncObj's own part of a tick.
 
-        It looks at the clock again. A deadline that has passed only since this member's own look must not have it
-        campaign: without a trial, and although its disk is full or it has no vote.
+        It reads the clock again. A deadline that expired since our own check must not start a campaign, which would
+        skip the pre-vote and the checks for a full disk or a learner.
         """
         deadline = self._SyncObj__raftElectionDeadline
         if not may_campaign:
@@ -374,7 +374,7 @@ class HardenedRaft(ElectingRaft):
             reached = max(self._commit_before, self._SyncObj__noopIDx - 1)
         self._SyncObj__raftCommitIndex = self._commit_from = reached
 
-    # Repairs: nothing tells replies of an earlier leadership from those of this one.
+    # Fixes: nothing tells replies of an earlier leadership from those of this one.
     def _SyncObj__onBecomeLeader(self) -> None:
         for progress in self._progress.values():
             progress.sent_commit = progress.answered = progress.probe = 0
@@ -395,7 +395,7 @@ class HardenedRaft(ElectingRaft):
 
     # --- messages
 
-    # Repairs: truncation without a conflict, stale acknowledgements, votes against a living leader (see each handler).
+    # Fixes: truncation without a conflict, stale acknowledgements, votes against a living leader (see each handler).
     def _SyncObj__onMessageReceived(self, node: Node, message: dict[str, Any]) -> None:
         match message["type"]:
             case "append_entries":
@@ -427,7 +427,7 @@ class HardenedRaft(ElectingRaft):
             self._reply(node, next_index=0, success=False, reset=False)
             return
         if previous < journal.base_index:
-            # A snapshot has what comes up to there; that was committed, so the leader has the same.
+            # Entries up to there are in a snapshot, so they are committed and match the leader's.
             covered = journal.base_index - previous
             if covered > len(entries):
                 self._note_leader(node, message, commit=0)
@@ -477,7 +477,7 @@ class HardenedRaft(ElectingRaft):
             node, {"type": "append_entries", "term": message["term"], "commit_index": commit}
         )
 
-    # Repairs: an acknowledgement is sent before the disk has what it acknowledges.
+    # Fixes: an acknowledgement is sent before the disk has what it acknowledges.
     def _SyncObj__sendNextNodeIdx(
         self, node: Node, reset: bool = False, nextNodeIdx: int | None = None, success: bool = False
     ) -> None:
@@ -494,7 +494,7 @@ class HardenedRaft(ElectingRaft):
             reply = self._reply_message(next_index, success=True, reset=False)
             self._held.append(_Held(node, next_index - 1, reply))
             if not self._answering_entries:
-                # The leader's heartbeats are answered all along: a slow disk is not a lost follower.
+                # The leader's heartbeats are answered meanwhile: a slow disk is not a lost follower.
                 self._reply(node, next_index=0, success=False, reset=False)
         else:
             self._reply(node, next_index=next_index, success=success, reset=reset)
@@ -536,7 +536,7 @@ class HardenedRaft(ElectingRaft):
         if message["success"] and message["next_node_idx"] > self.journal.base_index:
             self._behind.discard(node)
         elif message["reset"] and node in self._behind:
-            # It only says again what it lacks.
+            # The follower is only repeating what it lacks.
             message = message | {"reset": False}
         following = self._SyncObj__raftNextIndex
         before = following[node]
@@ -551,15 +551,15 @@ class HardenedRaft(ElectingRaft):
             self._hooks.kick()
 
     def _step_back(self, node: Node, next_index: int, sequence: int) -> int:
-        """From where on to send, after a reset that names `next_index` and answers the append `sequence`."""
+        """The next index to send after a reset that names `next_index` and answers append `sequence`."""
         match, progress = self._SyncObj__raftMatchIndex, self._progress[node]
         if next_index <= match[node]:
             if sequence == progress.probe and match[node] == progress.probe_index:
                 log.error("%s lost entries from %d on that it had acknowledged up to %d", node, next_index, match[node])
                 match[node] = next_index - 1
             else:
-                # Nothing is lost: it stepped over all of a term, or an acknowledgement overtook this reply. If it is
-                # all the same, the next append finds out: it asks for the last entry that was acknowledged.
+                # Probably no loss: the follower skipped a whole term, or an acknowledgement overtook this reply. The
+                # next append checks by probing for the last acknowledged entry.
                 next_index = match[node] + 1
         if next_index <= self.journal.base_index:
             self._behind.add(node)
@@ -567,12 +567,12 @@ class HardenedRaft(ElectingRaft):
 
     # --- commit, apply, append, send
 
-    # Repairs: a leader's entry is committed before its own disk has it; an error in apply applies the entry again.
+    # Fixes: a leader's entry is committed before its own disk has it; an error in apply applies the entry again.
     def _SyncObj__applyLogEntries(self) -> bool:
         journal = self.journal
         commit = self.commit_index
         if commit > self._commit_before:
-            # PySyncObj counted this leader's own entries in; they count once this disk has them.
+            # PySyncObj counts the leader's own entries, but they only count once durable.
             found = commit if commit != self._commit_from else 0
             commit = max(self._commit_before, min(found, journal.durable_index))
             self._SyncObj__raftCommitIndex = commit
@@ -591,7 +591,7 @@ class HardenedRaft(ElectingRaft):
             self._hooks.kick()
         return False
 
-    # Repairs: each command is an entry, an append and a wait for the next tick of its own.
+    # Fixes: each command gets its own entry and append, and waits for the next tick.
     def _checkCommandsToApply(self) -> None:
         if self._isLeader() and self.may_lead and self._transfer_to is None:
             while (uncommitted := self.journal.last_index - self.commit_index) < MAX_UNCOMMITTED:
@@ -609,7 +609,7 @@ class HardenedRaft(ElectingRaft):
                 self._hooks.remind()
             self._push_transfer()
 
-    # Repairs: large entries are pickled and cut wrongly; nextIndex runs ahead of what the connection took.
+    # Fixes: large entries are pickled and cut wrongly; nextIndex runs ahead of what the connection took.
     def _SyncObj__sendAppendEntries(self) -> None:
         self._SyncObj__newAppendEntriesTime = stock.monotonicTime() + self._timing.heartbeat
         for node in self._progress:
@@ -621,10 +621,10 @@ class HardenedRaft(ElectingRaft):
             self._send_to(self._node(peer))
 
     def _send_to(self, node: Node, *, even_empty: bool = False, news: bool = True) -> None:
-        """Send what the follower has not been sent: entries, and how far the log is committed.
+        """Send the follower its missing entries and the commit index.
 
-        Without `news` that goes only with entries: whoever waits for a commit is answered first, and most often the
-        next entries follow at once.
+        Without `news`, the commit index is only piggybacked on entries: local callers are answered first, and more
+        entries usually follow immediately.
         """
         if node not in self._SyncObj__connectedNodes:
             return
@@ -633,7 +633,7 @@ class HardenedRaft(ElectingRaft):
             self._behind.add(node)
             following[node] = journal.base_index + 1
         if node in self._behind:
-            # Only heartbeats until it has a snapshot: it shall know its leader, and the leader its quorum.
+            # Until it has a snapshot, send only heartbeats, to maintain leadership and quorum.
             if even_empty:
                 self._transport_send(node, self._append_message(journal.base_index + 1, [], self.append_sequence + 1))
                 self.append_sequence += 1
@@ -648,10 +648,10 @@ class HardenedRaft(ElectingRaft):
                 return
             first = following[node]
             entries = journal.entries(first, _APPEND_BYTES) if first <= journal.last_index else []
-            # News of what is committed alone need no answer: 0 asks for none.
+            # A bare commit update needs no reply; sequence 0 says so.
             sequence = self.append_sequence + 1 if entries or even_empty else 0
             if not self._transport_send(node, self._append_message(first, entries, sequence)):
-                # Too much waits for this peer: nextIndex stays, and the connection calls when there is room.
+                # The peer's buffer is full: keep nextIndex until the connection drains.
                 return
             self.append_sequence = max(self.append_sequence, sequence)
             match = self._SyncObj__raftMatchIndex[node]
@@ -677,6 +677,6 @@ class HardenedRaft(ElectingRaft):
             "entries": [(payload, index, term) for index, term, payload in entries],
         }
 
-    # Repairs: compaction forks, and trims in an order that loses acknowledged entries.
+    # Fixes: compaction forks, and trims in an order that loses acknowledged entries.
     def _SyncObj__tryLogCompaction(self) -> None:
         return

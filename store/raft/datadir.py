@@ -1,14 +1,14 @@
-"""The data directory of a member: whose it is, that one process alone uses it, and its term and vote.
+"""A member's data directory: ownership, locking, term and vote.
 
 lock            held with flock(2) while a process uses the directory
-identity.json   cluster and member that the directory belongs to
-id              the member's id in the group, from when the member knows it
-directory_id    a random number of this directory: another one holds nothing of what this one's member acknowledged
-vote            term and vote, replaced as a whole and fsynced each time
-owed            what the member had once, while this is an older copy of its directory (see `standing`)
+identity.json   the cluster and member that own the directory
+id              the member's id in the group, once known
+directory_id    a random id, to detect a wiped or replaced directory
+vote            term and vote, replaced atomically and fsynced
+owed            acknowledged state lost in a rollback (see `standing`)
 log/            the journal's segments
-restoring       there while a restore writes all this: a member does not start with it
-joining         the member was let join a group that runs: as the configuration's initial_state: existing
+restoring       marks an unfinished restore, which blocks startup
+joining         marks a member joining a running group, like initial_state: existing
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kybern.struct import Frozen
 from store.raft import failpoints
 from store.raft.standing import Standing
 
-# What there is to do about a file that is missing or damaged.
+# The remedy for a missing or damaged file.
 ADVICE = (
     "bring it back as it was; or, if the other members are a majority, `kybern store join` on this host lets this one "
     "rejoin with their data"
@@ -36,7 +36,7 @@ ADVICE = (
 
 _MARK = "restoring"
 _JOINING = "joining"
-# What may lie in a directory that counts as empty: the root of a file system has the second.
+# Allowed in an "empty" directory; a file system's root has lost+found.
 _OF_NOBODY = {"lock", "lost+found"}
 
 _MAGIC = b"KYVO"
@@ -47,7 +47,7 @@ Content = TypeVar("Content")
 
 
 class Identity(Frozen, forbid_unknown_fields=True):
-    """Whose a data directory is."""
+    """The owner of a data directory."""
 
     cluster: str
     member: str
@@ -62,7 +62,7 @@ class Vote(Frozen, array_like=True):
 
 
 class Owed(Frozen, array_like=True):
-    """What a member of a group has acknowledged and does not hold any more."""
+    """Acknowledged state that a member has lost."""
 
     group: str
     standing: Standing
@@ -79,7 +79,7 @@ class DataDir:
 
     @classmethod
     def open(cls, path: Path, identity: Identity) -> DataDir:
-        """Lock the directory for this process, making it when it is not there yet.
+        """Lock the directory for this process, creating it if needed.
 
         Raises:
             StartupError: another process uses it, it belongs to another member, restoring it was interrupted, or it
@@ -89,7 +89,7 @@ class DataDir:
 
     @classmethod
     def begin(cls, path: Path, identity: Identity) -> DataDir:
-        """Lock an empty directory, or what an interrupted restore left of one. Nothing in it counts before `complete`.
+        """Lock an empty or partly restored directory. Its contents are invalid until `complete`.
 
         Raises:
             StartupError: it is not empty, another process uses it, or it cannot be written.
@@ -98,10 +98,10 @@ class DataDir:
         return cls._locked(path, identity, restoring=True)
 
     def complete(self) -> None:
-        """After `begin`: what was written counts from now on.
+        """After `begin`: mark the contents as valid.
 
         Raises:
-            OSError: when the disk does not take that.
+            OSError: when the write fails.
         """
         (self.path / _MARK).unlink()
         failpoints.hit("restore.unmarked")
@@ -111,7 +111,7 @@ class DataDir:
         """After `begin`: remove what was written.
 
         Raises:
-            OSError: when the disk does not take that.
+            OSError: when the write fails.
         """
         self._clear()
         (self.path / _MARK).unlink(missing_ok=True)
@@ -158,7 +158,7 @@ class DataDir:
             raise StartupError(
                 f"{self._vote_path} is corrupt at offset 0: it does not match its checksum; {ADVICE}"
             ) from None
-        # A process that was killed between rename and fsync left it in the page cache alone.
+        # After a kill between rename and fsync, the file may be only in the page cache.
         try:
             sync_file(self._vote_path)
             sync_directory(self.path)
@@ -170,7 +170,7 @@ class DataDir:
         """Make term and vote durable before this returns.
 
         Raises:
-            OSError: when the disk does not take them; what was saved before is then still there.
+            OSError: when the write fails; what was saved before is then still there.
         """
         replace_durably(self._vote_path, _framed(vote))
 
@@ -193,10 +193,10 @@ class DataDir:
             raise StartupError(f"{path} is corrupt at offset 0: it does not match its checksum; {ADVICE}") from None
 
     def save_owed(self, owed: Owed | None) -> None:
-        """Make durable what the member owes; None: nothing any more.
+        """Persist what the member owes; None clears it.
 
         Raises:
-            OSError: when the disk does not take it.
+            OSError: when the write fails.
         """
         path = self.path / "owed"
         if owed is not None:
@@ -214,11 +214,11 @@ class DataDir:
         return self._load_number("id")
 
     def load_directory_id(self) -> int:
-        """The directory's own id; one from before there were such ids is given one.
+        """The directory's id, generated if it has none.
 
         Raises:
             StartupError: when the file is there and holds something else.
-            OSError: when the disk does not take it.
+            OSError: when the write fails.
         """
         found = self._load_number("directory_id")
         if not found:
@@ -238,10 +238,10 @@ class DataDir:
             raise StartupError(f"{file} does not hold a number: {error}; {ADVICE}") from error
 
     def save_id(self, member_id: int) -> None:
-        """Keep the member's id.
+        """Persist the member's id.
 
         Raises:
-            OSError: when the disk does not take it.
+            OSError: when the write fails.
         """
         replace_durably(self.path / "id", b"%d\n" % member_id)
 
@@ -257,7 +257,7 @@ class DataDir:
         require_empty(self.path)
         if mark.exists():
             self._clear()
-        # Empty, so that it is whole as soon as it is there.
+        # An empty file cannot be half written.
         mark.touch(mode=0o600)
         sync_file(mark)
         sync_directory(self.path)
@@ -304,7 +304,7 @@ class DataDir:
 
 
 def is_joining(path: Path) -> bool:
-    """Whether a member is to join, with this data directory, a group that runs.
+    """Whether the directory is marked for joining a running group.
 
     Raises:
         StartupError: when the directory cannot be looked into.
@@ -316,10 +316,10 @@ def is_joining(path: Path) -> bool:
 
 
 def vacate(path: Path, aside: str) -> Path | None:
-    """Make the data directory one that a member can join with; where what it held is now: in a folder `aside` of it.
+    """Prepare the directory for joining by moving its contents into the subfolder `aside`; returns that path.
 
     Raises:
-        StartupError: a process uses the directory, or the disk does not take that; it can be tried again.
+        StartupError: a process uses the directory, or the write fails; it can be tried again.
     """
     lock = hold(path)
     try:
@@ -328,7 +328,7 @@ def vacate(path: Path, aside: str) -> Path | None:
         kept = path / aside if held else None
         if kept is not None:
             kept.mkdir(mode=0o700, exist_ok=True)
-            # First what the others know the directory by: with the rest alone they would let nobody in.
+            # Move the directory id first: without it, peers reject a half-emptied directory.
             for name in sorted(held, key=lambda name: name != "directory_id"):
                 (path / name).rename(kept / name)
                 sync_directory(path)
@@ -409,7 +409,7 @@ def _framed(content: Vote | Owed) -> bytes:
 
 
 def _unframed(data: bytes, content: type[Content]) -> Content:
-    """What `_framed` made bytes of; ValueError when they are others."""
+    """The inverse of `_framed`; raises ValueError on corrupt input."""
     if len(data) < _HEADER.size:
         raise ValueError("it is too short")
     magic, length, crc = _HEADER.unpack_from(data)

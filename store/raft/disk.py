@@ -1,8 +1,8 @@
-"""Runs the journal's writes in a thread of their own, one at a time, and says when they are durable.
+"""Runs journal writes one at a time in a dedicated thread, and reports when they are durable.
 
-Room and descriptors are waited for: the batch is tried again until there are some. Any other error is the end of this
-member, because after a failed fsync nobody knows what the disk holds. A disk that does not come back from a write at
-all (a network volume that hangs, a file system that is frozen) is noticed by the loop, which goes on.
+A batch is retried while space or file descriptors are exhausted. Any other error is fatal, because the disk's contents
+are unknown after a failed fsync. The loop keeps running and detects a hung write (a stalled network volume, a frozen
+file system).
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from store.raft.journal import Batch, Journal
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS = 1.0
-# No room, or no descriptor left to begin a segment with: clients' connections may have taken them all.
+# Out of space, or out of descriptors for a new segment (client connections may have used them up).
 _FOR_NOW = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE)
 
 
 class DiskWriter:
-    """Writes what the journal wants written. All but the write itself happens on the loop."""
+    """Writes the journal's batches. Everything but the write itself runs on the loop."""
 
     def __init__(
         self,
@@ -51,9 +51,9 @@ class DiskWriter:
         self._held = False
         # False while the disk is full or lost: the member must not lead or acknowledge.
         self.healthy = True
-        # True while a write does not come back: whatever else is asked of the disk would not either.
+        # True while a write hangs; any other disk access would hang too.
         self.stalled = False
-        # Whether a write is with the thread, and for how many seconds the loop has run since.
+        # Whether a write is in progress, and the loop time since it started.
         self._in_thread = False
         self._waited = 0.0
         self.writes = 0
@@ -77,15 +77,15 @@ class DiskWriter:
 
     @property
     def trouble(self) -> str:
-        """Why the disk takes nothing now; empty when it does."""
+        """Why the disk is not accepting writes; empty if it is."""
         if self.stalled:
             return "the disk does not answer"
         return "" if self.healthy else "the disk takes no writes"
 
     def waited(self, seconds: float) -> None:
-        """The loop has run for so many seconds more.
+        """Account for elapsed loop time.
 
-        It is told instead of looking at a clock, because a process that was stopped has not waited for its disk.
+        Not read from a clock, because time during which the process was stopped must not count against the disk.
         """
         if not self._in_thread or self.stalled:
             return
@@ -101,7 +101,7 @@ class DiskWriter:
             self._on_unable()
 
     def pump(self) -> None:
-        """Begin to write what has not been written, unless a write runs already."""
+        """Start writing pending entries, unless a write is in progress."""
         if not self._idle.is_set() or self._stopping or self._held:
             return
         batch = self._journal.take()
@@ -120,7 +120,7 @@ class DiskWriter:
         self.pump()
 
     async def stop(self) -> None:
-        """Wait for the running write; an error that repeats is no longer waited for."""
+        """Wait for the current write, and stop retrying on errors."""
         self._stopping = True
         await self._idle.wait()
         if self._thread is not None:
@@ -148,7 +148,7 @@ class DiskWriter:
             loop.call_soon_threadsafe(self._written, batch, time.perf_counter() - start, error)
 
     def _written(self, batch: Batch, seconds: float, error: Exception | None) -> None:
-        """On the loop: the thread is through with a batch."""
+        """On the loop: the thread has finished a batch."""
         self._in_thread = False
         if self.stalled:
             log.warning("the disk answers again, after %.1f s", seconds)
@@ -168,12 +168,12 @@ class DiskWriter:
 
     def _not_written(self, batch: Batch, error: Exception) -> None:
         self.failures += 1
-        # What is no error of the disk is a mistake of ours: the member must not go on with it either.
+        # Anything other than a disk error is a bug, and just as fatal.
         cause = error if isinstance(error, OSError) else OSError(errno.EIO, f"{type(error).__name__}: {error}")
         if self._failed(cause) and not self._stopping:
             asyncio.get_running_loop().call_later(RETRY_SECONDS, self._again, batch)
         else:
-            # Nothing is taken from the journal any more: it still has this batch as the one that is being written.
+            # No more batches are taken: the journal still considers this one in progress.
             self._idle.set()
 
     def _again(self, batch: Batch) -> None:

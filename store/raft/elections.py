@@ -1,5 +1,5 @@
 # ruff: noqa: N802, N803 - overridden names are PySyncObj's
-"""Who leads: trial votes, votes, the leader that is heard, stepping down and handing over.
+"""Leader election: pre-vote, voting, stepping down and leadership transfer.
 
 What is overridden here, and why, is listed in `overrides.OVERRIDDEN`, together with what `core` overrides.
 """
@@ -49,10 +49,10 @@ class VoteStore(Protocol):
 
 
 class Hooks(Protocol):
-    """What the core asks of the node around it."""
+    """Callbacks from the core to its node."""
 
     def apply(self, index: int, term: int, entry: bytes) -> int:
-        """Apply a committed entry; how much work it was, in commands."""
+        """Apply a committed entry; returns its cost in commands."""
         ...
 
     def next_group(self, term: int, not_before_ms: int, least_bytes: int) -> tuple[int, bytes] | None:
@@ -60,7 +60,7 @@ class Hooks(Protocol):
         ...
 
     def leading(self, leads: bool) -> None:
-        """This member began or ceased to lead."""
+        """This member gained or lost leadership."""
         ...
 
     def kick(self) -> None:
@@ -72,14 +72,14 @@ class Hooks(Protocol):
         ...
 
     def configured(self) -> None:
-        """The newest configuration is another one than before: committed or not, it holds."""
+        """The newest configuration changed; it applies whether or not it is committed."""
         ...
 
 
 class Peer(Node):
-    """A member, as PySyncObj knows it: one object each, so that it is itself and its hash that of any object.
+    """PySyncObj's view of a member: one instance each, compared and hashed by identity.
 
-    PySyncObj's own are compared and hashed by what they hold, in Python, a hundred times a tick.
+    PySyncObj's own class does that by value, in Python, a hundred times per tick.
     """
 
     __hash__ = object.__hash__
@@ -95,7 +95,7 @@ class _NullPoller:
 
 
 class ElectingRaft(SyncObj):
-    """The part of one member's Raft that says who leads; `core.HardenedRaft` is the rest."""
+    """The election half of a member's Raft; `core.HardenedRaft` adds the rest."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class ElectingRaft(SyncObj):
         self.configurations = configurations
         self._nodes: dict[str, Peer] = {}
         self._votes_itself = False
-        # How far the last leader that was heard had committed.
+        # The commit index last heard from a leader.
         self.leader_commit = 0
         self._transfer_to: Node | None = None
         self._transfer_asked = float("-inf")
@@ -123,11 +123,11 @@ class ElectingRaft(SyncObj):
         self._trial_votes: set[str] = set()
         self._ballots: set[str] = set()
         self._may_campaign = False
-        # False while the disk takes nothing: then this member neither leads nor stands for election.
+        # False while the disk accepts no writes: this member then neither leads nor campaigns.
         self.may_lead = True
-        # False while the disk does not come back from a write: no term and no vote can be kept, so none is changed.
+        # False while the disk hangs: term and vote cannot be persisted, so they must not change.
         self.may_vote = True
-        # What this member has acknowledged once, and does not hold since its directory is an older copy of what it was.
+        # Acknowledged state that this member lost when its directory was rolled back.
         self.owed: Standing | None = None
         # Whether it has led since its start.
         self.has_led = False
@@ -155,7 +155,7 @@ class ElectingRaft(SyncObj):
         return node
 
     def _configure(self) -> None:
-        """Go by the newest configuration: who votes, and who else is sent the log."""
+        """Apply the newest configuration's voters and learners."""
         current = self.configurations.current
         self._votes_itself = self._name in current.voters
         self._SyncObj__otherNodes = self._others(current.voters)
@@ -164,7 +164,7 @@ class ElectingRaft(SyncObj):
             self._transfer_to = None
 
     def _others(self, names: frozenset[str]) -> KeysView[Node]:
-        """A set in an order: messages go out in the same one whatever the hashes of names are in this process."""
+        """An ordered set, so that message order does not depend on hash randomization."""
         return {self._node(name): None for name in sorted(names - {self._name})}.keys()
 
     def disconnected(self, peer: str) -> None:
@@ -172,22 +172,22 @@ class ElectingRaft(SyncObj):
         node = self._node(peer)
         self._SyncObj__onNodeDisconnected(node)
         if node == self._SyncObj__raftLeader and not self._isLeader():
-            # Most often its process has ended. If not, the trial vote fails, because the others hear it.
+            # Usually its process has exited. If not, the pre-vote fails, because the others still hear it.
             self._leader_heard = float("-inf")
             self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, self._soon())
 
     # --- the leader
 
     def retreat(self) -> None:
-        """Stop leading or standing for election: the disk does not keep up with what that would promise."""
+        """Stop leading or campaigning because the disk cannot keep up."""
         self._SyncObj__setState(stock._RAFT_STATE.FOLLOWER)
         self._SyncObj__raftLeader = None
         self._await_election()
 
     def step_aside(self) -> bool:
-        """As the leader, ask a member that has the whole log to take over at once, and lead no longer.
+        """Ask a member with the whole log to take over immediately, and step down.
 
-        False when nobody has it. For a disk that takes nothing: the acknowledgement of another one says that its does.
+        Returns False if there is none. Used when the disk fails; the peer's acknowledgement shows that its disk works.
         """
         match, last = self._SyncObj__raftMatchIndex, self.journal.last_index
         reached = self._SyncObj__otherNodes & self._SyncObj__connectedNodes
@@ -198,7 +198,7 @@ class ElectingRaft(SyncObj):
         return True
 
     def abstain(self) -> None:
-        """Neither lead nor go on as a candidate; without effect on a follower."""
+        """Stop being leader or candidate. No effect on a follower."""
         if self._SyncObj__raftState != stock._RAFT_STATE.FOLLOWER:
             self.retreat()
 
@@ -214,7 +214,7 @@ class ElectingRaft(SyncObj):
 
     @property
     def leader(self) -> str | None:
-        """The leader, if it was heard of within the longest election time-out."""
+        """The leader, if it was heard from within the longest election timeout."""
         if self._isLeader():
             return self._name
         node = self._SyncObj__raftLeader
@@ -225,7 +225,7 @@ class ElectingRaft(SyncObj):
     # --- handing over
 
     def transfer(self, to: str | None = None) -> str | None:
-        """Begin to hand over to a voting member, by default the one that has most; None when none can be reached.
+        """Start a leadership transfer, by default to the most up-to-date voter; None if none is reachable.
 
         Nothing is appended until somebody else leads or `end_transfer`.
         """
@@ -243,12 +243,12 @@ class ElectingRaft(SyncObj):
         return str(self._transfer_to.id)
 
     def end_transfer(self) -> None:
-        """Go on leading; without effect when that is over."""
+        """Abort the transfer and keep leading, if still the leader."""
         self._transfer_to = None
         self._hooks.kick()
 
     def _push_transfer(self) -> None:
-        """Ask again from time to time: the question may be lost. It is of no use before the other has everything."""
+        """Resend the request periodically in case it was lost, once the target has caught up."""
         node, now = self._transfer_to, stock.monotonicTime()
         if node is None or now - self._transfer_asked < 2 * self._timing.heartbeat:
             return
@@ -259,7 +259,7 @@ class ElectingRaft(SyncObj):
     # --- elections
 
     def _consider_election(self) -> bool:
-        """Hold a trial vote before PySyncObj may raise the term (pre-vote); whether it may do so in this tick."""
+        """Hold a pre-vote; returns whether PySyncObj may raise the term in this tick."""
         now = stock.monotonicTime()
         if self._isLeader() or self._SyncObj__raftElectionDeadline >= now:
             return False
@@ -271,7 +271,7 @@ class ElectingRaft(SyncObj):
             self._raft_transport.transfer = True
         elif not self._may_campaign:
             self._hold_trial()
-            # It is won at once when nobody else has a vote.
+            # A sole voter wins immediately.
             return self._may_campaign
         self._ballots = {self._name}
         return True
@@ -304,14 +304,14 @@ class ElectingRaft(SyncObj):
         self._SyncObj__raftElectionDeadline = stock.monotonicTime() + self._SyncObj__generateRaftTimeout()
 
     def _soon(self) -> float:
-        """When to hold a trial that is not to wait for an election time-out; another moment on each member."""
+        """When to hold a pre-vote that skips the election timeout; staggered across members."""
         delay = self._timing.heartbeat + random.random() * self._timing.election_min / 2  # noqa: S311
         return stock.monotonicTime() + delay
 
     def _give_way(self, node: Node, message: dict[str, Any]) -> None:
-        """Let a member that has this one's trial vote be elected: two candidates would share the votes.
+        """Yield to a member that got our pre-vote, to avoid a split vote.
 
-        Of two that hold trials at once the one with the better log goes on; of equals that with the later name.
+        Of two simultaneous pre-candidates, the one with the better log continues; on a tie, the later name.
         """
         self._SyncObj__raftElectionDeadline = max(self._SyncObj__raftElectionDeadline, self._soon())
         theirs = (message["last_log_term"], message["last_log_index"], node.id)
@@ -319,13 +319,13 @@ class ElectingRaft(SyncObj):
             self._trial_votes = set()
 
     def _leader_lives(self) -> bool:
-        """Whether an election now would only disturb: this member leads, or hears a leader."""
+        """Whether an election would be disruptive: this member leads or hears from a leader."""
         if self._isLeader():
             return True
         return stock.monotonicTime() - self._leader_heard < self._timing.election_min
 
     def _log_is_current(self, message: dict[str, Any]) -> bool:
-        """Whether a candidate's log is at least as good as this member's, and as the one that it had once."""
+        """Whether a candidate's log is at least as up to date as this member's is or ever was."""
         theirs = (message["last_log_term"], message["last_log_index"])
         owed = self.owed
         if owed is not None and theirs < (owed.index_term, owed.index):
@@ -336,7 +336,7 @@ class ElectingRaft(SyncObj):
         return self.owed is not None and not self.has_again(self.owed, self.journal.last_index)
 
     def has_again(self, owed: Standing, end: int) -> bool:
-        """Whether the log up to `end` holds what this member has acknowledged once."""
+        """Whether the log up to `end` covers everything this member has ever acknowledged."""
         if self.journal.base_index >= owed.index:
             return True
         return end >= owed.index and self.journal.term_at(owed.index) == owed.index_term
@@ -344,7 +344,7 @@ class ElectingRaft(SyncObj):
     def _on_vote_request(self, node: Node, message: dict[str, Any]) -> None:
         if message.get("trial"):
             granted = message["term"] > self.term and not self._leader_lives() and self._log_is_current(message)
-            # Who is about to campaign in the next tick has votes already that the other would lack.
+            # A member about to campaign already holds votes that the other would need.
             granted = granted and not self._may_campaign and self.may_vote
             if granted:
                 self._give_way(node, message)
@@ -383,13 +383,13 @@ class ElectingRaft(SyncObj):
             super()._SyncObj__onMessageReceived(node, message)
 
     def _follow_term(self, term: int) -> None:
-        """Somebody is in a later term: this one's leader or candidate gives up."""
+        """Step down on seeing a later term."""
         self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__setState(stock._RAFT_STATE.FOLLOWER)
         self._SyncObj__raftLeader = None
         self._await_election()
 
-    # Repairs: term and vote are acted on before they are durable.
+    # Fixes: term and vote are acted on before they are durable.
     def _SyncObj__setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
         if not self.may_vote:
             # Saving it would stop the loop for as long as the disk hangs.
@@ -423,7 +423,7 @@ def _conf(timing: Timing, state_changed: Callable[[int, int], None]) -> SyncObjC
         )
     return SyncObjConf(
         autoTick=False,
-        # 'Batch' is PySyncObj's word for waiting until the next tick; ours come when there is something to do.
+        # In PySyncObj, "batch" means waiting for the next tick; our ticks run on demand.
         appendEntriesUseBatch=True,
         dynamicMembershipChange=False,
         appendEntriesPeriod=timing.heartbeat,

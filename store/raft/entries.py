@@ -1,4 +1,4 @@
-"""The bytes of a log entry. The first byte is PySyncObj's command type, the rest is ours.
+"""The log entry format. The first byte is PySyncObj's command type; the rest is ours.
 
     no-op   0x01                          put by a new leader
     group   0x00, milliseconds (8 bytes, big-endian), msgpack list of runs
@@ -6,7 +6,7 @@
     level   0x05, 4 bytes, big-endian     the group rises to this level (store.raft.level)
 
 A run is what one member proposed in one go: its process's random number, the sequence of the first command, the
-commands. The proposer knows its own commands by the first two when they are applied.
+commands. The proposer recognizes its own commands by the first two when they are applied.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def decode_group(entry: bytes) -> tuple[int, list[Run]] | None:
 
 
 def encode_level(level: int) -> bytes:
-    """An entry by which the group rises to a level."""
+    """Encode an entry that raises the group's level."""
     return _LEVEL.pack(LEVEL, level)
 
 

@@ -1,8 +1,8 @@
-"""Places where a test makes a member fail, named by what has just been done there: `KYBERN_FAILPOINTS` names which.
+"""Fail points for tests, enabled by `KYBERN_FAILPOINTS`. Each is named after the step that precedes it.
 
     KYBERN_FAILPOINTS="snapshot.renamed=exit;append.synced=exit@40;append.written=sleep:0.2%0.1"
 
-Each is NAME=ACTION, with @N: at the Nth time alone (counted from 1), or with %P: with probability P each time. Actions:
+Each is NAME=ACTION, with @N: only the Nth time (counted from 1), or with %P: with probability P each time. Actions:
 
     exit            the process ends at once, as by SIGKILL
     raise           OSError(EIO): the disk is broken
@@ -70,14 +70,14 @@ NAMES = (
     "install.renamed",
     "install.loaded",
     "install.done",
-    # A data directory that is made from a file: it is marked as unfinished, everything is written, the mark is gone.
+    # Restore: marked as unfinished, fully written, marker removed.
     "restore.marked",
     "restore.written",
     "restore.unmarked",
-    # Recovery from a lost quorum: what was is kept aside, and then a snapshot is written in its place.
+    # Recovery from lost quorum: the old data is set aside, then a snapshot replaces it.
     "recover.begin",
     "recover.kept",
-    # A copy that a member writes by its schedule: a part of it is written, it is durable, it has its name.
+    # A scheduled backup: partly written, synced, renamed.
     "backup.partial",
     "backup.written",
     "backup.done",
@@ -117,7 +117,7 @@ def hit(name: str) -> None:
         return
     if point.chance < 1 and random.random() >= point.chance:  # noqa: S311 - not for secrets
         return
-    # By the system call, since the process may end next.
+    # Unbuffered, since the process may be about to exit.
     os.write(2, f"fail point {name}: {point.action}\n".encode())
     match point.action:
         case "exit":

@@ -1,4 +1,4 @@
-"""Who a member is that joined: it has a name and a data directory, and is given its id by the group."""
+"""How a joining member learns the id that the group assigned it."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ log = logging.getLogger(__name__)
 
 
 def itself(configuration: Configuration, config: StoreConfig, directory_id: int) -> Member | None:
-    """Who a member that does not know its id yet is in a group: no other one of its name has its data directory."""
+    """Find this member in a configuration by name and data directory."""
     own = configuration.named(config.name)
     return own if own is not None and own.directory_id == directory_id else None
 
 
 def learn_id(committed: Configuration, config: StoreConfig, directory_id: int, directory: DataDir) -> int:
-    """The id that a member has been given that joined, which is kept then; 0 when it has none yet, or cannot keep it.
+    """Learn and persist a joining member's id; 0 if there is none yet or it cannot be saved.
 
-    `committed`: one that is not may be cut off, and a member that came with its id would be refused where the name is
-    not known, or keep an id that was given to nobody.
+    The configuration must be `committed`. Otherwise it could be truncated, leaving the member with an id that peers
+    reject.
     """
     own = itself(committed, config, directory_id)
     if own is None:

@@ -1,7 +1,7 @@
-"""What the state machine and the etcd services see of Raft, and what Raft sees of the state machine.
+"""The interfaces between Raft, the state machine and the etcd services.
 
 Implementations: `store.raft.node` (PySyncObj, hardened) and `store.raft.local` (one member without disk or network, for
-tests of what is above).
+tests of higher layers).
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ class RaftUnavailable(Exception):  # noqa: N818 - a state of the cluster, not a 
 
 
 class NoLeader(RaftUnavailable):
-    """No leader took it, so it has had no effect and never will: another member may be asked the same."""
+    """No leader accepted the request, so it had no effect and is safe to retry on another member."""
 
 
 class MembershipReason(StrEnum):
-    """Why members are not changed or leadership is not handed over, with etcd's meanings."""
+    """Why a membership change or leadership transfer was rejected, as in etcd."""
 
     NOT_FOUND = "there is no such member"
     ID_EXISTS = "a member with this name exists"
@@ -38,9 +38,9 @@ class MembershipReason(StrEnum):
 
 
 class MembershipError(Exception):
-    """A change of members, or a transfer of leadership, that was refused and has not happened.
+    """A membership change or leadership transfer was rejected and had no effect.
 
-    After TRANSFER_TIMEOUT this member goes on leading, unless an election was held all the same.
+    After TRANSFER_TIMEOUT this member remains leader, unless an election took place anyway.
     """
 
     def __init__(self, reason: MembershipReason) -> None:
@@ -52,7 +52,7 @@ class MembershipError(Exception):
 class Member:
     """A member, as the group knows it. `id` is stable over restarts (etcd's uint64 member id).
 
-    `name` is empty while a member that was added by its peer address has not been heard of; `client_address` may be.
+    `name` is empty until a member added by address first connects; `client_address` may be empty too.
     """
 
     id: int
@@ -61,13 +61,13 @@ class Member:
     client_address: str
     # Receives the log, but neither votes nor counts for a quorum.
     learner: bool = False
-    # Of the data directory that it came with first; 0 while it has not been heard of.
+    # Id of the data directory it first connected with; 0 until then.
     directory_id: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class RaftStatus:
-    """What this member knows now. `leader` is None while there is none that it has heard of recently."""
+    """This member's current view. `leader` is None if it has not heard from one recently."""
 
     member: Member
     leader: Member | None
@@ -76,13 +76,13 @@ class RaftStatus:
     applied_index: int
     log_bytes: int
     members: Sequence[Member]
-    # Why this member can do nothing for its callers, though the group may; empty when it can. It knows no leader then.
+    # Why this member cannot serve even if the group can; empty if healthy. If set, it reports no leader.
     trouble: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """What goes with a command into the state machine, the same on every member."""
+    """Metadata passed to the state machine with a command; identical on every member."""
 
     # Index of the command: grows by one with every command, group commit or not.
     index: int
@@ -94,7 +94,7 @@ class Applied:
 
 @dataclass(frozen=True, slots=True)
 class Levels:
-    """Which levels of the state machine some software can apply: what a command means may differ between levels."""
+    """The state machine levels that a version supports. A command's meaning may depend on the level."""
 
     lowest: int = 1
     highest: int = 1
@@ -115,25 +115,25 @@ class UnknownLevel(Exception):  # noqa: N818 - said of the log
 
 
 class UnknownCommand(Exception):  # noqa: N818 - said of the log
-    """The log holds a command that this software does not know: whatever it answered, others would not."""
+    """The log holds a command unknown to this version; continuing would make the members diverge."""
 
 
 class Loading(Protocol):
-    """A dump on its way into a state machine, which goes on as it was until `finish`."""
+    """A dump being loaded. The state machine is unchanged until `finish`."""
 
     def feed(self, part: bytes) -> None:
-        """Take bytes of the dump, cut anywhere. Short: other work of the loop comes in between.
+        """Consume a chunk of the dump, split anywhere. Must return quickly.
 
         Raises:
-            Exception: when they are not a dump's.
+            Exception: when the data is invalid.
         """
         ...
 
     def finish(self) -> None:
-        """Replace the machine's state, and tell those who follow it.
+        """Replace the machine's state and notify its observers.
 
         Raises:
-            Exception: when the dump is not whole; the machine is as it was.
+            Exception: when the dump is incomplete; the machine is unchanged.
         """
         ...
 
@@ -143,7 +143,7 @@ class StateMachine(Protocol):
 
     @property
     def levels(self) -> Levels:
-        """What this software can apply."""
+        """The levels that this version supports."""
         ...
 
     @property
@@ -152,15 +152,16 @@ class StateMachine(Protocol):
         ...
 
     def apply(self, command: bytes, applied: Applied) -> object:
-        """Apply one command; the result reaches the proposer, when it waits on this member, and nobody else.
+        """Apply one command. The result goes only to a proposer waiting on this member.
 
         Raises:
-            UnknownCommand: it is of a kind that came with another version; the member must end. Nothing else is raised.
+            UnknownCommand: it is of a kind that came with another version; the member must exit. Nothing else is
+            raised.
         """
         ...
 
     def rise(self, level: int) -> None:
-        """The group has risen to a level, one of `levels`; a lower one than the present changes nothing."""
+        """Raise the level to one of `levels`; a lower level is ignored."""
         ...
 
     def caught_up(self) -> None:
@@ -168,14 +169,14 @@ class StateMachine(Protocol):
         ...
 
     def dump(self) -> Iterator[bytes]:
-        """The state as it is now, in portions, consistent however much is applied while they are read.
+        """The current state in chunks, consistent even if commands are applied while it is read.
 
-        To begin takes no time that grows with the state. Read to its end, or thrown away.
+        Starts in constant time. Either read it to the end or discard it.
         """
         ...
 
     def load(self) -> Loading:
-        """Begin to take a dump."""
+        """Start loading a dump."""
         ...
 
 
@@ -192,18 +193,18 @@ class Raft(Protocol):
         ...
 
     async def stop(self) -> None:
-        """Leave the loop in order; everything acknowledged is on disk already."""
+        """Shut down gracefully; everything acknowledged is already on disk."""
         ...
 
     async def propose(self, command: bytes) -> object:
-        """Commit a command and return what the state machine of *this* member made of it.
+        """Commit a command and return its result from *this* member's state machine.
 
         The command is durable on a majority, and applied here, when this returns: a read that follows on this member
         sees it.
 
         Raises:
             NoLeader: it was not given to a leader.
-            RaftUnavailable: lost leadership, or no answer in time; the command may have been committed all the same.
+            RaftUnavailable: lost leadership, or no answer in time; the command may still have been committed.
         """
         ...
 
@@ -224,12 +225,12 @@ class Raft(Protocol):
 
     @property
     def member_id(self) -> int:
-        """This member's id, 0 while it is not known; as `status` has it, but cheap: every answer's header names it."""
+        """This member's id, or 0 if unknown. Cheaper than `status`, for use in every response header."""
         ...
 
     @property
     def term(self) -> int:
-        """The current term; as `status` has it."""
+        """The current term."""
         ...
 
     def status(self) -> RaftStatus:
@@ -237,16 +238,16 @@ class Raft(Protocol):
         ...
 
     async def add_member(self, name: str, peer_address: str, client_address: str, *, learner: bool) -> Member:
-        """Let another member join; it is a learner at first, also when `learner` is False.
+        """Add a member. It starts as a learner even if `learner` is False.
 
-        Then it becomes a voting member by itself once it has caught up. `name` may be empty: it is learnt from the
+        In that case it is promoted automatically once it has caught up. `name` may be empty: it is learnt from the
         certificate of the member that comes from `peer_address`.
 
         This and the changes below may be made on any member, and return when the change is committed.
 
         Raises:
             MembershipError: the group does not allow it; nothing was changed.
-            RaftUnavailable: no leader, or lost leadership; the change may have been made all the same.
+            RaftUnavailable: no leader, or lost leadership; the change may still have been applied.
         """
         ...
 
@@ -255,19 +256,18 @@ class Raft(Protocol):
         ...
 
     async def remove_member(self, member_id: int) -> None:
-        """Let a member leave for good; errors as `add_member`. A leader hands over before it is removed.
+        """Remove a member permanently; raises like `add_member`. A leader transfers leadership first.
 
-        The removed process ends itself. Its id is never used again: to come back, it is added anew with an empty data
-        directory.
+        The removed process exits. Its id is never reused: to return, it must be re-added with an empty data directory.
         """
         ...
 
     async def update_member(self, member_id: int, peer_address: str) -> Member:
-        """Change where the others reach a member; errors as `add_member`."""
+        """Change a member's peer address; raises like `add_member`."""
         ...
 
     async def transfer_leadership(self, member_id: int) -> None:
-        """As the leader, let another voting member lead; returns when it does. Proposals wait meanwhile.
+        """Transfer leadership to another voter and wait for it to take over. Proposals wait meanwhile.
 
         Raises:
             MembershipError: NOT_LEADER, BAD_TRANSFEREE or TRANSFER_TIMEOUT.
@@ -276,7 +276,7 @@ class Raft(Protocol):
         ...
 
     def on_leadership(self, handler: Callable[[bool], None]) -> None:
-        """Call `handler` on the loop whenever this member begins (True) or ceases (False) to lead."""
+        """Call `handler` on the loop when this member gains (True) or loses (False) leadership."""
         ...
 
     def metrics(self) -> Mapping[str, float]:

@@ -3,7 +3,7 @@
 The loop appends, truncates and reads; one thread at a time writes batches (`take` on the loop, `write` in the thread,
 `done` on the loop). An entry is durable, and may be acknowledged, once `durable_index` has reached it.
 
-Entry `base_index` (1 in a new log) is never stored: it stands for everything before the log, as a snapshot will.
+Entry `base_index` (1 in a new log) is never stored: it stands foreverything before the log, as a snapshot will.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ _NAME = re.compile(r"^(\d{10})\.log$")
 _CRC = struct.Struct("<I")
 _OFFSET_BITS = 40
 _MAX_BATCH_BYTES = 16 << 20
-# So many zeros are written ahead at a time, and for batches of no more than so many bytes: a large one grows the file.
+# Preallocation step, and the largest batch to preallocate for; larger ones just extend the file.
 _ROOM_BYTES = 1 << 20
 _SMALL_BATCH_BYTES = 64 << 10
-# No room, or no more of it for this user.
+# Disk full or quota exceeded.
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
@@ -66,7 +66,7 @@ class Batch:
 
 
 class Journal:
-    """The log of one member. Not thread-safe but for `write`."""
+    """The log of one member. Not thread-safe except for `write`."""
 
     def __init__(self, directory: Path, *, segment_bytes: int = 64 << 20, cache_bytes: int = 16 << 20) -> None:
         self._directory = directory
@@ -75,7 +75,7 @@ class Journal:
         self.base_index = FIRST_BASE_INDEX
         self.base_term = FIRST_BASE_TERM
         self.durable_index = FIRST_BASE_INDEX
-        # By index - base_index - 1. Place: number of the segment and offset of the payload; 0: not yet given one.
+        # Indexed by index - base_index - 1. A place is a segment number and payload offset; 0 if unassigned.
         self._terms = array("Q")
         self._places = array("Q")
         self._lengths = array("I")
@@ -87,17 +87,17 @@ class Journal:
         self._files: dict[int, int] = {}
         # All segments that have a file, or will have one with the next write, oldest first.
         self._segments: dict[int, _Segment] = {}
-        # Segments whose files are to be removed, in this order: one that stayed between others would be a gap.
+        # Segments to delete, in an order that never leaves a gap.
         self._doomed: list[int] = []
         self._segment = 0
         self._segment_end = 0
-        # Up to where the last segment's file is of zeros already.
+        # End of the preallocated space in the last segment.
         self._room = 0
         self._sequence = 1
         self.log_bytes = 0
-        # Entries about the group's members that `open` found, by index.
+        # Configuration entries found by `open`, by index.
         self.configurations: dict[int, bytes] = {}
-        # And those by which the group rose to a level.
+        # Likewise for level entries.
         self.rises: dict[int, bytes] = {}
 
     # --- reading
@@ -120,7 +120,7 @@ class Journal:
         """Payload of the entry at `index`, which must be in base_index + 1..last_index.
 
         Raises:
-            CorruptJournal: when the disk gives back something else than was written.
+            CorruptJournal: when the stored entry is corrupt.
         """
         cached = self._cache.get(index)
         return cached if cached is not None else self._read_file(index)
@@ -138,7 +138,7 @@ class Journal:
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of payloads that no disk has yet."""
+        """Payload bytes that are not yet durable."""
         return sum(self._lengths[max(0, self.durable_index - self.base_index) :])
 
     # --- changing (on the loop)
@@ -168,7 +168,7 @@ class Journal:
             self._writing.last_index = min(self._writing.last_index, index - 1)
 
     def take(self) -> Batch | None:
-        """What is to be written next; None when nothing is, or while a batch is being written."""
+        """The next batch to write; None if there is none or a write is in progress."""
         if self._writing is not None or self._taken == self.last_index:
             return None
         first = self._taken + 1
@@ -191,7 +191,7 @@ class Journal:
         return batch
 
     def done(self, batch: Batch) -> None:
-        """The batch is on disk: what of it is still part of the log is durable now."""
+        """Mark a written batch as durable, except for entries truncated meanwhile."""
         self.durable_index = max(self.durable_index, batch.last_index)
         size = sum(len(payload) + segments.RECORD_HEADER_BYTES for _, _, payload in batch.entries)
         self.log_bytes += size
@@ -215,17 +215,17 @@ class Journal:
         gone: list[int] = []
         numbers = list(self._segments)
         lowest = self.last_index + 1
-        # From the newest on: the first that may be the oldest one of what is kept.
+        # Search from the newest for a segment that can become the oldest one kept.
         for position in range(len(numbers) - 1, 0, -1):
             segment = self._segments[numbers[position]]
             lowest = min(lowest, segment.lowest)
             at = segment.previous_index
             if batch is not None and batch.header is not None and batch.segment == numbers[position]:
-                # It has no file yet, or one that no disk has: a crash would leave no log at all.
+                # Its file is not durable yet, so a crash would leave no log at all.
                 continue
             if not self.base_index <= at <= min(index, self.durable_index, lowest - 1):
                 continue
-            # What the segment was begun after must still be part of the log.
+            # The entry preceding the segment must still be in the log.
             if self.term_at(at) == segment.previous_term:
                 base, gone = segment, numbers[:position]
                 break
@@ -238,7 +238,7 @@ class Journal:
         self._forget(gone)
 
     def reset(self, index: int, term: int) -> None:
-        """Forget everything, and begin anew after an entry that a snapshot ends with.
+        """Discard the whole log and restart it after a snapshot's last entry.
 
         No write may be running, and none may begin before `remove` has returned.
         """
@@ -250,16 +250,16 @@ class Journal:
         self.base_index, self.base_term = index, term
         self.durable_index = self._taken = index
         self._segment_end = self._segment_bytes
-        # The newest first: what a crash leaves of them is a log that was there once.
+        # Newest first, so that a crash leaves a valid prefix of the log.
         gone = list(reversed(self._segments))
         self._doomed = [*gone, *reversed(self._doomed)]
         self._forget(gone)
 
     def remove(self) -> None:
-        """Remove the files of what was forgotten, each for good before the next one; in a thread.
+        """Delete discarded segments, each durably before the next. Runs in a thread.
 
         Raises:
-            OSError: when the disk does not take that; what is left is removed the next time, and first.
+            OSError: when the write fails; what is left is removed the next time, and first.
         """
         while self._doomed:
             number = self._doomed[0]
@@ -283,7 +283,7 @@ class Journal:
         """Write a batch and wait for the disk; in a thread. May be called again for the same batch after an error.
 
         Raises:
-            OSError: when the disk does not take it.
+            OSError: when the write fails.
         """
         if batch.header is not None:
             self._begin_segment(batch.header)
@@ -293,8 +293,7 @@ class Journal:
         self._make_room(descriptor, batch.offset, len(data))
         # Portable builds of Python lack the flag.
         if not failpoints.armed() and hasattr(os, "RWF_DSYNC"):
-            # Written and durable in one call: after each, the thread waits for the interpreter, often longer than for
-            # the disk.
+            # Write and sync in one call: reacquiring the GIL after a call often takes longer than the disk.
             _pwrite_all(descriptor, memoryview(data), batch.offset, os.RWF_DSYNC)
             return
         half = len(data) // 2
@@ -306,7 +305,7 @@ class Journal:
         failpoints.hit("append.synced")
 
     def open(self) -> None:
-        """Read and check all segments, cut off an unfinished write at the very end, and be ready for more.
+        """Read and verify all segments, truncate a torn final write, and prepare for appending.
 
         Raises:
             StartupError: naming file and offset of what is corrupt, or what cannot be read.
@@ -362,14 +361,14 @@ class Journal:
             )
             os.ftruncate(descriptor, found.good_bytes)
         if last:
-            # What a killed process wrote may be in the page cache alone, and counts as durable from here on.
+            # A killed process's writes may be only in the page cache, but count as durable from here on.
             os.fsync(descriptor)
             sync_directory(self._directory)
         self._segment, self._segment_end = header.number, found.good_bytes
         self._room = found.good_bytes if found.torn_bytes else len(data)
         self._sequence = found.next_sequence
         if header.format != segments.FORMAT:
-            # What comes next is of this version, and in a segment of its own.
+            # Start a new segment in the current format.
             self._segment_end = max(self._segment_end, self._segment_bytes)
 
     def _check_header(self, path: Path, header: FileHeader, *, first: bool) -> None:
@@ -422,10 +421,10 @@ class Journal:
         failpoints.hit("segment.synced")
 
     def _make_room(self, descriptor: int, offset: int, size: int) -> None:
-        """Have zeros where so many bytes are to be written.
+        """Zero-fill the space for the next write.
 
-        Where a file system keeps a journal, a sync of what makes a file longer, or fills a block for the first time, is
-        two writes that wait for each other. (On ext4: 2.0 flushes of the disk for each batch, and 1.0 with zeros.)
+        On a journaling file system, syncing a write that extends a file or allocates a block takes two serial flushes.
+        (On ext4: 2.0 flushes per batch, or 1.0 with zero-filling.)
         """
         if offset + size <= self._room or size > _SMALL_BATCH_BYTES or offset >= self._segment_bytes:
             return
@@ -437,7 +436,7 @@ class Journal:
         except OSError as error:
             if error.errno not in _FULL:
                 raise
-            # For the batch itself there may be enough.
+            # There may still be room for the batch itself.
             log.debug("cannot preallocate the journal: %s", error)
         self._room = room
 

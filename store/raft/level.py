@@ -1,8 +1,7 @@
-"""The group's level: which meaning its commands have, so that members of two versions never apply one differently.
+"""The group's level versions the meaning of commands, so that mixed versions never apply one differently.
 
-A level is risen to by an entry of the log of its own type, which the leader appends once every member has told in its
-hello that it can. What is below refuses, before it applies anything: versions that know of no levels do not know the
-entry's type either.
+The leader raises it with a special log entry once every member's hello shows support. An older member stops before
+applying anything at that level; versions that predate levels reject the entry's type.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _NO_WAY_BACK = ". To downgrade, restore a snapshot taken before the level was ra
 
 
 class Leadership(Protocol):
-    """What a rise needs of Raft."""
+    """The part of Raft needed to raise the level."""
 
     configurations: Configurations
 
@@ -38,39 +37,39 @@ class Leadership(Protocol):
 
     @property
     def may_change(self) -> bool:
-        """Whether this member leads, and what it has of earlier terms and the newest configuration is committed."""
+        """Whether this member leads, and its earlier-term entries and newest configuration are committed."""
         ...
 
     def rise(self, level: int) -> int:
-        """Append an entry by which the group rises; its index."""
+        """Append an entry that raises the level; returns its index."""
         ...
 
 
 def attainable(configuration: Configuration, seen: Mapping[str, Seen]) -> int:
-    """The highest level that all members can apply, learners too; 0 while one is not there to tell.
+    """The highest level that all members support, including learners; 0 if any is disconnected.
 
-    `seen`: what those say that are connected now, this member too.
+    `seen` holds the reports of the connected members, including this one.
     """
     told = []
     for member in configuration.members:
         said = seen.get(member.name)
-        # Another one may come with the name of a member that was removed.
+        # A new member may reuse a removed member's name.
         told.append(said.level if said is not None and said.id in (0, member.id) else 0)
     return min(told, default=0)
 
 
 class Rising:
-    """Lets the group rise while this member leads."""
+    """Raises the group's level while this member leads."""
 
     def __init__(self) -> None:
         self._appended = (0, 0)
 
     def advance(self, raft: Leadership, levels: Levels, level: int, seen: Mapping[str, Seen]) -> None:
-        """Append what is due; `level`: where the group is, as far as this member has applied the log."""
+        """Append a level entry if one is due; `level` is the last applied level."""
         if level >= levels.highest or not raft.may_change or not raft.configurations.index:
             return
         target = attainable(raft.configurations.current, seen)
-        # In one term once: it is committed in it, or cut off with it.
+        # Once per term: the entry either commits in this term or is lost with it.
         if target <= level or self._appended == (raft.term, target):
             return
         self._appended = raft.term, target
@@ -78,9 +77,9 @@ class Rising:
 
 
 def check_log(config: StoreConfig, levels: Levels, rises: Mapping[int, bytes]) -> None:
-    """Refuse to start with a log by which the group rises higher than this software can follow; `rises` by index.
+    """Refuse to start if the log has a level entry (`rises`, by index) that this version does not support.
 
-    Also when it is not known to be committed: whoever wrote it could apply it, and starts with it.
+    This includes uncommitted entries: the version that wrote them can still start.
 
     Raises:
         StartupError: see `unsupported`.
@@ -95,7 +94,7 @@ def check_log(config: StoreConfig, levels: Levels, rises: Mapping[int, bytes]) -
 def not_applied(
     config: StoreConfig, levels: Levels, index: int, error: InvalidEntry | UnknownLevel | UnknownCommand
 ) -> StartupError:
-    """Why a member ends that meets an entry which it cannot apply."""
+    """The fatal error for an entry that cannot be applied."""
     if isinstance(error, UnknownLevel):
         return unsupported(config, levels, error.level, _log_from(config, index))
     return StartupError(
@@ -105,7 +104,7 @@ def not_applied(
 
 
 def unsupported(config: StoreConfig, levels: Levels, level: int, where: Path | str) -> StartupError:
-    """Why a member ends that meets a level which it cannot apply; `where`: the file or member that it comes from."""
+    """The fatal error for an unsupported level; `where` is the file or member it came from."""
     told = (
         f"{config.name} cannot apply what the store's group writes: {where} is at level {level} of the state machine, "
         f"and this version of Kybern, {__version__}, applies {levels}. Nothing of it was applied. "

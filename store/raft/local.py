@@ -1,4 +1,4 @@
-"""The contract of `store.raft.interface` for one member without disk or network: for tests of what is above."""
+"""A single-member Raft without disk or network, for testing higher layers."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ class LocalRaft(Raft):
 
     @override
     async def start(self, machine: StateMachine) -> None:
-        """As `Raft.start`; there is no log to replay."""
+        """Start; there is no log to replay."""
         self._machine = machine
         self.set_leader(True)
 
     @override
     async def stop(self) -> None:
-        """As `Raft.stop`; proposals that wait fail."""
+        """Stop, and fail pending proposals."""
         self.set_leader(False)
         for _, future in self._queue:
             if not future.done():
@@ -112,7 +112,7 @@ class LocalRaft(Raft):
 
     @override
     async def add_member(self, name: str, peer_address: str, client_address: str, *, learner: bool) -> Member:
-        """As `Raft.add_member`; the member stays a learner."""
+        """Add a member, which stays a learner."""
         await self.read_barrier()
         if name and any(member.name == name for member in self._members.values()):
             raise MembershipError(MembershipReason.ID_EXISTS)
@@ -123,7 +123,7 @@ class LocalRaft(Raft):
 
     @override
     async def promote_member(self, member_id: int) -> Member:
-        """As `Raft.promote_member`, for learners that never catch up."""
+        """Reject the promotion: learners never catch up here."""
         member = await self._known(member_id)
         raise MembershipError(MembershipReason.LEARNER_NOT_READY if member.learner else MembershipReason.NOT_LEARNER)
 
@@ -146,7 +146,7 @@ class LocalRaft(Raft):
 
     @override
     async def transfer_leadership(self, member_id: int) -> None:
-        """As `Raft.transfer_leadership`: there is only this member to lead."""
+        """Transfer leadership; only this member can lead."""
         if not self._leading:
             raise MembershipError(MembershipReason.NOT_LEADER)
         if member_id != self._member.id:

@@ -1,4 +1,4 @@
-"""Members and their ids: what etcd's protocol calls a member, from what the configuration's file says of it."""
+"""Derives members and their etcd ids from the configuration file."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def members_of(config: StoreConfig) -> Sequence[Member]:
 
 
 def newcomer(config: StoreConfig) -> Member:
-    """What a member says of itself before the log names it."""
+    """A member's own description, until the log lists it."""
     own = member_id(config.cluster_name, config.name)
     return Member(own, config.name, config.peer_address, config.client_address, learner=True)
 
 
 def find_id(config: StoreConfig, directory: DataDir) -> int:
-    """This member's id: as kept, or as the file's members have it, which is kept then; 0 for a member that joins.
+    """This member's saved id, else one derived from the file and then saved; 0 for a joining member.
 
     Raises:
         OSError: when it cannot be read or kept.
@@ -45,7 +45,7 @@ def find_id(config: StoreConfig, directory: DataDir) -> int:
 
 
 def check_members(config: StoreConfig) -> None:
-    """Whether the members of the configuration's file can be a group with this member in it.
+    """Check that the file's members form a valid group that includes this one.
 
     Raises:
         StartupError: naming what is wrong.

@@ -1,7 +1,7 @@
-"""Changes of members on their way: asked for here, passed to the leader, made one at a time, answered when committed.
+"""Membership changes: forwarded to the leader, applied one at a time, and answered on commit.
 
-A change that was not appended is taken to the next leader when there is another one. One that was appended and whose
-fate is not known is not made again: its caller is told that nobody knows.
+A change that was never appended is retried with the next leader. An appended change with an unknown outcome is not
+retried; the caller is told that the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _LOST = "leadership was lost; the membership change may still have been applied"
 
 
 class Leadership(Protocol):
-    """What a change needs of Raft."""
+    """The part of Raft that membership changes need."""
 
     configurations: Configurations
 
@@ -58,7 +58,7 @@ class Leadership(Protocol):
 
     @property
     def commit_index(self) -> int:
-        """How far the log is committed."""
+        """The commit index."""
         ...
 
     @property
@@ -75,7 +75,7 @@ class Leadership(Protocol):
         ...
 
     def active(self) -> set[str]:
-        """Who can be reached."""
+        """The reachable members."""
         ...
 
     def caught_up(self, peer: str) -> bool:
@@ -83,17 +83,17 @@ class Leadership(Protocol):
         ...
 
     def transfer(self, to: str | None = None) -> str | None:
-        """Begin to hand over; to whom."""
+        """Start a leadership transfer; returns the target."""
         ...
 
     def end_transfer(self) -> None:
-        """Go on leading."""
+        """Abort the transfer."""
         ...
 
 
 @dataclass(slots=True, eq=False)
 class Wish:
-    """A change that somebody waits for: a caller here (`future`), or a member (`peer` and the id of its request)."""
+    """A requested change, from a local caller (`future`) or a member (`peer` and its request id)."""
 
     change: Change
     deadline: float
@@ -104,7 +104,7 @@ class Wish:
 
 @dataclass(slots=True)
 class _Made:
-    """The change that was appended last; `wish` is None for one that this leader made by itself."""
+    """The last appended change; `wish` is None if the leader initiated it."""
 
     wish: Wish | None
     member: Member | None
@@ -114,7 +114,7 @@ class _Made:
 
 @dataclass(slots=True)
 class Seen:
-    """What a member that is connected says of itself."""
+    """What a connected member reported in its hello."""
 
     id: int
     peer_address: str
@@ -126,7 +126,7 @@ class Seen:
 
 @dataclass(slots=True)
 class Changes:
-    """All changes that this member's callers wait for, and on a leader those of the others too."""
+    """Pending changes from local callers and, on a leader, from other members."""
 
     name: str
     cluster_name: str
@@ -137,14 +137,14 @@ class Changes:
     seen: dict[str, Seen] = field(default_factory=dict)
     _waiting: deque[Wish] = field(default_factory=deque)
     _asked: dict[int, tuple[str, Wish]] = field(default_factory=dict)
-    # Those that the asked one did not take: asked for again after a while, when the leader is known better.
+    # Requests that the presumed leader declined; retried after a delay.
     _put_back: list[Wish] = field(default_factory=list)
     _made: _Made | None = None
-    # This leader's own removal, and until when another member may take over for it.
+    # This leader's own removal, and the deadline for its leadership transfer.
     _handing_over: tuple[Wish, float] | None = None
-    # As in `Reads`: nobody takes the answer to a question of this member's earlier life for that to a later one.
+    # As in `Reads`: ids must not collide with those used before a restart.
     next_id: int = field(default_factory=lambda: secrets.randbits(48))
-    # The configuration to which this leader had nothing to add by itself, as long as no other member is heard of.
+    # The last configuration that needed no automatic change; valid until another member connects.
     _settled: Configuration | None = None
 
     @property
@@ -158,7 +158,7 @@ class Changes:
         self._settled = None
 
     def add(self, wish: Wish) -> None:
-        """Take a wish; `advance` goes on with it."""
+        """Queue a request for `advance`."""
         self._waiting.append(wish)
 
     def answered(self, peer: str, reply: ChangeReply) -> None:
@@ -177,19 +177,19 @@ class Changes:
             self._lost(wish, _LOST)
 
     def removed(self, own: Member) -> None:
-        """This member was removed: that is the answer for those who asked for it here."""
+        """This member was removed: complete any local requests for that."""
         for request in [request for request, (_, wish) in self._asked.items() if wish.change == Remove(own.id)]:
             self._granted(self._asked.pop(request)[1], own)
 
     def disconnected(self, peer: str) -> None:
-        """What this peer was asked, or asked for, is not answered any more."""
+        """Abandon requests to and from this peer."""
         self.seen.pop(peer, None)
         for request in [request for request, (asked, _) in self._asked.items() if asked == peer]:
             self._lost(self._asked.pop(request)[1], _LOST)
         self._waiting = deque(wish for wish in self._waiting if wish.peer != peer)
 
     def advance(self, raft: Leadership, now: float) -> None:
-        """Go on with changes as far as Raft's state allows."""
+        """Advance pending changes as far as Raft's state allows."""
         self._finish(raft)
         if raft.leads:
             self._lead(raft, now)
@@ -197,7 +197,7 @@ class Changes:
             self._follow(raft)
 
     def expire(self, raft: Leadership, now: float) -> None:
-        """Give up what has waited too long, and try again what another member did not take."""
+        """Time out old requests and retry declined ones."""
         self._waiting.extend(self._put_back)
         self._put_back.clear()
         late = [wish for wish in self._waiting if wish.deadline <= now]
@@ -216,7 +216,7 @@ class Changes:
             self._lost(self._asked.pop(request)[1], _LOST)
 
     def fail(self, reason: str) -> None:
-        """Nothing will be heard here of any change; `reason` says why."""
+        """Fail all pending changes with `reason`."""
         wishes = [*self._waiting, *self._put_back, *(wish for _, wish in self._asked.values())]
         if self._made is not None and self._made.wish is not None:
             wishes.append(self._made.wish)
@@ -231,7 +231,7 @@ class Changes:
                 wish.future.set_exception(RaftUnavailable(reason))
 
     def _finish(self, raft: Leadership) -> None:
-        """Answer when what was appended is committed, or when that cannot be known any more."""
+        """Reply once the appended change commits or its outcome becomes unknown."""
         made = self._made
         if made is None:
             return
@@ -294,15 +294,15 @@ class Changes:
         self._append(raft, after, member, wish)
 
     def _by_itself(self, raft: Leadership) -> None:
-        """What a leader changes without being asked: what members say of themselves, and learners that caught up."""
+        """Make automatic changes: publish members' details and promote learners that have caught up."""
         before = raft.configurations.current
         if before is self._settled and raft.configurations.index:
             return
         if not raft.configurations.index:
-            # From now on the log says who belongs to the group, and no file.
+            # From here on the log defines the membership, not the file.
             self._append(raft, before, None, None)
             return
-        # What members say of themselves is no vote more or less: all of it together.
+        # Publishing does not change the voters, so all updates can share one entry.
         after, told = before, _published(before, self.seen)
         for said in told:
             with contextlib.suppress(MembershipError):
@@ -349,7 +349,7 @@ class Changes:
 
 
 def describe(configuration: Configuration) -> str:
-    """Members for people: names, or addresses of those not heard of yet; learners are marked."""
+    """Format members by name, or by address if they have never connected; learners are marked."""
     return ", ".join(
         (member.name or member.peer_address) + (" (learner)" if member.learner else "")
         for member in configuration.members
@@ -357,12 +357,12 @@ def describe(configuration: Configuration) -> str:
 
 
 def _published(before: Configuration, seen: Mapping[str, Seen]) -> list[Publish]:
-    """What members that are connected say of themselves and the configuration does not."""
+    """Details of connected members that the configuration lacks."""
     found = []
     for name, said in seen.items():
         member = before.named(name)
         if member is None:
-            # Somebody who was added by address comes for the first time; its certificate has its name.
+            # A member added by address has connected for the first time; its certificate gives its name.
             nameless = [m for m in before.members if not m.name and m.peer_address == said.peer_address]
             found += [Publish(m.id, name, said.client_address, said.directory_id) for m in nameless]
         elif said.id in (0, member.id):

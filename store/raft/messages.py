@@ -1,4 +1,4 @@
-"""What members say to each other: msgpack arrays with a tag, and nothing that could be code.
+"""Peer messages: tagged msgpack arrays, which cannot carry code.
 
 Decoding validates types and bounds; what a message means is checked where it is used.
 """
@@ -20,7 +20,7 @@ from store.raft.standing import NOTHING, Standing
 PROTOCOL = 3
 # A group of commands is at most 1 MiB plus one command of at most 8 MiB.
 MAX_FRAME_BYTES = 16 << 20
-# Before every message: how many bytes it has.
+# The length prefix of every message.
 LENGTH = struct.Struct(">I")
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -32,21 +32,21 @@ class _Message(Frozen, array_like=True, forbid_unknown_fields=True):
 
 
 class Hello(_Message, tag="hello", forbid_unknown_fields=False):
-    """The first message in each direction: both must mean the same cluster and protocol.
+    """The first message in each direction; both sides must agree on cluster and protocol.
 
-    Later versions may say more: what this one does not know is not looked at.
+    Unknown fields from later versions are ignored.
     """
 
     cluster: str
     name: str
     protocol: int
-    # 0 while the sender's log does not name it: it was added and joins.
+    # 0 while the sender is joining and not yet in its own log.
     id: _Id = 0
     peer_address: str = ""
     client_address: str = ""
     # The sender's group (`Configuration.group`); empty while it joins and has heard of none.
     group: str = ""
-    # Of the sender's data directory.
+    # Id of the sender's data directory.
     directory_id: _Id = 0
     # Up to the end of its log.
     standing: Standing = NOTHING
@@ -55,7 +55,7 @@ class Hello(_Message, tag="hello", forbid_unknown_fields=False):
 
 
 class Ping(_Message, tag="ping"):
-    """Shows a peer that has nothing else to hear from us that we are there, and what we shall never have forgotten."""
+    """A keepalive that also carries the standing that the sender will never fall below."""
 
     standing: Standing = NOTHING
 
@@ -67,7 +67,7 @@ class VoteRequest(_Message, tag="vote?"):
     last_index: _Count
     last_term: _Count
     trial: bool = False
-    # The present leader asked for this election, so the voters need not wait until they miss it.
+    # The leader requested this election, so voters need not wait for it to time out.
     transfer: bool = False
 
 
@@ -84,7 +84,7 @@ class Append(_Message, tag="append"):
     """A leader's entries (index, term, payload) after entry `previous_index`; without entries a heartbeat."""
 
     term: _Count
-    # Grows with every append that this leader sends; the reply brings it back. 0: no reply is wanted.
+    # Increases with each append and is echoed in the reply; 0 means that no reply is wanted.
     sequence: _Count
     commit_index: _Count
     previous_index: _Count
@@ -106,7 +106,7 @@ class AppendReply(_Message, tag="appended"):
 
 
 class TimeoutNow(_Message, tag="takeover"):
-    """The leader asks a follower that has everything to be elected in its place."""
+    """The leader asks an up-to-date follower to start an election."""
 
     term: _Count
 
@@ -127,7 +127,7 @@ class ForwardRefused(_Message, tag="refused"):
 
 
 class ReadRequest(_Message, tag="read?"):
-    """Up to where must I have applied, to have everything that was committed before this was asked?"""
+    """Asks the leader for a read index (ReadIndex)."""
 
     id: _Count
 
@@ -140,16 +140,16 @@ class ReadReply(_Message, tag="read"):
 
 
 class ChangeRequest(_Message, tag="change?"):
-    """Asks the leader for a change of members."""
+    """Asks the leader for a membership change."""
 
     id: _Count
     change: Change
 
 
 class ChangeReply(_Message, tag="change"):
-    """What became of a change: `member` when it is committed, `refused` (a MembershipReason) when it never will be.
+    """A change's result: `member` if committed, `refused` (a MembershipReason) if rejected.
 
-    `elsewhere`: it was not made, and another member is asked. None of the three: nobody knows.
+    `elsewhere` means retry with another member. If none is set, the outcome is unknown.
     """
 
     id: _Count
@@ -165,9 +165,9 @@ class Removed(_Message, tag="removed"):
 
 
 class OtherDirectory(_Message, tag="directory"):
-    """The member with this id belongs to the group with the data directory of that id; you came with another one.
+    """The group knows this member by a different data directory id.
 
-    A directory's id of 0: you are awaited as one that joins, and do not know that.
+    A directory id of 0 means that the recipient is expected to join but was not configured to.
     """
 
     id: _Id
@@ -175,14 +175,14 @@ class OtherDirectory(_Message, tag="directory"):
 
 
 class OlderCopy(_Message, tag="older"):
-    """The member with this id has stood there, with the data directory that it comes with; now it stands behind."""
+    """The member has regressed from this standing, although its data directory id is unchanged."""
 
     id: _Id
     standing: Standing
 
 
 class LevelTooLow(_Message, tag="level"):
-    """The group is at this level, which you said that you cannot apply: nothing of its log is for you."""
+    """The group is at a level that the recipient does not support."""
 
     level: _Count
 
@@ -191,9 +191,9 @@ class SnapshotPart(_Message, tag="snapshot"):
     """Bytes of a leader's snapshot file from `offset` on; empty ones ask how far the follower is."""
 
     term: _Count
-    # A random number of the leader's for this transfer: another transfer begins from the start.
+    # A random transfer id; a new id restarts the transfer.
     transfer: _Count
-    # What the snapshot ends with, and how long its file is.
+    # The snapshot's last entry and file size.
     index: _Count
     index_term: _Count
     size: _Count
@@ -202,7 +202,7 @@ class SnapshotPart(_Message, tag="snapshot"):
 
 
 class SnapshotReply(_Message, tag="snapshotted"):
-    """The follower has the file up to `offset`, or, when `installed`, log and state of it."""
+    """The follower has received the file up to `offset`, or has `installed` it."""
 
     term: _Count
     transfer: _Count
@@ -232,7 +232,7 @@ Message = (
     | SnapshotReply
 )
 
-# Why a member is not let in: what it is told before the connection ends, and ends by itself for.
+# Final messages that tell a member why it is rejected, and make it exit.
 LastWord = Removed | OtherDirectory | OlderCopy | LevelTooLow
 
 _encoder = msgspec.msgpack.Encoder()
@@ -252,7 +252,7 @@ def decode(data: bytes | bytearray | memoryview) -> Message:
     """The message in a frame.
 
     Raises:
-        InvalidMessage: when it is none.
+        InvalidMessage: when the frame is invalid.
     """
     try:
         message: Message = _decoder.decode(data)

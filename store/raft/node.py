@@ -1,8 +1,8 @@
-"""One member of the store's Raft group, on the daemon's loop: what `store.raft.interface.Raft` promises.
+"""One member of the store's Raft group: implements `store.raft.interface.Raft` on the daemon's loop.
 
-Nearly everything happens in `_turn`, which runs soon after something did (a proposal, a message, the disk), and at
-least twice per heartbeat. It ticks Raft, forwards proposals, advances reads and lets the disk write what is new. What
-is seen to only now and then (`_look_after`) is done by the timer's turns.
+Most work happens in `_turn`, which runs after each event (proposal, message, disk write) and at least twice per
+heartbeat. It ticks Raft, forwards proposals, advances reads and starts disk writes. Timer-driven turns also do the
+housekeeping (`_look_after`).
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ from store.raft.transport import TlsTransport, Transport
 log = logging.getLogger(__name__)
 
 _EXPIRE_SECONDS = 0.25
-# How long news of what is committed waits for entries to go with them, while no other member has asked for it.
+# How long a commit update waits to piggyback on entries, unless a member needs it.
 _NEWS_SECONDS = 0.004
 # How long a leader that stops waits for the other member to take over.
 _TRANSFER_SECONDS = 1.0
@@ -109,7 +109,7 @@ class RaftNode:
         # Whether the next turn is for more than proposals, and whether it is the timer's.
         self._whole = True
         self._timely = False
-        # A leader that gave up without another one yet: it is not asked the same in every turn.
+        # Avoids re-forwarding in every turn to a leader that has stepped down.
         self._refused_term, self._refused_until = 0, 0.0
         self._deposed = asyncio.Event()
         self._heard = asyncio.Event()
@@ -117,7 +117,7 @@ class RaftNode:
         self._began = self._next_expiry = 0.0
         self._counters = dict.fromkeys(("proposals", "groups", "forwarded", "reads"), 0.0)
         self._failure: asyncio.Future[None] | None = None
-        # Each append of a leader that a hanging disk keeps this member from following would be said.
+        # With a hung disk, every append from the leader would otherwise be logged.
         self._seldom = Seldom(self._clock.monotonic)
         self._leaving: asyncio.Task[None] | None = None
 
@@ -130,12 +130,12 @@ class RaftNode:
         failpoints.from_environment(os.environ)
         self._loop = asyncio.get_running_loop()
         self._failure = self._loop.create_future()
-        # Looked at here, so that a failure nobody waits for is no warning at exit; it is logged when it happens.
+        # Retrieve the exception to avoid a warning at exit; it is logged when it happens.
         self._failure.add_done_callback(lambda future: future.cancelled() or future.exception())
         self._applying = Applying(machine, self._proposals)
         identity = Identity(self._config.cluster_name, self._config.name)
         directory = await asyncio.to_thread(DataDir.open, self._config.data_dir, identity)
-        # A fraction of what may lie between two snapshots: only whole segments are ever removed.
+        # A fraction of the log between snapshots, since only whole segments can be removed.
         journal = Journal(directory.log_path, segment_bytes=max(1, self._config.snapshot_log_bytes // 4))
         self._snapshots = Snapshots(self._config, directory.path / "snapshot", journal, machine, self)
         try:
@@ -165,7 +165,7 @@ class RaftNode:
                 self.restored(header)
             self._disk = DiskWriter(
                 journal,
-                # A leader whose disk is silent for that long is of no more use than one that is silent itself.
+                # A leader whose disk hangs this long is as useless as an unreachable one.
                 patience=self._config.election_timeout_max,
                 on_durable=self._on_durable,
                 on_unable=self._on_disk_unable,
@@ -201,7 +201,7 @@ class RaftNode:
         self._on_timer()
 
     async def stop(self) -> None:
-        """Hand leadership over if there is one to take it, then leave."""
+        """Transfer leadership if possible, then shut down."""
         if self._raft is None or self._disk is None or self._directory is None or self._snapshots is None:
             return
         if self._running and self._raft.leads:
@@ -224,10 +224,10 @@ class RaftNode:
         self._directory.close()
 
     async def failed(self) -> None:
-        """Wait until this member cannot go on; a daemon runs this beside its servers, and ends when it raises.
+        """Wait for a fatal error. The daemon runs this alongside its servers and exits when it raises.
 
         Raises:
-            StartupError: the disk failed or gave back something else than was written, or the log contradicts what
+            StartupError: the disk failed or returned corrupt data, or the log contradicts what
                 the others have committed. The member has left the group by then.
         """
         if self._failure is None:
@@ -244,11 +244,11 @@ class RaftNode:
     # --- the contract
 
     async def propose(self, command: bytes) -> object:
-        """Commit a command and return what this member's machine made of it; see `Raft.propose`.
+        """Commit a command and return its local result; see `Raft.propose`.
 
         Raises:
             NoLeader: it was not given to a leader.
-            RaftUnavailable: its fate is not known in time.
+            RaftUnavailable: its outcome is not known in time.
             ValueError: a command larger than 8 MiB.
         """
         if len(command) > MAX_COMMAND_BYTES:
@@ -258,7 +258,7 @@ class RaftNode:
         self._proposals.submit(command, self._clock.monotonic() + self._timeout, future)
         self._counters["proposals"] += 1
         raft, size = self._raft, self._proposals.to_append
-        # On a leader, what no entry is made of now goes with the next one.
+        # On a leader, commands that are not appended now go into the next entry.
         if raft is None or not raft.leads or (raft.appends_now(size) and self._gathering.takes(size)):
             self._soon()
         return await future
@@ -336,7 +336,7 @@ class RaftNode:
             raise MembershipError(MembershipReason.TRANSFER_TIMEOUT)
 
     def on_leadership(self, handler: Callable[[bool], None]) -> None:
-        """Call `handler` whenever this member begins (True) or ceases (False) to lead."""
+        """Call `handler` when this member gains (True) or loses (False) leadership."""
         self._handlers.append(handler)
 
     def metrics(self) -> Mapping[str, float]:
@@ -354,7 +354,7 @@ class RaftNode:
     # --- turns
 
     def kick(self) -> None:
-        """Run a whole turn in the loop's next round, once."""
+        """Schedule one full turn for the next loop iteration."""
         self._whole = True
         self._soon()
 
@@ -376,7 +376,7 @@ class RaftNode:
         raft, disk = self._raft, self._disk
         if not self._running or raft is None or disk is None:
             return
-        # A leader whose disk hangs leads on while nobody has the log, as when all members' disks hang.
+        # A leader with a hung disk stays if no follower has its log, as when all disks hang.
         raft.may_lead = disk.healthy and not raft.paused and (raft.leads or not disk.stalled) and self._has_a_vote
         raft.may_vote = not disk.stalled
         whole, self._whole = self._whole, False
@@ -410,11 +410,11 @@ class RaftNode:
 
     @property
     def _awaiting_leader(self) -> bool:
-        """Whether something goes on when a leader is heard."""
+        """Whether any work is waiting for a leader."""
         return self._reads.pending or bool(self._proposals.waiting) or self._changes.pending
 
     def _look_after(self, raft: HardenedRaft, now: float) -> None:
-        """What nobody waits for, or not for a few hundredths of a second."""
+        """Housekeeping that can wait a few tens of milliseconds."""
         if raft.leader is not None:
             self._heard.set()
         if raft.leads and self._disk is not None and self._disk.stalled:
@@ -488,7 +488,7 @@ class RaftNode:
         return now_ms, entry
 
     def leading(self, leads: bool) -> None:
-        """Tell who wants to know."""
+        """Notify the leadership handlers."""
         log.info("%s %s to lead", self._config.name, "begins" if leads else "ceases")
         if not leads:
             self._heard.clear()
@@ -500,9 +500,9 @@ class RaftNode:
                 self._loop.call_soon(self._guarded, "leadership handler", handler, leads)
 
     def configured(self) -> None:
-        """The newest configuration is another one: be connected with its members, and with those of the committed one.
+        """Connect to the members of both the newest and the committed configuration.
 
-        Until a removal is committed, the one that is removed may be needed yet.
+        A removed member may still be needed until its removal commits.
         """
         committed = self._raft.commit_index if self._raft is not None else 0
         self._connect(self._configurations.as_of(committed))
@@ -518,9 +518,9 @@ class RaftNode:
         )
 
     def _look_around(self, raft: HardenedRaft) -> None:
-        """Whoever has been away may have missed that members were added, and one of them may lead by now.
+        """Allow for unknown members: one may have been added and elected while this one was away.
 
-        That one need not know yet that more is committed than this member has applied: it may have been restarted.
+        If that leader has restarted, even its commit index may not show that this member is behind.
         """
         leader = raft.leader
         known = leader is not None and self._configurations.current.named(leader) is not None
@@ -539,10 +539,10 @@ class RaftNode:
 
     @property
     def _has_a_vote(self) -> bool:
-        """Whether the member of this name that the log speaks of may be this one.
+        """Whether the voter with this name in the log can be this member.
 
-        Who joins is sent the log from its beginning. A voter of that time may have had its name, and with that one's
-        vote it would lead, or elect, a group of those who have been removed since.
+        A joining member replays the log from the start, where an earlier voter may have had its name. Using that vote
+        could elect a leader for a long-gone configuration.
         """
         return bool(self._id) or itself(self._configurations.current, self._config, self._directory_id) is not None
 
@@ -567,19 +567,19 @@ class RaftNode:
     # --- what snapshots ask (snapshotting.Owner)
 
     def position(self) -> Position:
-        """What a snapshot of the present state must tell."""
+        """Metadata for a snapshot of the current state."""
         assert self._applying is not None  # noqa: S101 - set by start
         index = self._raft.applied_index if self._raft is not None else 0
         return Position(self._applying.command_index, self._applying.now_ms, self._configurations.as_of(index))
 
     def restored(self, header: Header) -> None:
-        """The state is a snapshot's: go on counting where it ends."""
+        """Resume counting from a restored snapshot."""
         if self._applying is not None:
             self._applying.restored(header)
         self._proposals.fail_sent("a snapshot replaced the state; it may include the command")
 
     def snapshot_failed(self, error: Exception) -> None:
-        """This member must not go on."""
+        """Stop this member after a fatal snapshot error."""
         self._fail(error)
 
     # --- what the transport tells (transport.Listener)
@@ -601,7 +601,7 @@ class RaftNode:
             self._changes.disconnected(peer)
 
     def on_drained(self, _peer: str) -> None:
-        """A member takes more."""
+        """A peer's send buffer has room again."""
         self.kick()
 
     def on_message(self, peer: str, message: messages.Message) -> None:
@@ -630,14 +630,14 @@ class RaftNode:
             case messages.Removed() | messages.OtherDirectory() | messages.OlderCopy() | messages.LevelTooLow():
                 self._on_last_word(peer, message)
             case messages.VoteRequest() if not self._has_a_vote:
-                # It joins, and cannot tell whether the candidate is of the group that awaits it.
+                # A joining member cannot tell whether the candidate belongs to its group.
                 log.debug("no vote for %s: no group has recognized this member yet", peer)
             case _:
                 self._receive(raft, peer, message)
         self.kick()
 
     def _on_replication(self, raft: HardenedRaft, peer: str, message: messages.Append | messages.AppendReply) -> bool:
-        """What most messages are; whether they are worth a turn."""
+        """Handle appends and their replies; returns whether a turn is needed."""
         self._receive(raft, peer, message)
         if isinstance(message, messages.AppendReply):
             # Raft itself asks for a turn when the reply changes something.
@@ -647,8 +647,8 @@ class RaftNode:
             disk.pump()
         if not self._id or self._awaiting_leader:
             return True
-        # What a turn would apply waits for the write that was begun: its thread gets the interpreter at once then, and
-        # the leader its acknowledgement. The disk asks for a turn when it is done, and the timer in any case.
+        # Defer applying until the write finishes, so that its thread gets the GIL and the leader its acknowledgement
+        # sooner. The disk or the timer triggers the next turn.
         return raft.may_advance() and (disk is None or not disk.writing)
 
     def _on_read(self, peer: str, message: messages.ReadRequest | messages.ReadReply) -> None:
@@ -699,18 +699,18 @@ class RaftNode:
         self._transport.send(taken.peer, messages.ForwardRefused(taken.term, run.first_sequence, len(run.commands)))
 
     def remind(self) -> None:
-        """Nothing else has gone to the followers: they are told soon what is committed."""
+        """Schedule a commit update in case no entries follow."""
         if self._reminder is None and self._loop is not None and self._raft is not None:
             self._reminder = self._loop.call_later(_NEWS_SECONDS, self._tell, self._raft.commit_index)
 
     def _tell(self, commit: int) -> None:
-        """What was committed up to `commit` is to be known by now."""
+        """Make sure that followers have been sent the commit index `commit`."""
         self._reminder = None
         raft = self._raft
         if raft is None or not raft.leads or raft.commit_told >= raft.commit_index:
             return
         if raft.commit_told >= commit:
-            # Entries have gone since; what was committed after them may wait as long.
+            # Entries were sent meanwhile; later commits get their own delay.
             self.remind()
         else:
             raft.news_awaited = True
@@ -718,7 +718,7 @@ class RaftNode:
 
     def _send(self, peer: str, message: messages.Message) -> bool:
         if isinstance(message, messages.ReadReply) and self._raft is not None:
-            # It is of no use before the member has applied up to there.
+            # The peer needs the commit index to reach its read index.
             self._raft.tell(peer)
         return self._transport.send(peer, message)
 
@@ -729,7 +729,7 @@ class RaftNode:
             self._raft.on_durable()
 
     def _on_disk_unable(self) -> None:
-        """The disk is full or hangs: others lead, and answer this member's callers, who need not wait for it."""
+        """The disk is full or hung: give up leadership and send callers to other members."""
         raft, disk = self._raft, self._disk
         if raft is None or disk is None:
             return
@@ -738,7 +738,7 @@ class RaftNode:
             if disk.stalled:
                 return
             raft.retreat()
-        # Nothing is applied here before the disk has it, so nothing is learnt of what is under way either.
+        # Nothing is applied before it is durable, so in-flight requests cannot complete here.
         self._end(disk.trouble)
 
     def _vote_not_saved(self, error: OSError) -> None:
@@ -755,7 +755,7 @@ class RaftNode:
         return await future
 
     async def _hand_over(self, raft: HardenedRaft, target: str) -> bool:
-        """Let another member lead; whether it does before the longest election time-out has passed."""
+        """Transfer leadership; returns whether that succeeded within the maximum election timeout."""
         self._deposed.clear()
         if raft.transfer(target) is None:
             return False
@@ -783,7 +783,7 @@ class RaftNode:
         return self._loop
 
     def _fail(self, error: Exception) -> None:
-        """This member must not go on: it says nothing more to anybody, and the daemon is told to end."""
+        """Handle a fatal error: stop communicating and tell the daemon to exit."""
         log.critical("this member is exiting: %s", error)
         self._running = False
         self._end(f"this member failed: {error}")

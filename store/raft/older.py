@@ -1,8 +1,8 @@
-"""What a member does that learns from another one that its data directory is an older copy of what it was.
+"""Recovery for a member that learns from a peer that its data directory was rolled back.
 
-It votes, from then on, as the member that it was: for nobody who lacks what that one had, and not at all in a term in
-which that one may have voted; and it does not stand for election before it has everything again, which any leader sends
-it. So nothing that it acknowledged is lost while one of the others has it, and nobody has to do anything.
+It then votes as its former self: never for a candidate that lacks entries it once had, and never in a term in which it
+may have voted. It does not campaign until a leader has resent everything. No acknowledged write is lost as long as a
+peer has it, and no operator action is needed.
 """
 
 from __future__ import annotations
@@ -20,10 +20,9 @@ log = logging.getLogger(__name__)
 
 
 def told(config: StoreConfig, raft: HardenedRaft, directory: DataDir, peer: str, known: Standing) -> Exception | None:
-    """A peer says where this member stood once; why it must end now, None when it need not.
+    """Handle a peer's report of this member's former standing; returns a reason to exit, or None.
 
-    It ends to begin anew as a follower, with what it owes on its disk: what it has in memory may be of before, too,
-    when a virtual machine is set back while it runs.
+    It saves what it owes and restarts as a follower, since rolling back a running VM also makes its memory stale.
     """
     forgotten = lacks(raft.holds(), known)
     if not forgotten:
@@ -44,11 +43,11 @@ def told(config: StoreConfig, raft: HardenedRaft, directory: DataDir, peer: str,
 
 
 def load(directory: DataDir, name: str, group: str) -> Standing | None:
-    """What the member of this name owes to this group; None when nothing. Its term and vote are made good at once.
+    """Load what this member owes the group, or None. Restores its term and vote immediately.
 
     Raises:
         StartupError: when what is kept cannot be read.
-        OSError: when the disk takes nothing.
+        OSError: when the write fails.
     """
     owed = directory.load_owed()
     if owed is None:
@@ -65,7 +64,7 @@ def load(directory: DataDir, name: str, group: str) -> Standing | None:
     )
     vote, standing = directory.load_vote(), owed.standing
     if standing.term > vote.term or (standing.term == vote.term and not vote.voted_for):
-        # When nobody knows whom it voted for: for no other in this term.
+        # If the lost vote is unknown, vote for no other member in this term.
         directory.save_vote(Vote(standing.term, standing.voted_for or name))
     return standing
 

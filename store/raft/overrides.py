@@ -35,7 +35,7 @@ OVERRIDDEN: Mapping[str, str] = {
     "_SyncObj__tryLogCompaction": "forks and trims the log in an order that loses acknowledged entries",
 }
 
-# What else is called, read or set.
+# Other PySyncObj internals that we use.
 USED_METHODS = (
     "_SyncObj__setState",
     "_SyncObj__generateRaftTimeout",

@@ -1,4 +1,4 @@
-"""Long work on the loop in portions, with time for others in between."""
+"""Splits long work into slices so that it does not block the loop."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 
-# Seconds of the loop's time that a portion may take, and bytes that it may have.
+# Time and size limits per slice.
 _SLICE = 0.004
 _PORTION_BYTES = 256 << 10
 
 
 async def paced(frames: Iterator[bytes], hurried: Callable[[], bool] = bool) -> AsyncIterator[bytes]:
-    """The frames in larger parts, with as much time for others in between as they take to make; none when `hurried`."""
+    """Batch frames, pausing after each batch for as long as it took, unless `hurried`."""
     while True:
         began, size = time.perf_counter(), 0
         parts: list[bytes] = []

@@ -1,4 +1,4 @@
-"""Commands on their way: proposed here, forwarded to the leader or appended by it, and recognised when applied.
+"""Tracks proposals as they are forwarded, appended and applied.
 
 A command is sent to the leader of one term, which appends it in that term or refuses it. So once an entry of a later
 term has been applied and the command has not, it never will be, and it is proposed again: nothing is applied twice, and
@@ -18,13 +18,13 @@ from store.raft.interface import NoLeader, RaftUnavailable
 MAX_GROUP_COMMANDS = 512
 MAX_GROUP_BYTES = 1 << 20
 MAX_COMMAND_BYTES = 8 << 20
-# What may wait here for a leader; more is refused at once.
+# Limit on commands waiting for a leader; more are rejected immediately.
 _MAX_WAITING_BYTES = 64 << 20
 
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """A command, and who waits for it."""
+    """A command and its waiting caller."""
 
     command: bytes
     deadline: float
@@ -44,33 +44,33 @@ class Taken:
 
 @dataclass(slots=True)
 class _Group:
-    """What becomes one entry."""
+    """The runs that form one entry."""
 
     runs: list[Run] = field(default_factory=list)
     commands: int = 0
     size: int = 0
 
     def add(self, run: Run) -> None:
-        """Take a run."""
+        """Add a run."""
         self.runs.append(run)
         self.commands += len(run.commands)
         self.size += run.size
 
     @property
     def full(self) -> bool:
-        """Whether it takes no more."""
+        """Whether the entry is full."""
         return self.commands >= MAX_GROUP_COMMANDS or self.size >= MAX_GROUP_BYTES
 
 
 @dataclass(slots=True)
 class Proposals:
-    """All commands of this member's callers, and on a leader those of the others too."""
+    """Pending commands from local callers and, on a leader, from other members."""
 
     origin: int
     refuse: Callable[[Taken], None]
     waiting: deque[Proposal] = field(default_factory=deque)
     sent: dict[int, Proposal] = field(default_factory=dict)
-    # Of commands that wait for a leader, and of those that this leader has not appended yet.
+    # Size of the commands waiting for a leader, and of those accepted but not yet appended.
     waiting_bytes: int = 0
     forwarded_bytes: int = 0
     _forwarded: deque[Taken] = field(default_factory=deque)
@@ -80,10 +80,10 @@ class Proposals:
     _own_first: bool = True
 
     def submit(self, command: bytes, deadline: float, future: asyncio.Future[object]) -> None:
-        """Take a command of a caller here.
+        """Queue a local caller's command.
 
         Raises:
-            NoLeader: when too much waits already.
+            NoLeader: when the queue is full.
         """
         if self.waiting_bytes > _MAX_WAITING_BYTES:
             raise NoLeader("too many proposals wait for a leader")
@@ -112,14 +112,14 @@ class Proposals:
         return Run(self.origin, first, commands) if commands else None
 
     def take_back(self, first: int, count: int) -> None:
-        """Commands that a leader did not take wait again, before all others."""
+        """Requeue rejected commands at the front."""
         back = [self.sent.pop(sequence) for sequence in range(first, first + count) if sequence in self.sent]
         self._wait_again(back)
 
     def next_group(self, term: int, now_ms: int, least_bytes: int = 1) -> bytes | None:
-        """As the leader of `term`: the next entry out of what was forwarded and what waits here, if it is enough.
+        """As the leader of `term`, build the next entry from forwarded and local commands, if there are enough.
 
-        The two go first in turn: where each fills an entry by itself, neither waits for the other to have nothing.
+        The two sources alternate in priority, so that neither starves the other.
         """
         if self.to_append < least_bytes:
             return None
@@ -153,17 +153,17 @@ class Proposals:
 
     @property
     def commands_to_append(self) -> int:
-        """How many those are."""
+        """Number of commands that this member would append as the leader."""
         return len(self.waiting) + sum(len(taken.run.commands) for taken in self._forwarded)
 
     def drop_forwarded(self) -> None:
-        """No longer the leader: what was not appended is refused."""
+        """After losing leadership, reject forwarded commands that were not appended."""
         while self._forwarded:
             self.refuse(self._forwarded.popleft())
         self.forwarded_bytes = 0
 
     def entry_applied(self, term: int) -> None:
-        """An entry of `term` is about to be applied: what was sent in earlier terms is lost, and waits again."""
+        """Before applying an entry of `term`, requeue commands sent in earlier terms: they were lost."""
         if term == self._last_term:
             return
         self._last_term = term
@@ -177,7 +177,7 @@ class Proposals:
         return [self.sent.pop(run.first_sequence + i, None) for i in range(len(run.commands))]
 
     def expire(self, now: float) -> None:
-        """Give up what has waited too long; what was sent may be applied all the same."""
+        """Time out old proposals. Those already sent may still be applied."""
         for proposal in [*self.waiting, *self.sent.values()]:
             if proposal.deadline <= now and not proposal.future.done():
                 proposal.future.set_exception(
@@ -187,20 +187,20 @@ class Proposals:
                 )
         while self.waiting and self.waiting[0].future.done():
             self.waiting_bytes -= len(self.waiting.popleft().command)
-        # Those given up stay known while they may be applied, but without their bytes.
+        # Keep timed-out proposals while they may still be applied, but drop their payloads.
         for proposal in self.sent.values():
             if proposal.future.done():
                 proposal.command = b""
 
     def fail_sent(self, reason: str) -> None:
-        """The state has moved on by a snapshot: whether what was given to a leader is part of it is not known."""
+        """Fail sent proposals after a snapshot install, which may or may not include them."""
         for proposal in self.sent.values():
             if not proposal.future.done():
                 proposal.future.set_exception(RaftUnavailable(reason))
         self.sent.clear()
 
     def fail(self, reason: str) -> None:
-        """Nothing will be heard here of any command; `reason` says why."""
+        """Fail all pending proposals with `reason`."""
         for proposal in [*self.waiting, *self.sent.values()]:
             if not proposal.future.done():
                 proposal.future.set_exception(RaftUnavailable(reason) if proposal.term else NoLeader(reason))

@@ -1,7 +1,7 @@
-"""ReadIndex: from which applied index on a read is linearizable. Readers that come at the same time share one answer.
+"""ReadIndex: finds the applied index at which a read is linearizable. Concurrent readers share a round.
 
-A leader's answer counts when a quorum has answered appends sent after the question; a follower asks the leader. While
-one round runs, those who come later wait for the next: an answer must not be older than the question.
+The leader's answer is valid once a quorum has acknowledged appends sent after the request; followers ask the leader.
+Readers that arrive during a round wait for the next, since its answer may predate them.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from store.raft.messages import ReadReply, ReadRequest
 
 
 class Leadership(Protocol):
-    """What a round needs of Raft."""
+    """The part of Raft that reads need."""
 
     append_sequence: int
 
     @property
     def commit_index(self) -> int:
-        """How far the log is committed."""
+        """The commit index."""
         ...
 
     @property
@@ -52,7 +52,7 @@ class Leadership(Protocol):
 
 @dataclass(slots=True, eq=False)
 class Reader:
-    """Someone who waits for an index: a caller here (`future`), or a follower (`peer` and the id of its request)."""
+    """A waiting reader: a local caller (`future`) or a follower (`peer` and its request id)."""
 
     deadline: float
     future: asyncio.Future[None] | None = None
@@ -62,7 +62,7 @@ class Reader:
 
 @dataclass(slots=True)
 class _Round:
-    """A question on its way: own appends after `sequence`, or the request `id` to a leader."""
+    """A round in flight: our own appends after `sequence`, or request `id` to the leader."""
 
     readers: list[Reader]
     term: int
@@ -85,12 +85,11 @@ class Reads:
     rounds: int = 0
     _round: _Round | None = None
     _indexed: list[tuple[int, Reader]] = field(default_factory=list)
-    # Questions are numbered from anywhere on: the answer to one that this member asked before it was restarted must not
-    # pass for the answer to a later one, which may be about newer writes.
+    # Ids start at a random value, so that a reply to a request from before a restart is not accepted for a newer one.
     next_id: int = field(default_factory=lambda: secrets.randbits(48))
 
     def add(self, reader: Reader) -> None:
-        """Take a reader; `advance` goes on with it."""
+        """Queue a reader for `advance`."""
         self.waiting.append(reader)
 
     @property
@@ -124,7 +123,7 @@ class Reads:
             self._finish(pending, reply.index)
 
     def expire(self, now: float) -> None:
-        """Give up those who have waited too long."""
+        """Time out readers that have waited too long."""
         everyone = [*self.waiting, *(reader for _, reader in self._indexed)]
         if self._round is not None:
             everyone += self._round.readers
@@ -140,7 +139,7 @@ class Reads:
         self._indexed = [(i, r) for i, r in self._indexed if not (r.future and r.future.done())]
 
     def fail(self, reason: str) -> None:
-        """Nothing can be read here; `reason` says why."""
+        """Fail all pending reads with `reason`."""
         for reader in [*self.waiting, *(self._round.readers if self._round else ()), *(r for _, r in self._indexed)]:
             if reader.future is not None and not reader.future.done():
                 reader.future.set_exception(NoLeader(reason))

@@ -1,4 +1,4 @@
-"""The bytes of the journal: a file is a header and batches; a batch is what one fdatasync made durable.
+"""The journal's file format: a header followed by batches, each made durable by one fdatasync.
 
     file    header (magic, format, number of the file, sequence of its first batch, index and term before it, CRC),
             batches, zeros that were written ahead
@@ -7,9 +7,8 @@
 
 Entries are never rewritten in place: a record whose index is not above the last one replaces the log from there on
 (Raft truncates only what was never committed). So the log only ever grows at its end, and a crash can damage nothing
-but the last batch, which nobody was told about. What it did not write of that reads as zeros: any sectors after a power
-cut, all from some byte on when the process was killed, and then END is missing. In format 1 there was no END, and files
-were as long as what they held.
+but the last batch, which was never acknowledged. Its unwritten parts read as zeros: any sectors after a power cut, or
+its tail, including END, after a kill. Format 1 has no END and no preallocation.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _BATCH_HEADER = struct.Struct("<4sIIQI")
 _BATCH_MAGIC = b"KYBt"
 _RECORD = struct.Struct("<IIQQ")
 _CHECKED = struct.Struct("<IQQ")
-# Not 0, nor turned into 0 by a bit.
+# Nonzero even after a single bit flip.
 _END = b"\x5a"
 # A disk writes at least this much or nothing; what a power cut left unwritten reads as zeros.
 _SECTOR = 512
@@ -39,7 +38,7 @@ RECORD_HEADER_BYTES = _RECORD.size
 
 
 class CorruptJournal(Exception):  # noqa: N818 - names the state of a file
-    """A file holds something else than was written to it. `offset` is where it begins to be wrong."""
+    """A file is corrupt, starting at `offset`."""
 
     def __init__(self, path: Path, offset: int, reason: str) -> None:
         super().__init__(f"{path} is corrupt at offset {offset}: {reason}")
@@ -49,7 +48,7 @@ class CorruptJournal(Exception):  # noqa: N818 - names the state of a file
 
 @dataclass(frozen=True, slots=True)
 class FileHeader:
-    """What stands at the beginning of a segment."""
+    """A segment's header."""
 
     number: int
     first_sequence: int
@@ -89,12 +88,12 @@ def encode_file_header(header: FileHeader) -> bytes:
 
 
 def encode_record(index: int, term: int, payload: bytes) -> tuple[bytes, bytes]:
-    """An entry as it stands in a batch: what precedes the payload, and the payload."""
+    """Encode an entry as a record header and payload."""
     return _RECORD.pack(len(payload), record_crc(index, term, payload), index, term), payload
 
 
 def record_crc(index: int, term: int, payload: bytes) -> int:
-    """The checksum of an entry: also of where it belongs, so that a record that strayed is noticed."""
+    """An entry's checksum. It covers index and term, to detect misplaced records."""
     return zlib.crc32(payload, zlib.crc32(_CHECKED.pack(len(payload), index, term)))
 
 
@@ -112,10 +111,10 @@ BATCH_END_BYTES = len(_END)
 
 
 def decode_file_header(path: Path, data: bytes) -> FileHeader | None:
-    """The header of a segment, or None when its write was cut off (the file was just being made).
+    """A segment's header, or None if its write was interrupted.
 
     Raises:
-        CorruptJournal: when it is complete and wrong.
+        CorruptJournal: when it is complete but invalid.
     """
     if len(data) < FILE_HEADER_BYTES or not any(data[:FILE_HEADER_BYTES]):
         return None
@@ -131,7 +130,7 @@ def scan(path: Path, data: bytes, header: FileHeader) -> Scanned:
     """Read a whole segment.
 
     Raises:
-        CorruptJournal: when something is wrong that a write cut off by a crash does not explain.
+        CorruptJournal: for damage that a torn write cannot explain.
     """
     found = Scanned(header, next_sequence=header.first_sequence)
     used = len(data.rstrip(b"\0"))
@@ -148,7 +147,7 @@ def scan(path: Path, data: bytes, header: FileHeader) -> Scanned:
 
 
 def _scan_batch(path: Path, data: bytes, at: int, used: int, found: Scanned) -> int | None:
-    """Add the batch at `at`; where it ends, or None when its write was cut off. From `used` on all is zeros."""
+    """Add the batch at `at`; returns its end, or None if it is torn. Everything from `used` on is zero."""
     body = at + BATCH_HEADER_BYTES
     if body > len(data):
         return None
@@ -180,7 +179,7 @@ def _scan_batch(path: Path, data: bytes, at: int, used: int, found: Scanned) -> 
 
 @dataclass(frozen=True, slots=True)
 class _Range:
-    """Bytes of a file, from `start` until before `end`."""
+    """The byte range [start, end) of a file."""
 
     start: int
     end: int
@@ -204,10 +203,7 @@ def _scan_records(data: bytes, at: int, end: int, count: int) -> list[Record] | 
 
 
 def _lost_its_header(data: bytes, at: int, sequence: int) -> bool:
-    """Whether the sector with a batch's header was not written, and no later batch follows, so this was the last one.
-
-    How long it was meant to be nobody knows then.
-    """
+    """Whether this is the last batch and its header sector was never written, leaving its length unknown."""
     body = at + BATCH_HEADER_BYTES
     if not _has_unwritten_sector(data, _Range(at, body), _Range(at, len(data))):
         return False
@@ -221,7 +217,7 @@ def _lost_its_header(data: bytes, at: int, sequence: int) -> bool:
 
 
 def _has_unwritten_sector(data: bytes, wrong: _Range, batch: _Range) -> bool:
-    """Whether the batch's part of a sector of what is wrong is all zeros: what a power cut leaves of a write."""
+    """Whether the batch's part of a damaged sector is all zeros, as after a power cut."""
     for sector in range(wrong.start // _SECTOR * _SECTOR, wrong.end, _SECTOR):
         if not any(data[max(sector, batch.start) : min(sector + _SECTOR, batch.end)]):
             return True

@@ -1,12 +1,12 @@
-"""The bytes of a snapshot file, and the directory that holds the newest one.
+"""The snapshot file format, and the directory that holds the newest snapshot.
 
     file    magic, length and CRC of the header; the header (msgpack)
     part    length, CRC, bytes of the state machine's dump; as often as needed
     end     length 0, CRC of what follows; how many bytes of the dump there were
 
-INDEX.snap is this member's own; INDEX.installed came from a leader, and takes the place of a log that does not reach
-it. Either has its name only after it is durable, and the log is trimmed only after its name is. Everything in here
-blocks, and runs in a thread.
+INDEX.snap is this member's own; INDEX.installed came from a leader, and replaces a log that does not reach
+it. A file is renamed into place only after it is durable, and the log is trimmed only after the rename is. Everything
+in here blocks, and runs in a thread.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from store.raft.configuration import Configuration
 from store.raft.datadir import ADVICE, sync_directory, sync_file
 
 FORMAT = 1
-# About how much of a dump stands in one part.
+# Target size of a part.
 PART_BYTES = 256 << 10
 
-# What is written before the disk is waited for, so that the log's writes never wait behind a whole snapshot's.
+# Sync this often, so that log writes never queue behind a whole snapshot.
 _SYNC_BYTES = 8 << 20
 
 _MAGIC = b"KYBSNAP\x01"
@@ -41,13 +41,13 @@ _PART = struct.Struct("<II")
 _TOTAL = struct.Struct("<Q")
 _MAX_HEADER = 1 << 20
 _MAX_PART = 64 << 20
-# How much of a dump one part has at most.
+# Maximum size of a part.
 _PIECE = 4 << 20
 _NAME = re.compile(r"^(\d{20})\.(snap|installed)$")
 
 
 class Header(Frozen, forbid_unknown_fields=True):
-    """What a snapshot stands for: everything up to the log entry `index`, which is of `term`."""
+    """A snapshot covers everything up to the log entry with this `index` and `term`."""
 
     cluster: str
     index: int
@@ -55,7 +55,7 @@ class Header(Frozen, forbid_unknown_fields=True):
     # As `Applied.index` of the last command, and the leader's clock in the last entry that had one.
     command_index: int
     now_ms: int
-    # Who belongs to the group as of that entry: the log no longer says it.
+    # The membership at that entry, which the trimmed log no longer has.
     configuration: Configuration
     format: int = FORMAT
     # The group's level as of that entry.
@@ -63,7 +63,7 @@ class Header(Frozen, forbid_unknown_fields=True):
 
 
 class CorruptSnapshot(Exception):  # noqa: N818 - names the state of a file
-    """A file is not a whole snapshot. `offset` is where it begins to be wrong."""
+    """A snapshot is incomplete or corrupt, starting at `offset`."""
 
     def __init__(self, path: Path, offset: int, reason: str) -> None:
         super().__init__(f"{path} is corrupt at offset {offset}: {reason}")
@@ -82,9 +82,9 @@ class SnapshotFile:
 
 
 class SnapshotWriter:
-    """Writes one snapshot; nothing has its name before `finish` has returned.
+    """Writes one snapshot, which gets its final name only in `finish`.
 
-    `installed`: it takes the place of the log, as a leader's does.
+    `installed`: it replaces the log, as a leader's does.
     """
 
     def __init__(self, directory: Path, header: Header, *, installed: bool = False) -> None:
@@ -106,9 +106,9 @@ class SnapshotWriter:
         """Add a part of the dump.
 
         Raises:
-            OSError: when the disk does not take it.
+            OSError: when the write fails.
         """
-        # What is longer than a reader takes is cut: the machine takes its dump cut anywhere.
+        # Split parts that exceed the reader's limit; the loader accepts any split.
         for at in range(0, len(part), _PIECE):
             piece = part[at : at + _PIECE] if len(part) > _PIECE else part
             self._file.write(_PART.pack(len(piece), zlib.crc32(piece)))
@@ -122,10 +122,10 @@ class SnapshotWriter:
         failpoints.hit("snapshot.partial")
 
     def finish(self) -> SnapshotFile:
-        """Make it durable and give it its name.
+        """Sync the file and rename it into place.
 
         Raises:
-            OSError: when the disk does not take it.
+            OSError: when the write fails.
         """
         total = _TOTAL.pack(self._total)
         self._file.write(_PART.pack(0, zlib.crc32(total)) + total)
@@ -155,7 +155,7 @@ class SnapshotReader:
         """Read the header.
 
         Raises:
-            CorruptSnapshot: when it is not one.
+            CorruptSnapshot: when it is invalid.
             OSError: when the file cannot be read.
         """
         self._path = path
@@ -169,10 +169,10 @@ class SnapshotReader:
         self._total = 0
 
     def read(self) -> bytes | None:
-        """The next part of the dump; None at its end, and then the file is whole.
+        """The next part of the dump; None once the whole file has been verified.
 
         Raises:
-            CorruptSnapshot: when it is not what was written.
+            CorruptSnapshot: when it is corrupt.
         """
         at = self._file.tell()
         head = self._file.read(_PART.size)
@@ -220,7 +220,7 @@ class SnapshotReader:
 
 
 def _encoded(header: Header) -> bytes:
-    """The header's bytes: as versions read them that know of no levels, unless it is of one that they must not read."""
+    """Encode the header in the format that predates levels, unless its level must exclude those versions."""
     fields = msgspec.structs.asdict(header)  # type: ignore[arg-type] # it is a struct
     if header.level == 1:
         del fields["level"]
@@ -228,10 +228,10 @@ def _encoded(header: Header) -> bytes:
 
 
 def verify(path: Path) -> Header:
-    """Read a whole file; its header.
+    """Verify a whole file and return its header.
 
     Raises:
-        CorruptSnapshot: when something of it is wrong.
+        CorruptSnapshot: when it is corrupt.
         OSError: when it cannot be read.
     """
     reader = SnapshotReader(path)
@@ -254,7 +254,7 @@ class SnapshotDirectory:
         """The newest snapshot, its header checked; what an interrupted write left is removed.
 
         Raises:
-            StartupError: when the directory cannot be used, or the newest snapshot is not one.
+            StartupError: when the directory cannot be used, or the newest snapshot is invalid.
         """
         try:
             self.path.mkdir(mode=0o700, exist_ok=True)
@@ -265,7 +265,7 @@ class SnapshotDirectory:
             if not paths:
                 return None
             found = self._file(paths[-1])
-            # A process that was killed between rename and fsync left the name in the page cache alone.
+            # After a kill between rename and fsync, the name may be only in the page cache.
             sync_file(found.path)
             sync_directory(self.path)
         except CorruptSnapshot as error:
@@ -275,10 +275,10 @@ class SnapshotDirectory:
         return found
 
     def install(self) -> SnapshotFile:
-        """Give the verified file `incoming` its name.
+        """Rename the verified `incoming` file into place.
 
         Raises:
-            OSError: when the disk does not take that.
+            OSError: when the write fails.
         """
         reader = SnapshotReader(self.incoming)
         reader.close()
@@ -292,7 +292,7 @@ class SnapshotDirectory:
         """Remove all snapshots but one.
 
         Raises:
-            OSError: when the disk does not take that.
+            OSError: when the write fails.
         """
         for path in sorted(self.path.iterdir()):
             if _NAME.match(path.name) and path != keep.path:

@@ -1,7 +1,7 @@
-"""Snapshots of one member: taken now and then, loaded at start, sent to followers, installed from a leader.
+"""Snapshots of one member: taken periodically, loaded at start, sent to followers, installed from a leader.
 
 In this order, so that a crash in between loses nothing: write, fsync, rename, fsync of the directory, and only then is
-the log trimmed. A snapshot is made from the machine's `dump` in portions between turns of the loop, which has at least
+the log trimmed. A snapshot is made from the machine's `dump` in chunks between turns of the loop, which has at least
 half of its time for other work; files are written in a thread.
 """
 
@@ -44,9 +44,9 @@ R = TypeVar("R")
 
 # Seconds after which a snapshot that could not be written is tried again.
 _RETRY = 30.0
-# Seconds that a member that stops takes for a last snapshot at most.
+# Time limit for the final snapshot at shutdown, in seconds.
 _LAST_SECONDS = 10.0
-# Seconds between lines in the log about a snapshot that is being loaded.
+# Seconds between progress messages while loading a snapshot.
 _PROGRESS = 2.0
 
 
@@ -60,23 +60,23 @@ class Position:
 
 
 class Owner(Protocol):
-    """The node around it."""
+    """Callbacks to the owning node."""
 
     def position(self) -> Position:
         """As of the last entry that was applied."""
         ...
 
     def restored(self, header: Header) -> None:
-        """A snapshot took the place of the state."""
+        """A snapshot replaced the state."""
         ...
 
     def snapshot_failed(self, error: Exception) -> None:
-        """This member cannot go on."""
+        """Report a fatal error."""
         ...
 
 
 class Snapshots:
-    """All about snapshots of one member; called on the loop."""
+    """Manages one member's snapshots. Called on the loop."""
 
     def __init__(self, config: StoreConfig, path: Path, journal: Journal, machine: StateMachine, owner: Owner) -> None:
         self._config = config
@@ -91,7 +91,7 @@ class Snapshots:
         self._receiver: Receiver | None = None
         self._raft: HardenedRaft | None = None
         self._disk: DiskWriter | None = None
-        # Of the log, since the last snapshot.
+        # Log bytes since the last snapshot.
         self._bytes = 0
         self._entries = 0
         self._not_before = 0.0
@@ -135,10 +135,9 @@ class Snapshots:
         self._receiver = Receiver(raft, self._directory, self._executor, send, self._install, self._config.cluster_name)
 
     async def stop(self, *, last: bool = False) -> None:
-        """End everything; what was not finished is of no use and removed at the next start.
+        """Stop all work; unfinished files are removed at the next start.
 
-        `last`: take a snapshot first, or finish the one that is being taken, when it would take long to apply the log
-        since the newest one again at the next start.
+        With `last`, first take or finish a snapshot if replaying the log would slow down the next start.
         """
         if self._sender is not None and self._receiver is not None:
             await self._sender.stop()
@@ -155,7 +154,7 @@ class Snapshots:
     # --- while it runs
 
     def applied(self, size: int) -> None:
-        """An entry of so many bytes was applied."""
+        """Record the size of an applied entry."""
         self._bytes += size
         self._entries += 1
 
@@ -199,12 +198,12 @@ class Snapshots:
         return grown and time.monotonic() >= self._not_before and self._raft is not None and not self._raft.paused
 
     def _worth_it(self) -> bool:
-        """Whether to read a new snapshot takes less than to read the newest one and apply what came after it."""
+        """Whether a new snapshot would load faster than the current one plus the log after it."""
         size = self._newest.size if self._newest else 0
         return self._bytes >= max(self._config.snapshot_log_bytes // 4, size // 8)
 
     def _begin(self, raft: HardenedRaft) -> None:
-        # Here, between two entries: machine, index and position are of one moment.
+        # Between two entries, so that state, index and position are consistent.
         position = self._owner.position()
         index = raft.applied_index
         header = Header(
@@ -225,7 +224,7 @@ class Snapshots:
         writer: SnapshotWriter | None = None
         try:
             writer = await self._run(SnapshotWriter, self._directory.path, header)
-            # Nobody needs the loop's time any more when the member stops.
+            # No need to yield during shutdown.
             async for part in paced(frames, lambda: self._stopping):
                 await self._run(writer.write, part)
             self._newest = await self._run(writer.finish)
@@ -239,7 +238,7 @@ class Snapshots:
             )
             await self._trim(self._newest)
         except OSError as error:
-            # Nothing is lost by it: the log has everything.
+            # No data is lost: the log still has everything.
             self.failures += 1
             self._not_before = time.monotonic() + _RETRY
             self._entries = self._config.snapshot_entries
@@ -264,7 +263,7 @@ class Snapshots:
         failpoints.hit("trim.done")
 
     def _keep_after(self, index: int) -> int:
-        """The entry after which the log stays: some are kept for members that are a little behind."""
+        """The index to trim up to, leaving some entries for slightly lagging members."""
         journal = self._journal
         size = journal.size_after(index)
         keep = self._config.snapshot_keep_entries
@@ -280,13 +279,13 @@ class Snapshots:
             task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await task
-        # What the task had given to the thread goes on without it.
+        # Work already handed to the thread outlives the task.
         await self._run(lambda: None)
 
     # --- a leader's
 
     async def _install(self, header: Header) -> None:
-        """Put a verified file in the place of log and state."""
+        """Replace the log and state with a verified snapshot."""
         raft, disk, journal = self._raft, self._disk, self._journal
         assert raft is not None  # noqa: S101 - joined, or there would be no receiver
         assert disk is not None  # noqa: S101
@@ -299,14 +298,14 @@ class Snapshots:
         except (OSError, CorruptSnapshot):
             raise
         except Exception as error:
-            # Its bytes are right, so it was written by another version.
+            # The checksums match, so another version must have written it.
             self._owner.snapshot_failed(StartupError(f"the leader's snapshot cannot be loaded: {error}"))
             raise CorruptSnapshot(self._directory.incoming, 0, str(error)) from error
         await self._settle()
         if raft.leads:
             log.info("this member became leader, so it does not need the snapshot up to entry %d", header.index)
             return
-        # Nor shall it begin to, by votes that are on their way: its log may end earlier in a moment.
+        # In-flight votes must not elect it either: its log may be about to shrink.
         raft.abstain()
         raft.paused = True
         whole = True
@@ -318,10 +317,10 @@ class Snapshots:
             try:
                 self._newest = await self._run(self._directory.install)
             except OSError as error:
-                # Whether it has its name is not known, and the log may not go on without knowing.
+                # The rename may or may not be durable, so the log cannot safely continue.
                 self._owner.snapshot_failed(error)
                 raise
-            # All in one go: nobody sees the new state with the old log.
+            # No awaits here, so that the new state is never seen with the old log.
             whole = False
             journal.reset(header.index, header.term)
             raft.restored(header.index, header.now_ms)
@@ -341,15 +340,15 @@ class Snapshots:
             log.info("log and state are those of the leader's snapshot up to entry %d", header.index)
         finally:
             raft.paused = False
-            # What is left of the old log must not stand before a new segment, also when this member stops meanwhile.
+            # No new segment may follow remains of the old log, even if this member stops meanwhile.
             if whole:
                 disk.release()
 
     def _overtaken(self, header: Header) -> bool:
-        """Whether the disk has the log up to where a leader's snapshot ends, although not all of it is applied.
+        """Whether the durable log already reaches the end of the leader's snapshot.
 
-        That comes about while the file is loaded and another member begins to lead: what comes after it in the log may
-        be acknowledged by then, and must not be forgotten.
+        This happens if the leader changes while the file is loading. Later entries may have been acknowledged by then
+        and must be kept.
         """
         journal = self._journal
         return (
@@ -372,7 +371,7 @@ class Snapshots:
         return loading
 
     def _reconcile(self, newest: SnapshotFile | None) -> None:
-        """Before anything runs: the log must go on where the snapshot ends."""
+        """At startup, make the log continue from the end of the snapshot."""
         journal = self._journal
         if newest is None:
             if journal.base_term:

@@ -1,8 +1,7 @@
-"""Snapshots on their way from a leader to followers whose next entry is no longer in the log.
+"""Sends snapshots to followers whose next entry is no longer in the leader's log.
 
-A leader reads its newest snapshot file in parts and sends a few of them ahead of what the follower has written: other
-messages find room between them, and neither side holds the whole. What was sent and not confirmed is sent again after
-a while; a follower that knows nothing of a transfer, because it was restarted, has it begin anew.
+The leader streams its newest snapshot with a small window, so other messages still get through and neither side holds
+it all in memory. Unacknowledged parts are resent after a timeout. If the follower restarts, the transfer starts over.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ log = logging.getLogger(__name__)
 R = TypeVar("R")
 
 PART_BYTES = 256 << 10
-# What may be sent ahead of what the follower has confirmed.
+# Maximum unacknowledged bytes.
 WINDOW_BYTES = 1 << 20
 
 
@@ -94,13 +93,13 @@ class Sender:
                 outgoing.progressed = now
                 outgoing.sent = outgoing.confirmed
                 if outgoing.confirmed == outgoing.file.size:
-                    # Everything is there; the answer to nothing at all says whether it is installed.
+                    # All sent; an empty part polls whether it is installed.
                     self._part(peer, outgoing, b"")
             if outgoing.task is None and self._may_send(outgoing):
                 outgoing.task = asyncio.get_running_loop().create_task(self._stream(peer, outgoing), name="raft-send")
 
     def lowest(self) -> int | None:
-        """The log from this entry on will be needed by those that are being sent snapshots."""
+        """The first log entry that snapshot recipients will need."""
         return min((outgoing.file.header.index for outgoing in self._open.values()), default=None)
 
     def reply(self, peer: str, message: messages.SnapshotReply) -> None:
@@ -121,7 +120,7 @@ class Sender:
             outgoing.sent = outgoing.confirmed = message.offset
         else:
             outgoing.confirmed = message.offset
-            # More than was sent again, when an answer was only late.
+            # A late reply may acknowledge more than was resent.
             outgoing.sent = max(outgoing.sent, message.offset)
 
     async def stop(self) -> None:
@@ -154,7 +153,7 @@ class Sender:
                 if self._open.get(peer) is not outgoing or at != outgoing.sent:
                     continue
                 if not data or not self._part(peer, outgoing, data):
-                    # No room now: the connection calls when there is, and a turn comes.
+                    # The buffer is full; draining it triggers another turn.
                     return
                 outgoing.sent += len(data)
                 self.bytes_sent += len(data)
@@ -190,7 +189,7 @@ class _Incoming:
     index_term: int
     size: int
     file: BinaryIO | None = None
-    # Bytes that were taken, and bytes that are written.
+    # Bytes received, and bytes written.
     taken: int = 0
     written: int = 0
     waiting: deque[bytes] = field(default_factory=deque)
@@ -209,7 +208,7 @@ class Receiver:
         install: Callable[[Header], Awaitable[None]],
         cluster: str,
     ) -> None:
-        """`install` puts log and state in the snapshot's place; the file is verified and durable by then."""
+        """`install` replaces the log and state with the snapshot, which is verified and durable by then."""
         self._raft = raft
         self._directory = directory
         self._executor = executor
@@ -221,7 +220,7 @@ class Receiver:
         self.installed = 0
 
     def part(self, peer: str, message: messages.SnapshotPart) -> None:
-        """Take a part of the leader's."""
+        """Receive a part from the leader."""
         if message.term != self._raft.term:
             return
         if self._raft.applied_index >= message.index:
@@ -230,7 +229,7 @@ class Receiver:
         incoming = self._incoming
         if incoming is None or incoming.transfer != message.transfer or incoming.peer != peer:
             if self._task is not None:
-                # What an earlier one left is still being written; the leader asks again.
+                # An earlier transfer is still writing; the leader will retry.
                 self._incoming = incoming if incoming is not None and incoming.installing else None
                 return
             self._drop()
@@ -251,7 +250,7 @@ class Receiver:
             self._task = asyncio.get_running_loop().create_task(self._work(incoming), name="raft-receive")
 
     async def stop(self) -> None:
-        """Give up what is being taken."""
+        """Abort the current transfer."""
         task = self._task
         if task is not None:
             task.cancel()
@@ -259,7 +258,7 @@ class Receiver:
         self._drop()
 
     def _drop(self) -> None:
-        """Forget what was taken so far; nothing of it is being written."""
+        """Discard the received data; no write is in progress."""
         if self._incoming is not None and self._incoming.file is not None:
             self._incoming.file.close()
         self._incoming = None
@@ -284,7 +283,7 @@ class Receiver:
         finally:
             self._task = None
             if incoming.file is not None and self._incoming is not incoming:
-                # Another one took its place meanwhile.
+                # Another transfer replaced it meanwhile.
                 incoming.file.close()
 
     def _write(self, incoming: _Incoming, data: bytes) -> None:
@@ -295,7 +294,7 @@ class Receiver:
         failpoints.hit("install.partial")
 
     def _finish(self, incoming: _Incoming) -> Header:
-        """Make the file durable and check that it is what the leader spoke of."""
+        """Sync the file and verify that it is the announced snapshot."""
         assert incoming.file is not None  # noqa: S101 - something was written
         incoming.file.flush()
         os.fsync(incoming.file.fileno())

@@ -1,9 +1,9 @@
-"""Connections to the other members: mTLS over TCP, one connection per pair of members.
+"""Connections to the other members: mTLS over TCP, one per pair.
 
-Of two members the one whose name sorts first dials; the other one only when that has not happened for long, and while
-it is not a member yet. One that is awaited, and has not come for long, is dialled by all. A peer is who its certificate
-says it is: CN is the member's name, O must hold `kybern:store`, and the group must know the name, or await somebody at
-the peer's address. A connection on which nothing comes for too long is closed and dialled again.
+The member whose name sorts first dials. The other dials only after a long wait, or while it is still joining. All
+members dial an expected member that is overdue. The certificate identifies a peer: CN is its name, O must include
+`kybern:store`, and the group must know that name or expect a member at its address. A silent connection is closed and
+redialled.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ _DIAL_TIMEOUT = 3.0
 
 
 class Listener(Protocol):
-    """Who gets the messages. Called on the loop."""
+    """Receives transport events. Called on the loop."""
 
     def on_connected(self, peer: str) -> None:
-        """The peer can be sent to."""
+        """The peer connected."""
         ...
 
     def on_disconnected(self, peer: str) -> None:
-        """It cannot any more."""
+        """The peer disconnected."""
         ...
 
     def on_message(self, peer: str, message: Message) -> None:
@@ -49,7 +49,7 @@ class Listener(Protocol):
         ...
 
     def on_drained(self, peer: str) -> None:
-        """The peer took what waited for it."""
+        """The peer's send buffer has room again."""
         ...
 
 
@@ -57,9 +57,9 @@ class Transport(Protocol):
     """What the node needs of a transport: messages may be lost, but none arrives twice."""
 
     async def start(self, listener: Listener, directory_id: int, standings: Standings, level: int = 1) -> None:
-        """Listen and dial, with a data directory of this id; who stands behind where it stood is not let in.
+        """Listen and dial with this data directory id. Peers whose standing has regressed are rejected.
 
-        `level`: the highest that this member can apply.
+        `level` is the highest that this member supports.
 
         Raises:
             StartupError: when the address or the certificates cannot be used.
@@ -71,7 +71,7 @@ class Transport(Protocol):
         ...
 
     def send(self, peer: str, message: Message) -> bool:
-        """Send; False when there is no connection or too much waits already."""
+        """Send; False when there is no connection or its buffer is full."""
         ...
 
     def configure(
@@ -82,16 +82,15 @@ class Transport(Protocol):
         leads: bool = False,
         level: int = 1,
     ) -> None:
-        """Be connected with the members of any of these, and nobody else; while they have none, with the file's.
+        """Connect only to the members of these configurations or, if they have none, to those in the file.
 
-        `own_id`: this member's, 0 while it is not known. `behind`: there may be members that were added since, so
-        others of the store are let in unless they are known to have been removed. `leads`: this member does. `level`:
-        the group's, which who is let in must be able to apply.
+        `own_id`: this member's id, or 0. `behind`: members may have been added, so admit any store peer not known to be
+        removed. `leads`: this member is the leader. `level`: the level that peers must support.
         """
         ...
 
     def hello(self, peer: str) -> Hello | None:
-        """What a peer that is connected said of itself."""
+        """A connected peer's hello."""
         ...
 
 
@@ -115,11 +114,11 @@ class TlsTransport:
         self._level = 1
         self._admittance = Admittance(config)
         self._standings = Standings()
-        # Seconds: how often to show that we are there, and after which silence a peer is given up.
+        # Ping interval and silence timeout, in seconds.
         self._ping_every = config.election_timeout_min / 2
         self._dead_after = 2 * config.election_timeout_max
         self._open: dict[str, Connection] = {}
-        # In an order, so that a simulation of this is the same each time.
+        # Ordered, to keep simulations deterministic.
         self._all: dict[Connection, None] = {}
         self._listener: Listener | None = None
         self._server: asyncio.Server | None = None
@@ -173,7 +172,7 @@ class TlsTransport:
                     await self._server.wait_closed()
 
     def send(self, peer: str, message: Message) -> bool:
-        """Send to a member; False when there is no connection or too much waits already."""
+        """Send to a member; False when there is no connection or its buffer is full."""
         connection = self._open.get(peer)
         return connection is not None and connection.send(message)
 
@@ -185,7 +184,7 @@ class TlsTransport:
         leads: bool = False,
         level: int = 1,
     ) -> None:
-        """Be connected with the members of any of these, and nobody else; while they have none, with the file's."""
+        """Connect only to the members of these configurations or, if they have none, to those in the file."""
         self._id = own_id
         if not self._admittance.configure(configurations, behind=behind, leads=leads, level=level):
             return
@@ -198,41 +197,41 @@ class TlsTransport:
             self._keep_dialling()
 
     def hello(self, peer: str) -> Hello | None:
-        """What a peer that is connected said of itself."""
+        """A connected peer's hello."""
         connection = self._open.get(peer)
         return connection.hello if connection is not None else None
 
     # --- connections' owner
 
     def ending(self, who: str, reason: str) -> None:
-        """Say why a connection is ended: not each time, for who is refused comes again within a second."""
+        """Log why a connection is closed; rate-limited, since rejected peers retry within a second."""
         text = f"closing the connection with {who}: {reason}"
         log.log(self._endings.level(text), "%s", text)
 
     def made(self, connection: Connection) -> None:
-        """Keep an eye on a new connection; one whose handshake was under way when this member left ends with that."""
+        """Track a new connection, or close it if this member stopped during the handshake."""
         self._all[connection] = None
         if self._stopped:
             connection.close()
 
     def accepts(self, identity: Identity, hello: Hello, expected: str) -> str | None:
-        """Why a peer is not let in; None when it is."""
+        """Why a peer is rejected; None if it is admitted."""
         return self._admittance.refusal(identity, hello, expected, self._stood(hello))
 
     def last_word(self, identity: Identity, hello: Hello) -> Message | None:
-        """What a peer that is not let in should know before the connection ends."""
+        """The final message for a rejected peer."""
         return self._admittance.last_word(identity, hello, self._stood(hello))
 
     def may_know_better(self, identity: Identity, hello: Hello) -> bool:
-        """Whether a peer that is not let in may have a last word for this member."""
+        """Whether a rejected peer may have a final message for this member."""
         return self._admittance.may_know_better(identity, hello)
 
     def told(self, peer: str, word: LastWord) -> None:
-        """Pass on the last word of a peer that was not let in."""
+        """Forward a rejected peer's final message."""
         self._notify(lambda listener: listener.on_message(peer, word))
 
     def opened(self, connection: Connection) -> None:
-        """A peer is there; a second connection of the same peer takes the place of the first."""
+        """Register a connected peer, replacing any earlier connection."""
         peer = connection.peer
         old = self._open.pop(peer, None)
         if old is not None:
@@ -246,7 +245,7 @@ class TlsTransport:
 
     def received(self, connection: Connection, message: Message) -> None:
         """Pass a message on."""
-        # What an earlier connection still holds is of no use any more.
+        # Ignore messages from a replaced connection.
         if self._open.get(connection.peer) is not connection or self._listener is None:
             return
         if isinstance(message, Ping):
@@ -255,7 +254,7 @@ class TlsTransport:
             self._listener.on_message(connection.peer, message)
 
     def drained(self, connection: Connection) -> None:
-        """Tell that there is room again."""
+        """Report that the send buffer has room again."""
         if self._open.get(connection.peer) is connection:
             self._notify(lambda listener: listener.on_drained(connection.peer))
 
@@ -280,7 +279,7 @@ class TlsTransport:
             )
 
     def _stood(self, hello: Hello) -> Standing:
-        """Where the member that a hello is of, stood when it was heard last."""
+        """The last known standing of a hello's sender."""
         connection = self._open.get(hello.name)
         if connection is not None:
             self._standings.note(hello.name, connection.hello.directory_id)
@@ -307,7 +306,7 @@ class TlsTransport:
     def _keep_dialling(self) -> None:
         """A task for each peer at its address."""
         loop = asyncio.get_running_loop()
-        # Who is awaited, and has an address for a name, dials those that its file names: the leader need not be one.
+        # An expected member, known only by address, dials those in its file, which may not include the leader.
         awaited = self._admittance.awaited - {self._config.peer_address}
         wanted = self._admittance.peers | {address: address for address in sorted(awaited)}
         for name, dialled in list(self._dialled.items()):
@@ -343,7 +342,7 @@ class TlsTransport:
         return self._open.get(peer) or next(by_address, None)
 
     async def _dial(self, peer: str, address: str) -> None:
-        """Keep a connection to one peer: of that name, or to whoever is awaited there when that is its address."""
+        """Maintain a connection to one peer, identified by name or, if it is only expected, by address."""
         expected = peer if peer != address else ""
         backoff = Backoff(base=0.1, cap=1.0)
         host, port = _split(address)

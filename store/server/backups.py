@@ -1,8 +1,7 @@
-"""Copies of the state that a member writes by itself, now and then, for the day on which there is no quorum any more.
+"""Scheduled backups, for recovery after quorum is lost.
 
-Every member writes its own, of the state that it has: a host that is lost takes its own copies with it and no others,
-nobody has to agree on whose turn it is, and a copy costs each member what a snapshot of its log costs it anyway. A
-member that cannot be sure that its state is current, because no quorum says so, makes no copy of it.
+Each member backs up its own state, so losing a host loses only its backups and no coordination is needed. A backup
+costs about as much as a Raft snapshot. A member takes none unless a quorum confirms that its state is current.
 """
 
 from __future__ import annotations
@@ -41,16 +40,16 @@ _PREFIX = "kybern_store_backup"
 # Seconds after a failure, then twice as long each time.
 _RETRY = 15.0
 _LONGEST_RETRY = 1800.0
-# What stays free for the log, which may share the disk: a full one stops the member.
+# Space kept free for the log, which may share the disk; a full disk stops the member.
 _SPARE_BYTES = 64 << 20
 _SYNC_BYTES = 8 << 20
-# Seconds after which a copy is given up: while one is made, compactions take nothing out.
+# Backup timeout in seconds; compaction frees nothing while one is running.
 _LONGEST = 600.0
 
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """Where copies are written, how often (seconds), and how many of this member's stay."""
+    """The backup folder, the interval in seconds, and how many backups this member keeps."""
 
     folder: Path
     member: str
@@ -60,7 +59,7 @@ class Schedule:
 
 @dataclass(slots=True)
 class Figures:
-    """What is measured. `succeeded`: when the last copy was begun, in seconds since the epoch; 0 for never."""
+    """Backup metrics. `succeeded` is the Unix start time of the last successful backup, or 0."""
 
     succeeded: float = 0.0
     revision: int = 0
@@ -73,13 +72,13 @@ class Figures:
 
 
 class BackupCollector(Collector):
-    """How the member's copies of its state fare, when it writes any by itself."""
+    """Exports the metrics of scheduled backups."""
 
     def __init__(self, figures: Figures) -> None:
         self._figures = figures
 
     def collect(self) -> Iterable[Metric]:
-        """All figures."""
+        """Collect all metrics."""
         figures = self._figures
         gauges = {
             "success_timestamp_seconds": ("Start time of the last successful backup", figures.succeeded),
@@ -95,22 +94,22 @@ class BackupCollector(Collector):
 
 
 class Backups:
-    """Writes and prunes one member's copies; `run` goes on for as long as the member runs and never raises."""
+    """Writes and prunes one member's backups. `run` lasts as long as the member and never raises."""
 
     def __init__(self, core: Core, clock: Clock, schedule: Schedule) -> None:
         self._core = core
         self._clock = clock
         self._schedule = schedule
         self._backoff = Backoff(base=min(_RETRY, schedule.interval), cap=min(_LONGEST_RETRY, schedule.interval))
-        # One thread, and no one else's: a folder on another host may hang.
+        # A dedicated thread, since a network folder may hang.
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="store-backup")
-        # Counts how often a leader's snapshot took the place of the state.
+        # Counts how often a leader's snapshot replaced the state.
         self._replaced = 0
         core.machine.on_loaded(self._on_loaded)
         self.figures = Figures()
 
     async def run(self) -> None:
-        """Write a copy whenever one is due."""
+        """Write a backup whenever one is due."""
         try:
             wait = await self._run(self._first_wait)
             while True:
@@ -120,7 +119,7 @@ class Backups:
             self._executor.shutdown(wait=False)
 
     async def attempt(self) -> bool:
-        """Write a copy and remove old ones; whether that worked. What failed is logged and counted."""
+        """Write a backup and prune old ones; returns whether it succeeded. Failures are logged and counted."""
         began = time.monotonic()
         try:
             found = await self._take()
@@ -139,10 +138,10 @@ class Backups:
             return True
         return False
 
-    # --- within
+    # --- internals
 
     def _first_wait(self) -> float:
-        """The schedule goes on where the member's earlier life left it."""
+        """Resume the schedule from before the restart."""
         schedule = self._schedule
         try:
             known = snapshots.backups(schedule.folder, schedule.member)
@@ -160,7 +159,7 @@ class Backups:
 
     async def _take(self) -> Backup:
         await self._core.raft.read_barrier()
-        # From here to the dump's beginning nothing is waited for: name and state are of one moment.
+        # No awaits until the dump starts, so that the name matches the state.
         keys, when, schedule = self._core.machine.keys, self._clock.now(), self._schedule
         revision, need, state = keys.revision, keys.footprint + _SPARE_BYTES, self._replaced
         path = schedule.folder / snapshots.backup_name(schedule.member, when, revision)
@@ -172,7 +171,7 @@ class Backups:
         return Backup(str(path), schedule.member, when, revision, size)
 
     async def _write(self, path: Path, portions: Iterator[bytes]) -> int:
-        """Write a file, whole or not at all; its size."""
+        """Write a file atomically and return its size."""
         part = path.with_name(f".{path.name}.part")
         file = await self._run(_create, part)
         try:
@@ -186,7 +185,7 @@ class Backups:
             await self._run(_discard, file, part)
             raise
         except BaseException:
-            # Given up: the thread may be busy yet, and is not waited for.
+            # Aborted: do not wait for the thread, which may still be busy.
             self._executor.submit(_discard, file, part)
             raise
 
@@ -197,14 +196,14 @@ class Backups:
         self._replaced += 1
 
     def _of(self, state: int, portions: Iterator[bytes]) -> Iterator[bytes]:
-        """The portions, for as long as they are of the state that was there when `state` replacements had been."""
+        """Yield the chunks as long as the replacement counter still equals `state`."""
         for portion in portions:
             if self._replaced != state:
                 raise RuntimeError("a leader's snapshot replaced the state meanwhile")
             yield portion
 
     def _prepare(self, path: Path, need: int) -> None:
-        """Make room, and see that there is."""
+        """Free space and check that there is enough."""
         folder = path.parent
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         for left in folder.iterdir():
@@ -218,7 +217,7 @@ class Backups:
     def _prune(self, newest: Path) -> None:
         schedule = self._schedule
         known = snapshots.backups(schedule.folder, schedule.member)
-        # The one just written stays, also when the clock has gone back since others were.
+        # Always keep the new backup, even if the clock has gone back.
         old = [Path(backup.file) for backup in known if Path(backup.file) != newest]
         for path in old[: max(0, len(old) + 1 - schedule.keep)]:
             path.unlink()
@@ -239,7 +238,7 @@ class Backups:
 
 
 def first_wait(now: datetime, last: datetime, interval: float) -> float:
-    """Seconds until a copy is due, when the last one was begun at `last`, which a wrong clock may have put anywhere."""
+    """Seconds until the next backup. `last`, the previous start time, may come from a wrong clock."""
     return min(max(0.0, interval - (now - last).total_seconds()), interval)
 
 
@@ -250,7 +249,7 @@ def _create(path: Path) -> BinaryIO:
 
 
 def _discard(file: BinaryIO, part: Path) -> None:
-    """Nothing of an unfinished file stays."""
+    """Remove an unfinished file."""
     with suppress(OSError, ValueError):
         file.close()
     part.unlink(missing_ok=True)
@@ -267,7 +266,7 @@ def _add(file: BinaryIO, seal: Seal, portion: bytes, sync: bool) -> None:
 
 
 def _finish(file: BinaryIO, seal: Seal, part: Path, path: Path) -> int:
-    """Make it durable, read it back, and give it its name; its size."""
+    """Sync, verify and rename the file; returns its size."""
     file.write(seal.end())
     file.flush()
     os.fsync(file.fileno())

@@ -1,8 +1,7 @@
-"""etcdserverpb.Cluster: who the members are, and changes of that.
+"""etcdserverpb.Cluster: lists and changes members.
 
-A member is added by the address where the others reach it. Its name is that of its certificate, learnt when it comes;
-until then the list shows it without one, which clients take for a member that has not started. A member that is added
-to vote is a learner first and becomes a voting member by itself once it has caught up.
+A member is added by peer address and gets its name from its certificate when it connects. Until then it is listed
+without a name, which clients show as unstarted. A new voter starts as a learner and is promoted once it catches up.
 """
 
 from __future__ import annotations
@@ -68,7 +67,7 @@ def cluster_handlers(core: Core, guard: Guard) -> Any:
 
 
 async def etcds_errors(change: Awaitable[T]) -> T:
-    """Wait for a change of members.
+    """Wait for a membership change.
 
     Raises:
         Refused: with etcd's error, when it was refused.
@@ -80,7 +79,7 @@ async def etcds_errors(change: Awaitable[T]) -> T:
 
 
 class ClusterService:
-    """Who the members are."""
+    """The membership service."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -92,7 +91,7 @@ class ClusterService:
         return pb.MemberListResponse(header=self._core.header(), members=self._members())
 
     async def member_add(self, request: pb.MemberAddRequest, context: Context) -> pb.MemberAddResponse:
-        """Let a member join."""
+        """Add a member."""
         address = peer_address(request.peerURLs)
         raft = self._core.raft
         member = await etcds_errors(raft.add_member("", address, "", learner=request.isLearner))
@@ -101,7 +100,7 @@ class ClusterService:
         return pb.MemberAddResponse(header=self._core.header(), member=_message(member), members=self._members())
 
     async def member_remove(self, request: pb.MemberRemoveRequest, context: Context) -> pb.MemberRemoveResponse:
-        """Let a member leave."""
+        """Remove a member."""
         await etcds_errors(self._core.raft.remove_member(request.ID))
         members = [member for member in self._members() if request.ID != member.ID]
         return pb.MemberRemoveResponse(header=self._core.header(), members=members)
@@ -127,7 +126,7 @@ def peer_address(urls: Sequence[str]) -> str:
     """The address in a member's peer URLs.
 
     Raises:
-        Refused: when there is not one URL, or it is none of a member.
+        Refused: unless there is exactly one valid peer URL.
     """
     if not urls:
         raise Refused(BAD_URLS)

@@ -1,4 +1,4 @@
-"""History does not grow for ever: the leader proposes compactions by itself."""
+"""Automatic compaction, proposed by the leader."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from store.server.core import Core, Refused
 
 log = logging.getLogger(__name__)
 
-# Seconds between looks.
+# Seconds between checks.
 _INTERVAL = 1.0
 
 
@@ -28,9 +28,9 @@ class Compactor:
         self._clock = clock
         self._revisions = revisions
         self._seconds = seconds
-        # When this member was first at which revision, oldest first.
+        # When this member first reached each sampled revision, oldest first.
         self._marks: deque[tuple[float, int]] = deque()
-        # Entries of a tenth of the history each are often enough; so is one for what is old, now and then.
+        # Compacting a tenth of the history at a time is enough, plus occasionally by age.
         self._step = max(1, revisions // 10)
         self._compacted_at = clock.monotonic()
 
@@ -54,17 +54,17 @@ class Compactor:
             self._compacted_at = now
             return target
         if aged:
-            # Too little to be worth an entry now: it counts again at the next look.
+            # Too little to compact; reconsider at the next check.
             self._marks.appendleft((now - self._seconds, aged))
         return 0
 
     async def run(self) -> None:
-        """Look now and then for as long as the member runs."""
+        """Check periodically until cancelled."""
         while True:
             await asyncio.sleep(_INTERVAL)
             target = self.choose()
             if target and self._core.raft.is_leader:
-                # Refused: a client compacted further meanwhile. Unavailable: whoever leads next will see to it.
+                # Refused: a client compacted further meanwhile. Unavailable: the next leader will do it.
                 with contextlib.suppress(Refused, RaftUnavailable):
                     await self._core.propose(StoreCommand(compact=CompactionRequest(revision=target)), CompactOutcome)
                     log.debug("history before revision %d is compacted", target)

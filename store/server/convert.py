@@ -13,7 +13,7 @@ _Header = kv_pb2.ResponseHeader
 
 
 def range_response(outcome: RangeOutcome, header: _Header | None = None) -> kv_pb2.RangeResponse:
-    """What was read; the head has the revision alone when none is given."""
+    """Build a range response; the default header has only the revision."""
     encode = _without_value if outcome.keys_only else key_value
     return kv_pb2.RangeResponse(
         header=header if header is not None else _Header(revision=outcome.revision),
@@ -24,12 +24,12 @@ def range_response(outcome: RangeOutcome, header: _Header | None = None) -> kv_p
 
 
 def encode_range(outcome: RangeOutcome, header: _Header | None = None) -> bytes:
-    """`range_response`, encoded: in half the time, since one message is filled in again and again for the keys."""
+    """An encoded `range_response`, built in half the time by reusing one message for all keys."""
     return range_head(outcome, header) + encode_found(outcome.records, keys_only=outcome.keys_only)
 
 
 def range_head(outcome: RangeOutcome, header: _Header | None = None) -> bytes:
-    """An encoded answer without its keys: the concatenation of encoded messages of one type is their merger."""
+    """An encoded response without keys. Concatenating encoded messages merges them."""
     return kv_pb2.RangeResponse(
         header=header if header is not None else _Header(revision=outcome.revision),
         more=outcome.more,
@@ -38,20 +38,20 @@ def range_head(outcome: RangeOutcome, header: _Header | None = None) -> bytes:
 
 
 def encode_found(records: Sequence[Record], *, keys_only: bool) -> bytes:
-    """An encoded answer to a range that has these keys alone."""
+    """An encoded range response with only these keys."""
     one = kv_pb2.RangeResponse()
     return _encode_each(records, one, one.kvs.add(), keys_only=keys_only)
 
 
 def deletion_head(outcome: DeleteOutcome, header: _Header | None = None) -> bytes:
-    """An encoded answer to a deletion without what was deleted."""
+    """An encoded delete response without the deleted keys."""
     return kv_pb2.DeleteRangeResponse(
         header=header if header is not None else _Header(revision=outcome.revision), deleted=outcome.deleted
     ).SerializeToString()
 
 
 def encode_deleted(records: Sequence[Record]) -> bytes:
-    """An encoded answer to a deletion that has these keys alone."""
+    """An encoded delete response with only these keys."""
     one = kv_pb2.DeleteRangeResponse()
     return _encode_each(records, one, one.prev_kvs.add(), keys_only=False)
 
@@ -63,7 +63,7 @@ def _encode_each(
     *,
     keys_only: bool,
 ) -> bytes:
-    """`one`, which holds `item` alone, with each of the records in its place, joined."""
+    """Encode `one` once per record, refilling its `item` each time, and concatenate the results."""
     parts = []
     for record in records:
         fill(item, record)
@@ -74,7 +74,7 @@ def _encode_each(
 
 
 def put_response(outcome: PutOutcome, header: _Header | None = None) -> kv_pb2.PutResponse:
-    """That a key was set."""
+    """Build a put response."""
     return kv_pb2.PutResponse(
         header=header if header is not None else _Header(revision=outcome.revision),
         prev_kv=None if outcome.previous is None else key_value(outcome.previous),
@@ -82,7 +82,7 @@ def put_response(outcome: PutOutcome, header: _Header | None = None) -> kv_pb2.P
 
 
 def delete_response(outcome: DeleteOutcome, header: _Header | None = None) -> kv_pb2.DeleteRangeResponse:
-    """What was deleted."""
+    """Build a delete response."""
     return kv_pb2.DeleteRangeResponse(
         header=header if header is not None else _Header(revision=outcome.revision),
         deleted=outcome.deleted,
@@ -91,7 +91,7 @@ def delete_response(outcome: DeleteOutcome, header: _Header | None = None) -> kv
 
 
 def txn_response(outcome: TxnOutcome, header: _Header | None = None) -> kv_pb2.TxnResponse:
-    """What a transaction did."""
+    """Build a transaction response."""
     return kv_pb2.TxnResponse(
         header=header if header is not None else _Header(revision=outcome.revision),
         succeeded=outcome.succeeded,
@@ -108,7 +108,7 @@ def _op_response(outcome: OpOutcome) -> kv_pb2.ResponseOp:
         case DeleteOutcome():
             return kv_pb2.ResponseOp(response_delete_range=delete_response(outcome))
         case TxnOutcome():
-            # etcd gives a transaction within another no revision of its own.
+            # In etcd, a nested transaction's response has no revision.
             return kv_pb2.ResponseOp(response_txn=txn_response(outcome, _Header()))
 
 

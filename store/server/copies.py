@@ -1,7 +1,6 @@
-"""Copies of the state for clients, who may read them slowly or not at all.
+"""Snapshots streamed to clients, which may read slowly or stall.
 
-What a copy still needs is not taken out by compactions, so a client must not keep it for as long as it likes: a copy
-that is not read ends, and so does one that keeps more than the state itself.
+An open snapshot keeps compacted records in memory, so it is aborted if it stalls or retains more than the state itself.
 """
 
 from __future__ import annotations
@@ -15,10 +14,10 @@ from store.mvcc.machine import StoreMachine
 from store.mvcc.walks import StateReplaced
 from store.server.core import Refused
 
-# Seconds without a portion being taken after which a copy ends, and between looks.
+# The stall timeout and the check interval, in seconds.
 PATIENCE = 30.0
 _INTERVAL = 1.0
-# Changes that compactions would have taken out meanwhile; as many as there are keys are allowed in any case.
+# Limit on retained compacted changes, or the number of keys if that is higher.
 _MOST_HELD = 200_000
 
 _NOT_READ = StoreError(
@@ -31,7 +30,7 @@ _REPLACED = StoreError(
 
 
 class ClientDump:
-    """A dump that is watched while it is read; made on the loop. `close` it in the end."""
+    """A dump that is monitored for stalls. Create it on the loop and `close` it afterwards."""
 
     def __init__(self, machine: StoreMachine) -> None:
         self._keys = machine.keys
@@ -45,7 +44,7 @@ class ClientDump:
         return self
 
     def __next__(self) -> bytes:
-        """The next portion.
+        """The next chunk.
 
         Raises:
             Refused: when it was given up, or the state was replaced.
@@ -60,7 +59,7 @@ class ClientDump:
             raise Refused(_REPLACED) from None
 
     def close(self) -> None:
-        """Keep nothing any more."""
+        """Release the dump."""
         self._timer.cancel()
         self._dump.close()
 

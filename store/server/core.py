@@ -1,4 +1,4 @@
-"""What all services of a member share: the log, the state, the answer's head, and how errors reach clients."""
+"""Shared by all of a member's services: the log, the state, response headers and error handling."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from store.raft.interface import NoLeader, Raft, RaftUnavailable
 from store.server.quota import Quota
 from store.server.turns import Turns
 
-# What clients take the server for: the API of etcd 3.5, without its authentication (certificates do that here). The
-# first version whose answers to progress requests kube-apiserver relies on (3.5.13): ours keep the same promise, since
-# one is written only when no watch of the stream has anything left to send.
+# The reported version: etcd 3.5's API, with certificates instead of its authentication. 3.5.13 is the first version
+# that kube-apiserver trusts with progress requests. We give the same guarantee: progress is only sent when no watch on
+# the stream has pending events.
 API_VERSION = "3.5.13"
 # etcd's limit on one request, in bytes.
 MAX_REQUEST = 1536 * 1024
@@ -60,7 +60,7 @@ class Core:
         self.turns = Turns()
 
     def header(self, revision: int | None = None) -> kv_pb2.ResponseHeader:
-        """The head of an answer that was made at `revision` (None: now)."""
+        """A response header for `revision` (default: the current one)."""
         return kv_pb2.ResponseHeader(
             cluster_id=self.cluster_id,
             member_id=self.raft.member_id,
@@ -89,15 +89,15 @@ class Core:
 
 
 def number_of(name: str) -> int:
-    """A number from a name: the same everywhere, and never 0."""
+    """A stable, nonzero id derived from a name."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") | 1
 
 
 def unavailable(error: RaftUnavailable) -> StoreError:
-    """What a client is told when Raft did not answer.
+    """The client's error when Raft is unavailable.
 
-    "No leader" is a promise, in etcd too: the call had no effect, and clients ask another member the same. That this
-    member knows no leader when a call fails says nothing of whether one had taken it before.
+    As in etcd, "no leader" guarantees that the call had no effect, so clients retry it elsewhere. Merely having no
+    leader now is not enough: one may have accepted the call earlier.
     """
     return NO_LEADER if isinstance(error, NoLeader) else TIMED_OUT
 
@@ -113,7 +113,7 @@ def require(error: StoreError | None) -> None:
 
 
 def admitted(identity: Identity) -> bool:
-    """Whether the store serves the bearer of a certificate: members and masters alone."""
+    """Whether a certificate is allowed: only those of members and masters are."""
     return GROUP_MASTERS in identity.groups or GROUP_STORE in identity.groups
 
 
@@ -128,10 +128,10 @@ async def admit(context: Context) -> None:
 
 
 class Answers:
-    """Writes to one client, one message at a time.
+    """Serializes writes to one client.
 
-    Who writes must not be cancelled in the middle of a message: gRPC then takes it for never begun, and fails to end
-    the call with a status, so that the client waits for ever. `end` sees to that.
+    A writer must not be cancelled mid-message: gRPC then fails to send the final status, and the client hangs. `end`
+    prevents that.
     """
 
     def __init__(self, context: Context) -> None:
@@ -144,9 +144,9 @@ class Answers:
             await self._context.write(message)
 
     async def end(self, tasks: Iterable[asyncio.Future[None]]) -> None:
-        """Cancel who writes here when no message is half written, and wait until they have ended.
+        """Cancel the writers between messages, and wait for them.
 
-        Cancelled itself, as gRPC does when the client is gone, it cancels them at once.
+        If this call is itself cancelled, as on a client disconnect, they are cancelled immediately.
         """
         writers = tuple(tasks)
         try:
@@ -163,10 +163,10 @@ def _cancel(tasks: Iterable[asyncio.Future[None]]) -> None:
 
 
 class Guard:
-    """Makes method handlers that admit members and masters alone, and turn our exceptions into statuses."""
+    """Builds method handlers that admit only members and masters, and turn our exceptions into statuses."""
 
     def unary(self, behaviour: Callable[[Q, Context], Awaitable[Message | bytes]], request: type[Q]) -> Any:
-        """A handler of one request and one answer, which may be encoded already."""
+        """A unary handler, whose response may already be encoded."""
 
         async def call(message: Q | None, context: Context) -> Message | bytes:
             await admit(context)
@@ -182,7 +182,7 @@ class Guard:
         )
 
     def answers(self, behaviour: Callable[[Q, Context], AsyncIterator[Message]], request: type[Q]) -> Any:
-        """A handler of one request and a stream of answers."""
+        """A server-streaming handler."""
 
         async def call(message: Q | None, context: Context) -> AsyncIterator[Message]:
             await admit(context)
@@ -199,7 +199,7 @@ class Guard:
         )
 
     def stream(self, behaviour: Callable[[AsyncIterable[S], Context], Awaitable[None]], request: type[S]) -> Any:
-        """A handler of two streams that writes its answers, as bytes, to the context; takes messages or bytes."""
+        """A bidirectional handler that reads messages or bytes and writes bytes to the context."""
 
         async def call(messages: AsyncIterable[S], context: Context) -> None:
             await admit(context)
@@ -226,7 +226,7 @@ def handlers(service: str, methods: Mapping[str, Any]) -> grpc.GenericRpcHandler
 
 
 def _decoder(kind: type[Q]) -> Callable[[bytes], Q | None]:
-    """Reads a request; None when that fails: gRPC takes an exception here for a mistake of ours and logs it whole."""
+    """A request decoder that returns None on failure; gRPC would log an exception as a server bug."""
 
     def decode(data: bytes) -> Q | None:
         try:

@@ -1,7 +1,7 @@
-"""When leases end. Every member counts from the renewals that it applies; only the leader acts on it.
+"""Lease expiry. Every member tracks deadlines, but only the leader acts on them.
 
-An expiry is a command in the log like any other. A new leader gives every lease its full time again: it cannot know
-which renewals its predecessor was about to commit.
+An expiry is a command in the log like any other. A new leader restarts every TTL: it cannot know which renewals its
+predecessor was about to commit.
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ from store.server.core import Core, Refused
 
 log = logging.getLogger(__name__)
 
-# Seconds between looks. A look that comes much later than that means that the process was stopped meanwhile.
+# Seconds between checks. A very late check means that the process was suspended.
 _INTERVAL = 0.5
-# How many leases are ended at a look: as many per second as etcd does (leaseRevokeRate).
+# Leases expired per check, matching etcd's leaseRevokeRate.
 _AT_ONCE = 500
 
 
 class LeaseClock(LeaseObserver):
-    """Implements `LeaseObserver`; `run` ends leases while this member leads."""
+    """Implements `LeaseObserver`; `run` expires leases while this member leads."""
 
     def __init__(self, core: Core, clock: Clock) -> None:
         self._core = core
         self._clock = clock
         self._deadlines: dict[int, float] = {}
         self._looked = clock.monotonic()
-        # Whether this member leads and has given every lease its full time.
+        # Whether this member leads and has restarted all TTLs.
         self._leads = False
         core.raft.on_leadership(self._leadership)
 
@@ -48,12 +48,12 @@ class LeaseClock(LeaseObserver):
         self._deadlines.pop(lease, None)
 
     def remaining(self, lease: int) -> int:
-        """Whole seconds that a lease still has, never less than 0."""
+        """A lease's remaining whole seconds, at least 0."""
         deadline = self._deadlines.get(lease)
         return 0 if deadline is None else max(0, int(deadline - self._clock.monotonic()))
 
     def overdue(self) -> list[int]:
-        """Leases whose time is over.
+        """The expired leases.
 
         Time in which this process was stopped, or could commit nothing because its disk hung, is not counted: no
         renewal could come.
@@ -66,7 +66,7 @@ class LeaseClock(LeaseObserver):
         return [lease for lease, deadline in self._deadlines.items() if deadline <= now]
 
     async def run(self) -> None:
-        """End leases for as long as the member runs."""
+        """Expire leases until cancelled."""
         if self._core.raft.is_leader:
             self._leadership(True)
         while True:
@@ -83,7 +83,7 @@ class LeaseClock(LeaseObserver):
 
     async def _end(self, revoke: StoreLeaseRevoke) -> None:
         command = StoreCommand(lease_revoke=revoke)
-        # Refused: somebody else ended it. Unavailable: whoever leads next will see to it.
+        # Refused: it was already revoked. Unavailable: the next leader will do it.
         with contextlib.suppress(Refused, RaftUnavailable):
             await self._core.propose(command, LeaseOutcome)
             log.debug("lease %d has ended", revoke.id)

@@ -1,6 +1,6 @@
-"""`/metrics` for Prometheus, `/health` and `/lag`, over HTTPS on an address of their own, named by `metrics_address`.
+"""Serves `/metrics` (Prometheus), `/health` and `/lag` over HTTPS at `metrics_address`.
 
-As with all else, certificates of members and masters are served and no others.
+Clients need a member or master certificate.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _PREFIX = "kybern_store_"
 
 
 class StoreCollector(Collector):
-    """The member's figures, as they are when they are asked for."""
+    """Collects the member's metrics on each scrape."""
 
     def __init__(self, core: Core, hub: WatchHub, lag: LoopLag) -> None:
         self._core = core
@@ -40,7 +40,7 @@ class StoreCollector(Collector):
         self._lag = lag
 
     def collect(self) -> Iterable[Metric]:
-        """All figures. Raft's are counters and gauges alike, so they have no type."""
+        """Collect all metrics. Raft's mix counters and gauges, so they are untyped."""
         machine, status = self._core.machine, self._core.raft.status()
         gauges = {
             "has_leader": ("Whether a leader is known", float(status.leader is not None)),
@@ -79,7 +79,7 @@ class StoreCollector(Collector):
 
 
 def problems(core: Core) -> Iterator[str]:
-    """Why the member is not well."""
+    """Why the member is unhealthy."""
     status = core.raft.status()
     if status.trouble:
         yield status.trouble
@@ -90,7 +90,7 @@ def problems(core: Core) -> Iterator[str]:
 
 
 class HttpServer:
-    """Serves all of it; made by the member."""
+    """The member's HTTPS server."""
 
     def __init__(self, address: str, tls: Tls, core: Core, hub: WatchHub) -> None:
         self._address = address
@@ -123,12 +123,12 @@ class HttpServer:
         self._lag.start()
 
     async def stop(self) -> None:
-        """Listen no more."""
+        """Stop listening."""
         self._lag.stop()
         await self._runner.cleanup()
 
     def show(self, collector: Collector) -> None:
-        """Let `/metrics` have further figures."""
+        """Add a collector to `/metrics`."""
         self._registry.register(collector)
 
     async def _metrics(self, request: web.Request) -> web.Response:
@@ -136,13 +136,13 @@ class HttpServer:
 
     async def _health(self, request: web.Request) -> web.Response:
         found = list(problems(self._core))
-        # As etcd words it, also that the truth is a text.
+        # etcd's format, including the boolean as a string.
         answer = {"health": "false", "reason": "; ".join(found)} if found else {"health": "true", "reason": ""}
         body = msgspec.json.encode(answer)
         return web.Response(body=body, status=503 if found else 200, content_type="application/json")
 
     async def _worst_lag(self, request: web.Request) -> web.Response:
-        """The worst delays of the loop since this was asked last."""
+        """The worst loop delays since the last request."""
         body = msgspec.json.encode(msgspec.to_builtins(self._lag.take()))
         return web.Response(body=body, content_type="application/json")
 

@@ -59,7 +59,7 @@ class KvService:
         return await encode_deletion(self._core, outcome, self._core.header(outcome.revision))
 
     async def txn(self, request: kv_pb2.TxnRequest, context: Context) -> kv_pb2.TxnResponse:
-        """Do a transaction."""
+        """Run a transaction."""
         require(check_txn(request))
         if _reads_alone(request):
             return await self._read_txn(request)
@@ -67,12 +67,12 @@ class KvService:
         return txn_response(outcome, self._core.header(outcome.revision))
 
     async def compact(self, request: kv_pb2.CompactionRequest, context: Context) -> kv_pb2.CompactionResponse:
-        """Forget history."""
+        """Compact the history."""
         outcome = await self._core.propose(StoreCommand(compact=request), CompactOutcome)
         return kv_pb2.CompactionResponse(header=self._core.header(outcome.revision))
 
     async def _read_txn(self, request: kv_pb2.TxnRequest) -> kv_pb2.TxnResponse:
-        """A transaction that cannot write needs no place in the log."""
+        """Read-only transactions bypass the log."""
         await self._core.raft.read_barrier()
         outcome = _checked_txn(self._core.machine.read_txn(request))
         return txn_response(outcome, self._core.header(outcome.revision))

@@ -1,7 +1,7 @@
-"""How late the member's loop is: a timer that should fire every 10 ms and notes by how much it does not.
+"""Measures event loop lag with a 10 ms timer.
 
-What takes long in one turn of the loop holds up everything else, heartbeats above all. Wall time beside CPU time of the
-loop's thread tells a turn that is too long from a machine that has no processor to spare.
+A long loop iteration delays everything else, above all heartbeats. Comparing wall time with the thread's CPU time
+distinguishes a slow iteration from an overloaded machine.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from dataclasses import dataclass
 _INTERVAL = 0.01
 # Upper bounds of the histogram, in seconds.
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
-# `worst` looks back over about a minute: so many spans of so many seconds.
+# Length and number of the spans that `worst` covers: about a minute.
 _SPAN = 5.0
 _SPANS = 12
 
 
 @dataclass(slots=True)
 class Lag:
-    """The worst of some span of time, in seconds.
+    """The worst lag in a time span, in seconds.
 
-    `late` is how late the timer was, `late_cpu` the CPU time that the loop's thread had used by then since the time
-    before, `late_process` what all threads of the process had used (another one may have had the interpreter), and
-    `cpu` the most that the loop's thread used between two times, late or not.
+    `late` is the timer's delay. `late_cpu` and `late_process` are the CPU time of the loop's thread and of the whole
+    process in that interval (another thread may have held the GIL). `cpu` is the thread's highest CPU time in any
+    interval.
     """
 
     late: float = 0.0
@@ -36,7 +36,7 @@ class Lag:
     cpu: float = 0.0
 
     def note(self, other: Lag) -> None:
-        """Take in what was seen at one time, or the worst of another span."""
+        """Merge in a sample or another span's worst."""
         if other.late > self.late:
             self.late, self.late_cpu, self.late_process = other.late, other.late_cpu, other.late_process
         self.cpu = max(self.cpu, other.cpu)
@@ -66,13 +66,13 @@ class LoopLag:
         self._await()
 
     def stop(self) -> None:
-        """Measure no more."""
+        """Stop measuring."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def take(self) -> Lag:
-        """The worst since the last call of this, for one who asks alone (a benchmark)."""
+        """The worst lag since the last call; for a single consumer such as a benchmark."""
         taken, self._asked = self._asked, Lag()
         return taken
 
@@ -95,7 +95,7 @@ class LoopLag:
         return found, self._total
 
     def tick(self) -> None:
-        """What the timer does."""
+        """The timer callback."""
         now, used = self._wall(), self._cpu()
         late, cpu = max(0.0, now - self._due), used - self._used
         lag = Lag(late, cpu, self._process() - self._all_used, cpu)

@@ -39,7 +39,7 @@ class LeaseService:
         self._clock = clock
 
     async def grant(self, request: lease_pb2.LeaseGrantRequest, context: Context) -> lease_pb2.LeaseGrantResponse:
-        """Make a lease; without a number it gets a random one."""
+        """Grant a lease, with a random id if none is given."""
         while True:
             command = StoreCommand(
                 lease_grant=lease_pb2.LeaseGrantRequest(TTL=request.TTL, ID=request.ID or secrets.randbits(62) | 1)
@@ -55,7 +55,7 @@ class LeaseService:
         )
 
     async def revoke(self, request: lease_pb2.LeaseRevokeRequest, context: Context) -> lease_pb2.LeaseRevokeResponse:
-        """End a lease and delete its keys."""
+        """Revoke a lease and delete its keys."""
         command = StoreCommand(lease_revoke=StoreLeaseRevoke(id=request.ID, renewals=-1))
         outcome = await self._core.propose(command, LeaseOutcome)
         return lease_pb2.LeaseRevokeResponse(header=self._core.header(outcome.revision))
@@ -72,7 +72,7 @@ class LeaseService:
     async def time_to_live(
         self, request: lease_pb2.LeaseTimeToLiveRequest, context: Context
     ) -> lease_pb2.LeaseTimeToLiveResponse:
-        """How long a lease still has, as this member counts it."""
+        """A lease's remaining time, by this member's clock."""
         await self._core.raft.read_barrier()
         lease = self._core.machine.leases.get(request.ID)
         header = self._core.header()

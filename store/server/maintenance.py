@@ -1,4 +1,4 @@
-"""etcdserverpb.Maintenance: how a member is, checksums, and a copy of its state."""
+"""etcdserverpb.Maintenance: member status, checksums and snapshots."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def maintenance_handlers(core: Core, guard: Guard) -> Any:
 
 
 class MaintenanceService:
-    """Answers about this member alone."""
+    """Maintenance calls for this member."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -56,7 +56,7 @@ class MaintenanceService:
         """List, raise or clear alarms of the whole group.
 
         Raises:
-            Refused: when one is to be raised that there is not.
+            Refused: for an unsupported alarm type.
             RaftUnavailable: when it could not be committed.
         """
         if request.action == pb.AlarmRequest.GET:
@@ -69,7 +69,7 @@ class MaintenanceService:
         return pb.AlarmResponse(header=self._core.header(), alarms=alarms)
 
     async def status(self, request: pb.StatusRequest, context: Context) -> pb.StatusResponse:
-        """How the member is."""
+        """The member's status."""
         raft = self._core.raft.status()
         keys = self._core.machine.keys
         return pb.StatusResponse(
@@ -116,7 +116,7 @@ class MaintenanceService:
         return found
 
     async def snapshot(self, request: pb.SnapshotRequest, context: Context) -> AsyncIterator[Message]:
-        """A dump (`store.mvcc.dump`), filled up with zeros to whole blocks, and its SHA-256.
+        """A dump (`store.mvcc.dump`), padded with zeros to whole blocks, and its SHA-256.
 
         Raises:
             Refused: when it is read too slowly, or the state was replaced (`store.server.copies`).
@@ -128,12 +128,12 @@ class MaintenanceService:
                 seal.add(portion)
                 remaining = max(1, remaining - len(portion))
                 yield self._piece(portion, remaining)
-                # Portions are made as they are sent; others have their turn in between.
+                # Chunks are built as they are sent; yield between them.
                 await asyncio.sleep(0)
         yield self._piece(seal.end(), 0)
 
     async def move_leader(self, request: pb.MoveLeaderRequest, context: Context) -> pb.MoveLeaderResponse:
-        """Let another member lead; asked of the leader.
+        """Transfer leadership; must be called on the leader.
 
         Raises:
             Refused: this member does not lead, the other one cannot, or it did not take over in time.
@@ -142,7 +142,7 @@ class MaintenanceService:
         return pb.MoveLeaderResponse(header=self._core.header())
 
     async def downgrade(self, request: Message, context: Context) -> NoReturn:
-        """Say that there is nothing to go back to.
+        """Reject the request: downgrades are not supported.
 
         Raises:
             Refused: always.
@@ -150,7 +150,7 @@ class MaintenanceService:
         raise Refused(_NO_DOWNGRADE)
 
     def _problems(self, raft: RaftStatus) -> list[str]:
-        """What is wrong, in etcd's words where it has some."""
+        """The member's errors, in etcd's wording where it has one."""
         found = [] if raft.leader is not None else ["etcdserver: no leader"]
         if raft.trouble:
             found.append(f"{raft.member.name}: {raft.trouble}")

@@ -75,7 +75,7 @@ class StoreMember:
         )
         http: HttpServer | None = None
         if config.metrics_address:
-            # Only here: aiohttp takes a third of the time in which a member starts.
+            # Imported lazily: aiohttp accounts for a third of the startup time.
             from store.server.http import HttpServer  # noqa: PLC0415
 
             http = HttpServer(config.metrics_address, config.tls, core, hub)
@@ -123,7 +123,7 @@ class StoreMember:
         await self.core.raft.stop()
 
     async def watch_tasks(self) -> None:
-        """Wait for a background task to fail; returns never otherwise."""
+        """Wait until a background task fails."""
         done, _ = await asyncio.wait(self._tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
             task.result()
@@ -134,7 +134,7 @@ class StoreMember:
         await self.server.stop(grace)
 
     async def _report_health(self) -> None:
-        """Keep the health service's answer: serving while there is a leader."""
+        """Keep the health service up to date: serving while there is a leader."""
         known: bool | None = None
         while True:
             status = self.core.raft.status()

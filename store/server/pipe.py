@@ -1,8 +1,8 @@
 """kybern.v1.StorePipe: transactions and reads in bulk.
 
 The transactions of one message become one command in the log (several, when it is long), as the client wrote them; its
-reads share one read barrier. Messages are worked on side by side, so that a slow one holds up no other; a client that
-does not read its answers is held up itself.
+reads share one read barrier. Messages are processed concurrently, so a slow one does not block others; a client that
+stops reading gets backpressure.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ log = logging.getLogger(__name__)
 
 SERVICE = "kybern.v1.StorePipe"
 
-# One command in the log: transactions and bytes.
+# Limits per log command, in transactions and bytes.
 _BATCH = 256
 _BATCH_BYTES = 512 * 1024
-# What precedes the message in a StoreCommand of its `calls`: field and wire type.
+# The protobuf tag of StoreCommand's `calls` field.
 _COMMAND_TAG = bytes([pb.StoreCommand.CALLS_FIELD_NUMBER << 3 | 2])
-# What precedes an encoded answer to a read, and an encoded reply.
+# The protobuf tags of a range response and of a reply.
 _RANGE_TAG = bytes([pb.PipeReply.RANGE_FIELD_NUMBER << 3 | 2])
 _REPLY_TAG = bytes([pb.PipeResponse.REPLIES_FIELD_NUMBER << 3 | 2])
-# Messages of one stream that are worked on at once.
+# Maximum concurrent messages per stream.
 _AT_ONCE = 64
 
 
@@ -56,7 +56,7 @@ class PipeService:
         self._replies = _ReplyEncoder()
 
     async def pipe(self, requests: AsyncIterable[bytes], context: Context) -> None:
-        """Serve one stream until the client closes it; what was asked for until then is answered."""
+        """Serve one stream until the client closes it, answering all requests received."""
         pipe = _Pipe(self, context)
         try:
             async for raw in requests:
@@ -69,7 +69,7 @@ class PipeService:
             await pipe.cancel()
 
     def work(self, raw: bytes, request: pb.PipeRequest) -> list[Coroutine[Any, Any, bytes]]:
-        """What a message asks for, in the order in which it is to be begun; each comes to encoded answers."""
+        """The jobs for a message, in start order; each returns encoded replies."""
         calls = request.calls
         if calls and len(calls) <= _BATCH and len(raw) <= _BATCH_BYTES and all(map(_writes, calls)):
             # The usual case: the message itself is the command.
@@ -102,7 +102,7 @@ class PipeService:
         return work
 
     def header(self) -> kv_pb2.ResponseHeader:
-        """The head of an answer that is made now."""
+        """The current response header."""
         return self._core.header()
 
     def _write_calls(self, request: pb.PipeRequest, calls: Sequence[pb.PipeCall]) -> Coroutine[Any, Any, bytes]:
@@ -110,7 +110,7 @@ class PipeService:
         return self._write(part.SerializeToString(), calls)
 
     async def _write(self, raw: bytes, calls: Sequence[pb.PipeCall]) -> bytes:
-        """Propose an encoded request that holds transactions alone."""
+        """Propose an encoded request that holds only transactions."""
         numbers = [call.id for call in calls]
         try:
             outcome = await self._core.propose_encoded(_COMMAND_TAG + varint(len(raw)) + raw, BatchOutcome)
@@ -129,7 +129,7 @@ class PipeService:
         return b"".join([await self._range(call.id, call.range) for call in calls])
 
     async def _range(self, number: int, request: kv_pb2.RangeRequest) -> bytes:
-        """A `PipeResponse` of the answer to one read alone, around what is encoded already."""
+        """Wrap one read's encoded result in a `PipeResponse`."""
         outcome = await find(self._core, request)
         if isinstance(outcome, StoreError):
             return _encode([_error(number, outcome)])
@@ -139,7 +139,7 @@ class PipeService:
 
 
 class _ReplyEncoder:
-    """Encodes what transactions came to; the usual answer from a message that is filled in again and again."""
+    """Encodes transaction outcomes, reusing one message for the common case."""
 
     def __init__(self) -> None:
         self._response = pb.PipeResponse()
@@ -149,7 +149,7 @@ class _ReplyEncoder:
         self._reply.txn.succeeded = True
 
     def encode(self, numbers: Sequence[int], outcomes: Sequence[CallOutcome]) -> bytes:
-        """Answers as a `PipeResponse`: runs of swaps together, what else there is one by one."""
+        """Encode a `PipeResponse`, grouping consecutive swaps into runs."""
         runs: list[tuple[int, list[int]]] = []
         others: list[bytes] = []
         ids: list[int] = []
@@ -168,7 +168,7 @@ class _ReplyEncoder:
         return swaps.SerializeToString() + b"".join(others)
 
     def _one(self, number: int, outcome: CallOutcome) -> bytes:
-        """A `PipeResponse` of this answer alone, for joining to others."""
+        """A `PipeResponse` with only this reply, for concatenation."""
         if isinstance(outcome, TxnOutcome) and outcome.succeeded and len(outcome.responses) == 1:
             put = outcome.responses[0]
             if isinstance(put, PutOutcome) and put.previous is None:
@@ -180,7 +180,7 @@ class _ReplyEncoder:
 
 
 class _Pipe:
-    """One stream: what is being worked on."""
+    """One stream and its in-flight work."""
 
     def __init__(self, service: PipeService, context: Context) -> None:
         self._service = service
@@ -189,10 +189,10 @@ class _Pipe:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def serve(self, works: Sequence[Coroutine[Any, Any, bytes]]) -> None:
-        """Begin all that a message asks for; waits while too much is being worked on."""
+        """Start a message's work; waits at the concurrency limit."""
         for work in works:
             await self._slots.acquire()
-            # Tasks begin in the order in which they are made, so that transactions are proposed in their order.
+            # Tasks start in creation order, so transactions are proposed in order.
             task = asyncio.create_task(self._answer(work))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -211,7 +211,7 @@ class _Pipe:
             head = pb.PipeResponse(header=self._service.header()).SerializeToString()
             await self._answers.write(head + replies)
         except Exception as error:
-            # A client that is gone is no news, and asks again elsewhere; anything else is a mistake of ours.
+            # A disconnected client is normal and retries elsewhere; anything else is a bug.
             if client_is_gone(error):
                 log.debug("the client of a pipe is gone")
             else:
@@ -237,7 +237,7 @@ def _decode(raw: bytes) -> pb.PipeRequest:
 
 
 def varint(number: int) -> bytes:
-    """A number as protobuf writes it."""
+    """Encode a protobuf varint."""
     encoded = bytearray()
     while number > 0x7F:
         encoded.append(number & 0x7F | 0x80)

@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 
 
 class Quota:
-    """At most so many bytes, by the state's own estimate (`KeySpace.footprint`).
+    """A size limit, based on the state's own estimate (`KeySpace.footprint`).
 
     The member only raises the alarm: what is refused is decided by the state machine, command by command. So members
     with different quotas never disagree, and a batch's deletions are done while its puts are refused.
@@ -34,7 +34,7 @@ class Quota:
         used = self._machine.keys.footprint
         if used + len(encoded) <= self.limit or self._machine.alarms.no_space:
             return
-        # Read only now: this is once per alarm, what is above is on every write's way.
+        # Decode only here: this runs once per alarm, while the code above runs on every write.
         if not grows(StoreCommand.FromString(encoded)):
             return
         log.warning("the quota of %d bytes is exceeded (%d used): raising the alarm NOSPACE", self.limit, used)

@@ -1,4 +1,4 @@
-"""Answers that hold keys; those of very many are found and encoded in slices."""
+"""Builds responses that contain keys; large ones are read and encoded in slices."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from store.server.turns import sliced
 
 # Keys that are looked at and encoded in one go: about two milliseconds.
 _AT_ONCE = 1024
-# Records that are encoded between two looks at the clock; with values of a megabyte that is long enough.
+# Records encoded between clock checks; kept small because values can be a megabyte.
 _PORTION = 32
 # Bytes that are joined at a time, and the most that one message can have (one read gives no more).
 _JOINED = 4 * 1024 * 1024
@@ -30,7 +30,7 @@ _TOO_LARGE = StoreError(
 
 
 async def find(core: Core, request: kv_pb2.RangeRequest) -> RangeOutcome | StoreError:
-    """Read keys as they are on this member, all of one moment."""
+    """Read keys from this member at one consistent revision."""
     keys = core.machine.keys
     if may_be_large(keys, request, _AT_ONCE):
         return await core.turns.run(lambda: read_range(keys, request))
@@ -56,7 +56,7 @@ async def encode_deletion(core: Core, outcome: DeleteOutcome, header: kv_pb2.Res
     """A `DeleteRangeResponse`, encoded.
 
     Raises:
-        Refused: when it is larger than a message can be; the keys are deleted all the same.
+        Refused: when it is larger than a message can be; the keys are still deleted.
     """
     head = deletion_head(outcome, header)
     if len(outcome.previous) <= _PORTION:
@@ -83,7 +83,7 @@ def _walk(
 
 
 class _Joiner:
-    """Joins parts. What is large goes through the kernel, which copies it without holding up the interpreter."""
+    """Concatenates parts. Large ones go through the kernel, which copies without holding the GIL."""
 
     def __init__(self) -> None:
         self._parts: list[bytes] = []
@@ -98,7 +98,7 @@ class _Joiner:
             self._file.close()
 
     def add(self, part: bytes) -> None:
-        """Take a part.
+        """Add a part.
 
         Raises:
             Refused: when all together are larger than a message can be.

@@ -11,19 +11,19 @@ from store.mvcc.walks import StateReplaced, Walk
 
 T = TypeVar("T")
 
-# Seconds of the loop's time that a slice takes, and how much of that is left to others before the next.
+# Seconds per slice, and the share of that time to pause before the next.
 _SLICE = 0.004
 _PAUSE = 0.25
 
 
 class Turns:
-    """Does walks, the long ones one after the other."""
+    """Runs walks, long ones one at a time."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
 
     async def run(self, begin: Callable[[], Walk[T]]) -> T:
-        """Begin a walk and do it to its end; anew when the state was replaced meanwhile."""
+        """Run a walk to completion, restarting it if the state is replaced."""
         async with self._lock:
             while True:
                 try:
@@ -33,7 +33,7 @@ class Turns:
 
 
 async def sliced(walk: Walk[T]) -> T:
-    """Do a walk to its end, with others' work in between when it is long.
+    """Run a walk to completion, yielding to the loop between slices.
 
     Raises:
         StateReplaced: as the walk.
@@ -47,7 +47,7 @@ async def sliced(walk: Walk[T]) -> T:
                 except StopIteration as stop:
                     value: T = stop.value
                     return value
-            # Not just a round of the loop: the other threads want the interpreter too.
+            # A real sleep, because other threads need the GIL too.
             await asyncio.sleep(took * _PAUSE)
     finally:
         walk.close()

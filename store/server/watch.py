@@ -16,18 +16,18 @@ from store.watch.hub import Watcher, WatchHub
 
 SERVICE = "etcdserverpb.Watch"
 
-# Seconds between progress messages of watches that asked for them, and between looks at the leader.
+# Seconds between progress notifications, and between leader checks.
 PROGRESS_INTERVAL = 5.0
 _LEADER_INTERVAL = 0.5
 # Seconds without a leader after which streams that require one are ended.
 _LEADERLESS = 3.0
 # About how large a response may grow, in bytes: well below what clients accept at most.
 _RESPONSE = 1024 * 1024
-# Answers to requests that may wait for a client that does not read: beyond that its requests wait too.
+# Maximum queued responses; beyond that, the client's requests are not read.
 _ANSWERS = 1024
 # etcd's answer to a progress request belongs to no watch.
 _ALL_WATCHES = -1
-# So does one to a request that makes none.
+# Nor does the answer to a failed create request.
 _NO_WATCH = -1
 
 
@@ -38,7 +38,7 @@ def watch_handlers(core: Core, hub: WatchHub, guard: Guard) -> Any:
 
 
 class WatchService:
-    """Runs a reader and a writer for every stream."""
+    """Runs a reader and a writer forevery stream."""
 
     def __init__(self, core: Core, hub: WatchHub) -> None:
         self._core = core
@@ -62,7 +62,7 @@ class WatchService:
             try:
                 await answers.end(tasks)
             finally:
-                # Not before: as long as requests are read, watches are made.
+                # Only now, since the reader may create watches until it stops.
                 stream.close()
 
 
@@ -79,7 +79,7 @@ class WatchStream:
         self._next_id = 0
         self._controls: deque[watch_pb2.WatchResponse] = deque()
         self._controls_written = asyncio.Event()
-        # Watchers that may have something to take, in the order in which they were woken.
+        # Watchers that may have events, in wake order.
         self._woken: dict[Watcher, None] = {}
         self._ready = asyncio.Event()
         self._progress_asked = False
@@ -108,7 +108,7 @@ class WatchStream:
             self._ready.set()
 
     async def write(self) -> None:
-        """Write what there is, watch by watch, so that a busy one does not hold up the others."""
+        """Write pending events round-robin, so that a busy watch does not starve the others."""
         while True:
             await self._ready.wait()
             self._ready.clear()
@@ -122,7 +122,7 @@ class WatchStream:
                         await self._serve(watcher)
             if self._progress_asked and all(w.idle for w in self._watchers.values()):
                 self._progress_asked = False
-                # No await between the look and this: nothing can have been handed out in between.
+                # No await since the check, so no events can have been dispatched in between.
                 await self._answers.write(self._response(_ALL_WATCHES, self._hub.revision).SerializeToString())
 
     async def report_progress(self) -> None:
@@ -130,7 +130,7 @@ class WatchStream:
         while True:
             await asyncio.sleep(PROGRESS_INTERVAL)
             if self._controls:
-                # The client does not read: it gets no more to read.
+                # The client is not reading, so queue nothing more.
                 continue
             for watcher in self._watchers.values():
                 if watcher.progress and watcher.idle and watcher.id not in self._busy:
@@ -151,7 +151,7 @@ class WatchStream:
             if missed >= _LEADERLESS:
                 raise Refused(NO_LEADER)
 
-    # --- within
+    # --- internals
 
     def _wake(self, watcher: Watcher) -> None:
         self._woken[watcher] = None
@@ -164,7 +164,7 @@ class WatchStream:
         response = self._response(_NO_WATCH, self._hub.revision)
         response.created = True
         self._controls.append(response)
-        # etcd: no key is the first of all, and a range that has no key in it is answered with an error.
+        # As in etcd, an empty key means the first key, and an empty range is an error.
         start = request.key or b"\0"
         if request.range_end and request.range_end != NO_BOUND and request.range_end <= start:
             response.canceled = True
@@ -211,7 +211,7 @@ class WatchStream:
         self._controls.append(response)
 
     async def _serve(self, watcher: Watcher) -> None:
-        """Write one portion for a watcher; it stays woken while there may be more."""
+        """Write one chunk for a watcher; it stays woken while there may be more."""
         taken = self._hub.take(watcher)
         if taken.compacted:
             self._watchers.pop(watcher.id, None)

@@ -1,7 +1,6 @@
-"""Changes as bytes on the wire, made once however many watchers they go to.
+"""Encodes each event once for all watchers.
 
-The concatenation of two encoded messages of one type is their merger: a response is its head followed by its encoded
-events, so that events need not be made anew for every response.
+Concatenating encoded protobuf messages merges them, so a response is just its header followed by cached events.
 """
 
 from __future__ import annotations
@@ -12,12 +11,11 @@ from dataclasses import dataclass
 from kybern.pb.etcd import mvcc_pb2, watch_pb2
 from store.mvcc.records import Record
 
-# A change and what the key was before. The pair is made when the change is handed out: compaction cuts the chain.
+# A change and the key's previous record, captured at dispatch because compaction cuts the chain.
 Pair = tuple[Record, Record | None]
 
 _CACHED_BYTES = 4 * 1024 * 1024
-# A message keeps the memory of all that it was ever filled with until it is freed itself (protobuf's arenas): after so
-# many bytes another one takes its place.
+# Protobuf arenas never release memory, so a reused message is replaced after this many bytes.
 _FILLED_BYTES = 256 * 1024
 
 
@@ -29,9 +27,9 @@ def key_value(record: Record) -> mvcc_pb2.KeyValue:
 
 
 def fill(message: mvcc_pb2.KeyValue, record: Record) -> None:
-    """Make a message that of a record, whatever it held.
+    """Overwrite a message with a record.
 
-    Who encodes many needs but one message, for a while: it keeps the memory of all that it was ever filled with.
+    Reuse a message only for a while: it retains the memory of everything it has held.
     """
     message.key, message.value = record.key, record.value
     message.create_revision, message.mod_revision = record.create, record.mod
@@ -39,17 +37,17 @@ def fill(message: mvcc_pb2.KeyValue, record: Record) -> None:
 
 
 class EventEncoder:
-    """Encodes changes; remembers the latest, within bounds, since watchers of one range ask for the same ones."""
+    """Encodes changes, with a bounded cache, since watchers of one range need the same events."""
 
     def __init__(self) -> None:
         self._cache: dict[tuple[Record, bool], bytes] = {}
         self._bytes = 0
-        # Filled in again and again: new ones cost three times as much.
+        # Reused, because new messages cost three times as much.
         self._forms = _forms()
         self._filled = 0
 
     def encode(self, pair: Pair, *, with_previous: bool) -> bytes:
-        """A `WatchResponse` that holds this change alone, for joining to others."""
+        """A `WatchResponse` with only this change, for concatenation."""
         record, previous = pair
         name = (record, with_previous)
         found = self._cache.get(name)
@@ -75,7 +73,7 @@ class EventEncoder:
 
 
 def _forms() -> dict[tuple[bool, bool], tuple[watch_pb2.WatchResponse, mvcc_pb2.Event]]:
-    """By whether a change is a deletion, and whether what was before is shown."""
+    """Reusable messages, by whether the change is a deletion and whether it has a previous value."""
     return {(deleted, previous): _form(deleted) for deleted in (False, True) for previous in (False, True)}
 
 
@@ -94,9 +92,9 @@ class Part:
 
 
 class Cutter:
-    """Cuts one watcher's changes into responses of about `limit` bytes.
+    """Splits one watcher's changes into responses of about `limit` bytes.
 
-    Without `fragment` a revision is never split, however large it is: what there is of it is kept until it is whole.
+    Without `fragment`, a revision is buffered until complete and never split.
     """
 
     def __init__(self, encoder: EventEncoder, *, with_previous: bool, fragment: bool, limit: int) -> None:
@@ -104,13 +102,13 @@ class Cutter:
         self._with_previous = with_previous
         self._fragment = fragment
         self._limit = limit
-        # Of the next response: encoded events, their bytes, and the revision of the last one.
+        # The pending response: encoded events, their size and the last revision.
         self._events: list[bytes] = []
         self._size = 0
         self._last = 0
 
     def add(self, pairs: Sequence[Pair], *, whole: bool) -> list[Part]:
-        """The responses that are complete with these changes; `whole`: no more of the last revision follow."""
+        """Add changes and return the completed responses; `whole` means that the last revision is complete."""
         parts: list[Part] = []
         for pair in pairs:
             encoded = self._encoder.encode(pair, with_previous=self._with_previous)

@@ -1,4 +1,4 @@
-"""Hands changes to watchers: in order, without gaps, and without ever waiting for one.
+"""Dispatches changes to watchers in order, without gaps and without blocking.
 
 A watcher that keeps up is 'synced': each batch of changes is sorted once, and matching ones are put on its list. One
 that starts in the past, or lets its list grow too long, is not: it reads the store's history at its own pace until it
@@ -18,22 +18,22 @@ from store.watch.events import Pair
 
 _K = TypeVar("_K")
 
-# References to changes that a watcher may have waiting before it must read the history instead.
+# Pending changes a watcher may have before it falls back to reading history.
 MAX_PENDING = 4096
-# How many changes are taken at once, or looked through.
+# Changes taken or scanned at a time.
 CHUNK = 1000
 
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """One watch: what it wants and how far it is. `end` follows etcd's conventions (empty: the key alone)."""
+    """One watch: its range, filters and position. As in etcd, an empty `end` means a single key."""
 
     id: int
     start: bytes
     end: bytes
     # Called whenever there may be something to take.
     wake: Callable[[Watcher], None]
-    # The first revision that has not been taken, or looked through, for this watcher, and how many changes of it have.
+    # The next revision to deliver or scan, and how many of its changes are already done.
     next_revision: int = 0
     passed: int = 0
     no_put: bool = False
@@ -56,15 +56,15 @@ class Watcher:
 
     @property
     def idle(self) -> bool:
-        """Whether everything that the hub has handed out was taken."""
+        """Whether all dispatched changes have been taken."""
         return self.synced and not self.pending
 
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Changes for one watcher; it has seen all that it wants up to `revision`. `compacted`: it can have no more.
+    """Changes for one watcher, up to `revision`. `compacted` means that it cannot continue.
 
-    Unless they are `whole`, there are more changes of that revision.
+    Unless `whole` is set, more changes of that revision follow.
     """
 
     pairs: Sequence[Pair]
@@ -88,7 +88,7 @@ class WatchHub:
         return len(self._all)
 
     def add(self, watcher: Watcher) -> None:
-        """Begin a watch at `next_revision`; 0: at the next change, less: at the first of all."""
+        """Start a watch at `next_revision`: 0 for the next change, negative for the very first."""
         self._all[watcher] = None
         watcher.next_revision = max(1, watcher.next_revision) if watcher.next_revision else self.revision + 1
         if watcher.next_revision > self.revision:
@@ -103,7 +103,7 @@ class WatchHub:
         watcher.pending.clear()
 
     def caught_up(self) -> None:
-        """Hand out what was applied since the last time."""
+        """Dispatch the changes applied since the last call."""
         last = self._keys.revision
         if last <= self.revision:
             return
@@ -122,7 +122,7 @@ class WatchHub:
             self._push_ranges(pairs)
 
     def reloaded(self) -> None:
-        """The key space was replaced by a later state: what is kept of the changes in between is read as history."""
+        """The key space was replaced by a later state; watchers catch up from its history."""
         before, self.revision = self.revision, self._keys.revision
         for watcher in tuple(self._all):
             if watcher.synced:
@@ -130,11 +130,11 @@ class WatchHub:
             elif watcher.next_revision > self.revision:
                 self._join(watcher)
             else:
-                # When what it needs was compacted, that is what it is told when it takes.
+                # If its revision was compacted, `take` will report that.
                 watcher.wake(watcher)
 
     def take(self, watcher: Watcher) -> Taken:
-        """The next changes for a watcher; none when there are none now or this stretch of history held none for it."""
+        """The next changes for a watcher; empty if it is idle or this stretch of history has no matches."""
         if watcher.synced:
             return self._take_pending(watcher)
         if watcher.next_revision < self._keys.compacted:
@@ -159,12 +159,12 @@ class WatchHub:
         watcher.next_revision, watcher.passed = (seen + 1, 0) if whole else (seen, after - log.position(seen))
         return Taken(pairs, seen, whole=whole)
 
-    # --- within
+    # --- internals
 
     def _few(self, records: Sequence[Record], before: int) -> Sequence[Record]:
-        """Of very many changes after the revision `before` those for watchers that want few of them.
+        """From a very large batch after revision `before`, select changes for watchers that match only a few.
 
-        The others read them as history, at their own pace: to hand them out here would hold up everybody.
+        The other watchers read history at their own pace, since dispatching here would block the loop.
         """
         keys = sorted([record.key for record in records])
         wanted: set[bytes] = set()
@@ -179,7 +179,7 @@ class WatchHub:
         return [record for record in records if record.key in wanted or record.key in self._single]
 
     def _fall_back(self, watcher: Watcher, before: int) -> None:
-        """Let a synced watcher, that was handed out all up to the revision `before`, read what it needs as history."""
+        """Switch a synced watcher, served up to revision `before`, to reading history."""
         first = watcher.pending[0][0].mod if watcher.pending else max(before + 1, watcher.next_revision)
         self._leave(watcher)
         watcher.pending.clear()

@@ -203,7 +203,7 @@ class EtcdClient(StoreClient):
         await self._pipe.close()
         await self._endpoints.close()
 
-    # --- within
+    # --- internals
 
     async def _ask_revision(self) -> int:
         return (await self._read(_REVISION)).header.revision

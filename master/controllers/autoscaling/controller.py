@@ -59,7 +59,7 @@ class _Look:
 
 
 class HorizontalPodAutoscalerController(Controller):
-    """One key is one HorizontalPodAutoscaler. `ask` reaches the API servers that serve other metrics."""
+    """Reconciles one HorizontalPodAutoscaler per key. `ask` reaches the API servers that serve other metrics."""
 
     name = "horizontal-pod-autoscaler"
 

@@ -37,7 +37,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """A Deployment with its ReplicaSets: the one of the present template, and the others, oldest first."""
+    """A Deployment with its ReplicaSets: the one of the current template, and the others, oldest first."""
 
     deployment: Deployment
     new: ReplicaSet | None
@@ -60,7 +60,7 @@ def age_order(replica_set: ReplicaSet) -> tuple[datetime, str]:
 
 
 def rollout(deployment: Deployment, sets: Iterable[ReplicaSet]) -> Rollout:
-    """Finds the ReplicaSet of the present template; when several have it, the oldest is taken."""
+    """Finds the ReplicaSet of the current template; when several have it, the oldest is taken."""
     ordered = sorted(sets, key=age_order)
     new = next((s for s in ordered if same_template(s.spec.template, deployment.spec.template)), None)
     return Rollout(deployment, new, tuple(s for s in ordered if s is not new))
@@ -141,7 +141,7 @@ def annotations_of_new(current: Rollout) -> dict[str, str]:
 
 
 def new_set(current: Rollout, replicas: int, surge: int) -> dict[str, Any]:
-    """The document of the ReplicaSet for the present template."""
+    """The document of the ReplicaSet for the current template."""
     deployment = current.deployment
     mark = template_hash(deployment.spec.template, deployment.status.collision_count)
     template = deployment.spec.template

@@ -83,7 +83,7 @@ def _recreate(current: Rollout, *, old_pods: bool) -> Step:
 
 
 def new_size(current: Rollout, new: ReplicaSet) -> int:
-    """The size of the present template's ReplicaSet: as many as fit under the surge, at most the wanted count."""
+    """The size of the current template's ReplicaSet: as many as fit under the surge, at most the wanted count."""
     if new.spec.replicas >= current.deployment.spec.replicas:
         return current.deployment.spec.replicas
     return _room_for_new(current, new.spec.replicas)

@@ -153,7 +153,7 @@ def _moves(before: DeploymentStatus, have: Counts) -> bool:
 
 
 def created(current: Rollout, name: str, now: datetime) -> tuple[Condition, ...]:
-    """The conditions once the present template's ReplicaSet was made."""
+    """The conditions once the current template's ReplicaSet was made."""
     condition = Condition(PROGRESSING, "True", CREATED, f'Created new replica set "{name}"', last_update_time=now)
     return conditions.with_condition(current.deployment.status.conditions, condition, now)
 

@@ -1,4 +1,4 @@
-"""Maintains EndpointSlices for every Service with a selector. Writes only the slices it manages."""
+"""Maintains EndpointSlices forevery Service with a selector. Writes only the slices it manages."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def labels_of(service: Service) -> dict[str, str]:
 
 
 class EndpointSliceController(Controller):
-    """One key is one Service."""
+    """Reconciles one Service per key."""
 
     name = "endpointslice-controller"
 

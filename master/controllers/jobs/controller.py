@@ -73,7 +73,7 @@ def _selects(job: Job, pod: Pod) -> bool:
 
 
 class JobController(Controller):
-    """One key is one Job."""
+    """Reconciles one Job per key."""
 
     name = "job-controller"
     cache_wait = COUNTING_CACHE_WAIT

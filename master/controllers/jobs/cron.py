@@ -101,7 +101,7 @@ def _recorded(cron: CronJob, job: Job) -> bool:
 
 
 class CronJobController(Controller):
-    """One key is one CronJob."""
+    """Reconciles one CronJob per key."""
 
     name = "cronjob-controller"
     cache_wait = COUNTING_CACHE_WAIT

@@ -20,7 +20,7 @@ from master.controllers.nodes import taints
 
 
 class TaintEvictionController(Controller):
-    """One key is one Pod."""
+    """Reconciles one Pod per key."""
 
     name = "taint-eviction-controller"
 

@@ -32,7 +32,7 @@ _NEVER = ("NodeStatusNeverUpdated", "Kubelet never posted node status.")
 
 
 class NodeLifecycleController(Controller):
-    """One key is one Node. All keys share what was seen of all nodes."""
+    """Reconciles one Node per key. All keys share what was seen of all nodes."""
 
     name = "node-controller"
 

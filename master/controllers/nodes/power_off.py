@@ -83,7 +83,7 @@ async def run_hook(hook: PowerOffHook, node: str) -> str:
 
 
 class PowerOffController(Controller):
-    """One key is one Node."""
+    """Reconciles one Node per key."""
 
     name = "power-off-controller"
 

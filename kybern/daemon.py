@@ -1,4 +1,4 @@
-"""What the three daemons have in common: start, say that they are ready, stop in order, fail in one line.
+"""Shared daemon lifecycle: startup, readiness, graceful shutdown and one-line errors.
 
 A daemon's `main` parses its arguments, loads its configuration and hands its coroutine to `run`.
 """
@@ -40,10 +40,10 @@ _PASSING = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE})
 
 
 class StartupError(Exception):
-    """A daemon cannot start, for a reason that its operator can mend. Printed in one line, without a traceback.
+    """A startup failure that the operator can fix. Printed in one line, without a traceback.
 
-    The text names what is wrong and what to do next. `retry` tells whether trying again by itself may help (a port
-    that is taken now) or not (a certificate of another cluster).
+    The message says what is wrong and what to do. `retry` says whether a restart may help (a port in use) or not (a
+    certificate from another cluster).
     """
 
     def __init__(self, message: str, *, retry: bool = False) -> None:
@@ -62,7 +62,7 @@ def notify(state: str) -> None:
 
 
 class Daemon:
-    """Handed to a daemon's coroutine: when to stop, and how to say that it is ready."""
+    """Gives a daemon's coroutine its stop signal and a way to report readiness."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -70,7 +70,7 @@ class Daemon:
         self._ready_file = os.environ.get("KYBERN_READY_FILE")
 
     def ready(self, status: str = "") -> None:
-        """Say that the daemon serves: to systemd, and by a file for starters that have no systemd (the lab)."""
+        """Report readiness to systemd, and through a file where there is no systemd (the lab)."""
         notify(f"READY=1\nSTATUS={status}")
         if self._ready_file:
             Path(self._ready_file).write_text(status or "ready", encoding="utf-8")
@@ -164,7 +164,7 @@ def _allow_files() -> None:
 
 
 def fail(name: str, error: StartupError) -> int:
-    """Print a start-up error in one line; returns the exit code that fits it."""
+    """Print a startup error in one line and return its exit code."""
     print(f"{name}: {' '.join(str(error).split())}", file=sys.stderr, flush=True)
     return EXIT_FAILURE if error.retry else EXIT_CONFIG
 
@@ -206,7 +206,7 @@ def hold(folder: Path, name: str = "lock") -> int:
 
 
 def unusable(folder: Path, error: OSError) -> StartupError:
-    """Why a daemon cannot start with its data directory; to be tried again when the disk is only full."""
+    """The error for an unusable data directory; retryable if the disk is merely full."""
     text = f"cannot use the data directory {folder}: {error.strerror or error}"
     if error.filename is not None and Path(os.fsdecode(error.filename)) != folder:
         text += f" ({os.fsdecode(error.filename)})"

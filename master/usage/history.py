@@ -199,7 +199,7 @@ def _blank(codes: Codes, before: int, step: int) -> None:
 
 
 def _plain(values: NDArray[np.float64], name: str) -> list[float | None]:
-    """Round for JSON: cores to four decimals, everything else to integers."""
+    """Round for JSON: cores to four significant digits, everything else to integers."""
     if name == "cpu":
         return [None if np.isnan(v) else float(f"{v:.4g}") for v in values]
     return [None if np.isnan(v) else round(v) for v in values]

@@ -31,7 +31,7 @@ _TARGETS = {
 def txn_request(
     compares: Sequence[Compare], then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> kv_pb2.TxnRequest:
-    """A transaction."""
+    """Build the request for a transaction."""
     # Filled in place: a message that is passed to a constructor is copied, at every level.
     request = kv_pb2.TxnRequest()
     for compare in compares:
@@ -66,7 +66,7 @@ def swap_result(reply: store_pipe_pb2.SwapReply, request: store_pipe_pb2.Swap) -
 
 
 def txn_result(response: kv_pb2.TxnResponse) -> TxnResult:
-    """What a transaction did."""
+    """Convert a transaction response."""
     reads: list[KeyValue | None] = []
     for op in response.responses:
         if op.HasField("response_range"):
@@ -76,21 +76,21 @@ def txn_result(response: kv_pb2.TxnResponse) -> TxnResult:
 
 
 def range_result(response: kv_pb2.RangeResponse) -> RangeResult:
-    """What was read."""
+    """Convert a range response."""
     return RangeResult(
         [key_value(kv) for kv in response.kvs], response.header.revision, more=response.more, count=response.count
     )
 
 
 def change(event: mvcc_pb2.Event) -> Change:
-    """One change."""
+    """Convert a watch event."""
     deleted = event.type == mvcc_pb2.Event.DELETE
     value = KeyValue(event.kv.key, b"", 0, event.kv.mod_revision, 0) if deleted else key_value(event.kv)
     return Change(value, key_value(event.prev_kv) if event.HasField("prev_kv") else None)
 
 
 def key_value(kv: mvcc_pb2.KeyValue) -> KeyValue:
-    """One key."""
+    """Convert a key-value pair."""
     return KeyValue(kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 

@@ -23,10 +23,10 @@ from kybern.client.store import StoreUnavailable
 from kybern.pb.etcd import kv_pb2
 from kybern.pb.v1 import store_pipe_pb2 as pb
 
-# What one message carries at most, in calls and in bytes. A call may be larger than that by itself.
+# Batch limits, in calls and bytes. A single call may exceed the byte limit.
 _BATCH = 256
 _BATCH_BYTES = 512 * 1024
-# Calls that may wait at once, fewer than the outcomes that the store remembers per client.
+# Maximum pending calls; must be below the number of outcomes the store keeps per client.
 _IN_FLIGHT = 2048
 
 
@@ -59,12 +59,12 @@ class PipeClient:
         self.unsupported = False
 
     async def txn(self, request: kv_pb2.TxnRequest, timeout: float) -> kv_pb2.TxnResponse:
-        """Do a transaction, once.
+        """Run a transaction at most once.
 
         Raises:
             PipeUnsupported: nothing was done; use unary calls.
             StoreUnavailable: no answer within `timeout` seconds.
-            StoreRefused: the store will not do it.
+            StoreRefused: the store rejected it.
         """
         return (await self._call(pb.PipeCall(txn=request), timeout)).txn
 
@@ -77,7 +77,7 @@ class PipeClient:
         return (await self._call(pb.PipeCall(range=request), timeout)).range
 
     async def close(self) -> None:
-        """End the pipe; calls that wait fail."""
+        """Close the pipe and fail pending calls."""
         if self._runner is not None:
             self._runner.cancel()
             await asyncio.gather(self._runner, return_exceptions=True)
@@ -185,7 +185,7 @@ class PipeClient:
             if not parts:
                 self._wake.clear()
                 continue
-            # Numbers below those that wait are never sent again.
+            # Numbers below the oldest pending call are never resent.
             head = pb.PipeRequest(client=self._client, answered_below=min(self._waiting, default=self._next_id))
             try:
                 await stream.write(head.SerializeToString() + b"".join(parts))

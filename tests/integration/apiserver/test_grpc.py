@@ -318,7 +318,7 @@ async def test_watches_that_find_no_master_wait_and_all_go_on_when_there_is_one(
             assert await asyncio.gather(*watches) == ["one", "one"]
     said = [r.getMessage() for r in caplog.records if r.name == "kybern.client.grpc"]
     assert said == [
-        f"no API server can be reached ({address}); watches go on as soon as one is",
+        f"no API server can be reached ({address}); watches resume when one is",
         f"the API server {address} is reachable again",
     ]
 

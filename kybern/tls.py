@@ -33,7 +33,7 @@ Stamp = tuple[tuple[int, int, int] | None, ...]
 
 
 def stamp(tls: Tls) -> Stamp:
-    """A value that changes when any of the files is replaced; cheap enough forevery connection."""
+    """A value that changes when any of the files is replaced; cheap enough for every connection."""
     return tuple(_file_stamp(path) for path in (tls.cert, tls.key, tls.ca))
 
 

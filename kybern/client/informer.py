@@ -91,7 +91,7 @@ class Informer(Generic[T]):
     # --- setting up
 
     def on_change(self, handler: Handler[T]) -> Callable[[], None]:
-        """Call `handler(old, new)` on the loop for each existing object and then forevery change, in order.
+        """Call `handler(old, new)` on the loop for each existing object and then for every change, in order.
 
         Returns a function that unsubscribes.
         """

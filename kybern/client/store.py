@@ -70,7 +70,7 @@ Operation = Put | Delete | Get
 class TxnResult:
     """A transaction's result. `revision` is the store's revision after it, and that of any writes.
 
-    `reads` has an entry forevery Get of the branch that was taken, in order; None for an absent key.
+    `reads` has an entry for every Get of the branch that was taken, in order; None for an absent key.
     """
 
     succeeded: bool

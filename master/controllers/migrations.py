@@ -19,7 +19,7 @@ from kybern.client.controller import Controller, ControllerContext
 from kybern.key import Key
 from master.controllers import conditions, served
 
-# Seconds forevery API server to learn of a storage version that was changed along with the migration.
+# Seconds for every API server to learn of a storage version that was changed along with the migration.
 _SETTLE = 5.0
 
 

@@ -51,7 +51,7 @@ class ChangeLog:
 
     def __init__(self) -> None:
         self._records: list[Record] = []
-        # Bound once for speed: it is called forevery change, and the list is never replaced.
+        # Bound once for speed: it is called for every change, and the list is never replaced.
         self.append: Callable[[Record], None] = self._records.append
 
     def __len__(self) -> int:

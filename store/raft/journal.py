@@ -3,7 +3,7 @@
 The loop appends, truncates and reads; one thread at a time writes batches (`take` on the loop, `write` in the thread,
 `done` on the loop). An entry is durable, and may be acknowledged, once `durable_index` has reached it.
 
-Entry `base_index` (1 in a new log) is never stored: it stands foreverything before the log, as a snapshot will.
+Entry `base_index` (1 in a new log) is never stored: it stands for everything before the log, as a snapshot will.
 """
 
 from __future__ import annotations

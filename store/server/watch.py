@@ -38,7 +38,7 @@ def watch_handlers(core: Core, hub: WatchHub, guard: Guard) -> Any:
 
 
 class WatchService:
-    """Runs a reader and a writer forevery stream."""
+    """Runs a reader and a writer for every stream."""
 
     def __init__(self, core: Core, hub: WatchHub) -> None:
         self._core = core

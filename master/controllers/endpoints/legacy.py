@@ -1,4 +1,4 @@
-"""Keeps an Endpoints object forevery Service that has a selector, for clients that do not support EndpointSlices.
+"""Keeps an Endpoints object for every Service that has a selector, for clients that do not support EndpointSlices.
 
 Writes the Endpoints that it manages (marked with a label), nothing else.
 """

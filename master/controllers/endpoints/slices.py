@@ -1,4 +1,4 @@
-"""Maintains EndpointSlices forevery Service with a selector. Writes only the slices it manages."""
+"""Maintains EndpointSlices for every Service with a selector. Writes only the slices it manages."""
 
 from __future__ import annotations
 

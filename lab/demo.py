@@ -5,18 +5,20 @@ from __future__ import annotations
 import http.client
 import re
 import secrets
+import shlex
 import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from kybern.cli import packaged
 from kybern.cli.tables import render
 from lab import lifecycle
 from lab.errors import LabError
 from lab.kubectl import ensure_kubectl
 from lab.names import DEFAULT, Names
-from lab.paths import project_root
 from lab.progress import Progress
 from lab.state import Lab
 
@@ -72,7 +74,7 @@ def demo(names: Names, masters: int, nodes: int, progress: Progress, runtime: st
     lab = lifecycle.up(names, masters, nodes, progress, runtime=runtime)
     kubectl = Kubectl(program, lab)
     with progress.step("kubectl apply -f examples/hello.yaml"):
-        kubectl("apply", "-f", str(project_root() / "examples" / "hello.yaml"))
+        kubectl("apply", "-f", str(packaged.example()))
     with progress.step("waiting until it is rolled out"):
         kubectl("rollout", "status", "deployment/hello", "--timeout=180s")
     asker = f"asker-{secrets.token_hex(3)}"
@@ -135,16 +137,17 @@ def whats_next(names: Names, lab: Lab) -> str:
     """What to type next."""
     name = "" if names.lab == DEFAULT else f" --name {names.lab}"
     node = lab.subnet.host(lab.file.nodes[0])
+    program = shlex.quote(str(Path(sys.executable).with_name("kybern-lab")).removeprefix(f"{Path.cwd()}/"))
     return f"""\
 Next:
-  eval "$(.venv/bin/kybern-lab env{name})"       # kubectl, etcdctl, kybern and kybern-lab now know this cluster
+  eval "$({program} env{name})"       # kubectl, etcdctl, kybern and kybern-lab now know this cluster
   kubectl get nodes,pods,services --all-namespaces --output wide
   curl http://{node}:{NODE_PORT}/
   kubectl scale deployment hello --replicas 10
   kubectl set image deployment/hello hello=kybern/hello:2
   kybern-lab status{name}
   kybern-lab cut n1{name}; kubectl get nodes,pods --output wide --watch
-  make down"""
+  kybern-lab down{name}"""
 
 
 def ask_node_port(addresses: Sequence[str], questions: int) -> list[str]:

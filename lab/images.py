@@ -1,4 +1,4 @@
-"""Images for trying things out, made of Debian's busybox-static: no registry is needed.
+"""Images for trying things out, made of this machine's busybox: no registry is needed.
 
 `kybern/hello:1` and `:2` answer over HTTP with their pod's and node's name, and with their version. `kybern/busybox`
 is the same with a shell as its command.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import io
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -110,6 +111,8 @@ def _layer(busybox: Path) -> bytes:
             entry.type, entry.mode = tarfile.DIRTYPE, mode
             archive.addfile(entry)
         _add(archive, "bin/busybox", busybox.read_bytes(), 0o755)
+        for library in _libraries(busybox):
+            _add(archive, library.lstrip("/"), Path(library).read_bytes(), 0o755)
         _add(archive, "bin/hello", _HELLO.encode(), 0o755)
         _add(archive, "etc/passwd", _USERS.encode(), 0o644)
         for applet in sorted(set(applets) - {"busybox"}):
@@ -117,6 +120,12 @@ def _layer(busybox: Path) -> bytes:
             entry.type, entry.linkname = tarfile.SYMTYPE, "busybox"
             archive.addfile(entry)
     return out.getvalue()
+
+
+def _libraries(program: Path) -> list[str]:
+    """The shared libraries that a program needs. Debian's installer brings a busybox that is not static."""
+    listed = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
+    return re.findall(r"(/\S+) \(0x", listed)
 
 
 def _add(archive: tarfile.TarFile, name: str, data: bytes, mode: int) -> None:

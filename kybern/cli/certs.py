@@ -39,7 +39,11 @@ def certs_master(
         typer.Option(help="Its address, if `kybern init` was not told of it or the address has changed."),
     ] = None,
     authority: Annotated[
-        bool, typer.Option(help="Include the authorities' keys, so that this master can issue certificates too.")
+        bool,
+        typer.Option(
+            help="Include the authorities' keys, so that this master can issue certificates too. "
+            "Leaving them out does not restrict the master: it can fetch them from another one."
+        ),
     ] = True,
     folder: FolderOption = ETC,
     force: ForceOption = False,

@@ -17,9 +17,9 @@ from kybern.pki import Identity, KeyPair
 Files = dict[str, bytes]
 
 ADMIN = "kubernetes-admin"
-# Groups of the store's certificates: its members, and who may use it.
-# An EncryptionConfiguration. It lies among the private keys, since it holds some.
+# An EncryptionConfiguration. It contains keys, so it is stored with the private keys.
 ENCRYPTION = "pki/encryption.key"
+# The group in the certificates of store members.
 STORE_MEMBERS = "kybern:store"
 
 
@@ -76,7 +76,9 @@ def master_files(file: ClusterFile, name: str, by: Authorities, now: datetime, l
 def node_files(name: str, address: str, by: KeyPair, now: datetime, lifetime: timedelta) -> Files:
     """The API's authority, and the node's one certificate for both directions."""
     identity = Identity(f"{pki.NODE_USER_PREFIX}{name}", (pki.GROUP_NODES,))
-    pair = pki.issue(by, identity, now, hosts=[name, address], server=True, lifetime=lifetime)
+    # Clients recognize the API by these names, so a node called the same must not get a certificate for them.
+    names = [] if name in ("kubernetes", "localhost") else [name]
+    pair = pki.issue(by, identity, now, hosts=[*names, address], server=True, lifetime=lifetime)
     return {"pki/ca.crt": by.cert_pem, **_pem({"node": pair})}
 
 

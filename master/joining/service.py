@@ -21,6 +21,7 @@ from kybern.cli.errors import CliError
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.pb.v1 import joining_pb2, joining_pb2_grpc
+from kybern.pki import GROUP_NODES
 from kybern.rpc.credentials import peer_identity
 from master.joining.issuer import Issuer
 
@@ -164,6 +165,11 @@ class CertificatesService(joining_pb2_grpc.CertificatesServicer):
     ) -> joining_pb2.RenewResponse:
         """As the .proto says."""
         identity = peer_identity(context)
+        # Otherwise a node could get a server certificate for a master's address.
+        covered = context.auth_context().get("x509_subject_alternative_name", ())
+        if GROUP_NODES in identity.groups and request.address.encode() not in covered:
+            text = "address: must be the one in the node's certificate; to change it, join again with a token"
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED, text)
         try:
             bundle = await self._issuer.again(identity, request.address)
         except CliError as error:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from cryptography.x509 import SubjectAlternativeName
 
 from kybern import tokens
 from kybern.api import resources
@@ -140,3 +141,17 @@ async def test_old_tokens_are_deleted(first: Path) -> None:
         await joining._joining.clean()
         left = await door.client.list(resources.SECRETS, tokens.NAMESPACE)
     assert [msgspec.json.decode(item)["metadata"]["name"] for item in left.items] == [tokens.PREFIX + kept[:6]]
+
+
+async def test_a_node_gets_no_certificate_for_the_api_s_name_or_another_address(
+    first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder = tmp_path / "n7"
+    async with letting_in(first) as door:
+        assert await door.join(folder, door.token(), "node", "--name", "kubernetes") == 0
+        settings = folder / "node.yaml"
+        settings.write_text(settings.read_text().replace(f"address: {ADDRESS}", "address: 127.0.0.2"))
+        assert await asyncio.to_thread(run, ["certs", "renew", "--dir", str(folder)]) == 1
+    assert "must be the one in the node's certificate" in capsys.readouterr().err
+    names = load_certificates(folder / "pki/node.crt")[0].extensions.get_extension_for_class(SubjectAlternativeName)
+    assert [str(name.value) for name in names.value] == [ADDRESS]

@@ -9,7 +9,7 @@
 #   --dry-run  show what would be done, and any problems
 #   SOURCE     what to install: a folder, a wheel, or git+https://HOST/kybern.git; by default the checkout of this script
 #
-# For hosts without internet, PIP_FIND_LINKS and PIP_NO_INDEX=1 name a folder of wheels (`pip wheel -w FOLDER SOURCE`).
+# For machines without internet access, deploy/bundle.sh makes a folder with this script and everything it installs.
 set -euo pipefail
 # Every user may run `kybern`, and systemd-networkd reads its settings without being root.
 umask 022
@@ -39,12 +39,26 @@ if [ -n "$runtime" ]; then
   [ ${#options[@]} -gt 0 ] || die "--runtime is for nodes: add --node"
   options+=("--runtime=$runtime")
 fi
-if [ -z "$source" ]; then
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+if [ -f "$HERE/debs/Packages" ]; then
+  # An offline bundle. apt and pip see nothing else, and the machine's own package lists stay untouched.
+  system=$(. /etc/os-release && echo "$ID $VERSION_CODENAME $(uname -m)")
+  [ "$(cat "$HERE/system")" = "$system" ] || die "this bundle is for $(cat "$HERE/system"), not for $system"
+  [ -n "$source" ] || source=$(echo "$HERE"/wheels/kybern-*.whl)
+  mkdir -p "$scratch/lists/partial"
+  # Neither tool accepts spaces in these paths.
+  ln -s "$HERE" "$scratch/bundle"
+  echo "deb [trusted=yes] file:$scratch/bundle/debs ./" >"$scratch/sources.list"
+  printf '%s "%s";\n' Dir::Etc::SourceList "$scratch/sources.list" Dir::Etc::SourceParts /dev/null \
+    Dir::State::Lists "$scratch/lists" APT::Sandbox::User root >"$scratch/apt.conf"
+  export APT_CONFIG=$scratch/apt.conf PIP_NO_INDEX=1 PIP_FIND_LINKS=$scratch/bundle/wheels
+elif [ -z "$source" ]; then
   [ -f "$HERE/pyproject.toml" ] || die "this script is not in a checkout: name a SOURCE"
   source=$HERE
 fi
 
-# The newest Python that fits: Ubuntu 22.04 has 3.11 beside its own 3.10.
+# The system's Python if it is new enough. Ubuntu 22.04's is 3.10, with 3.11 as a separate package.
 fits() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; }
 python=${PYTHON:-}
 if [ -z "$python" ]; then
@@ -61,9 +75,11 @@ case $source in git+*) command -v git >/dev/null || need+=(git) ;; esac
 if [ -n "$dry" ]; then
   [ ${#need[@]} = 0 ] || echo "would install ${need[*]} with apt-get"
   echo "would install $source into $PREFIX"
-  if [ -f "$HERE/kybern/cli/machine.py" ] && fits "$python"; then
-    KYBERN_PREFIX=$PREFIX "$python" "$HERE/kybern/cli/machine.py" "${options[@]}"
-  fi
+  command -v "$python" >/dev/null || python=python3
+  # The checks need only the standard library of Python 3.10, so they run straight from a folder or a wheel.
+  export PYTHONPATH=$source:$HERE KYBERN_PREFIX=$PREFIX
+  if "$python" -B -c 'import kybern.cli.machine' 2>/dev/null; then "$python" -B -m kybern.cli.machine "${options[@]}"
+  else echo "this machine was not checked: that needs Python 3.10 or later, and a checkout or a wheel"; fi
   exit 0
 fi
 [ "$(id -u)" = 0 ] || die "needs root: run it with sudo"
@@ -71,9 +87,11 @@ fi
 if [ ${#need[@]} -gt 0 ]; then
   command -v apt-get >/dev/null || die "these are missing, and there is no apt-get here: ${need[*]}"
   echo "==> installing ${need[*]}"
-  apt-get -qq update
-  DEBIAN_FRONTEND=noninteractive apt-get -qq -y -o DPkg::Lock::Timeout=300 install --no-install-recommends \
-    "${need[@]}" >/dev/null
+  # One unreachable repository must not stop the installation.
+  apt-get -qq update || true
+  DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -qq -y -o DPkg::Lock::Timeout=300 install \
+    --no-install-recommends "${need[@]}" >/dev/null ||
+    die "cannot install ${need[*]}: on Ubuntu, enable the universe repository; or set PYTHON to another Python"
 fi
 
 # A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.
@@ -88,17 +106,16 @@ fi
 
 echo "==> $PREFIX"
 [ -x "$PREFIX/bin/python" ] || "$python" -m venv "$PREFIX"
-if [ -f "$HERE/constraints.txt" ]; then
-  export PIP_CONSTRAINT=$HERE/constraints.txt PIP_BUILD_CONSTRAINT=$HERE/constraints.txt
-fi
 # A copy, not a link to a checkout: the daemons must not change when the checkout does. Packages are told apart by
 # their digest, since a checkout changes without a new version number.
-wheels=$(mktemp -d)
-trap 'rm -rf "$wheels"' EXIT
 pip=("$PREFIX/bin/python" -m pip --quiet --disable-pip-version-check)
-if [[ $source == *.whl && -f $source ]]; then cp "$source" "$wheels"
-else "${pip[@]}" wheel --no-deps --wheel-dir "$wheels" "$source"; fi
-wheel=$(compgen -G "$wheels/kybern-*.whl") || die "$source is not Kybern"
+if [[ $source == *.whl && -f $source ]]; then cp "$source" "$scratch"
+else "${pip[@]}" wheel --no-deps --wheel-dir "$scratch" "$source"; fi
+wheel=$(compgen -G "$scratch/kybern-*.whl") || die "$source is not Kybern"
+# Every machine gets the library versions that this package was tested with.
+"$PREFIX/bin/python" -m zipfile --extract "$wheel" "$scratch/package"
+tested=$scratch/package/kybern/share/constraints.txt
+[ ! -f "$tested" ] || export PIP_CONSTRAINT=$tested
 digest=$(sha256sum <"$wheel" | cut -d' ' -f1)
 # pip records the digest of the URL that it installed from (PEP 610).
 installed() { grep -qs "$digest" "$PREFIX"/lib/python*/site-packages/kybern-*.dist-info/direct_url.json; }

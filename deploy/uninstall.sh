@@ -20,6 +20,7 @@ if [ -x "$PREFIX/bin/kybern" ]; then
 fi
 rm -f "$UNITS"/kybern-{store,master,node,renew}.service "$UNITS/kybern-renew.timer"
 rm -f /etc/systemd/networkd.conf.d/kybern.conf /etc/systemd/network/05-kybern.network /var/lib/systemd/timers/stamp-kybern-renew.timer
+rm -f /etc/needrestart/conf.d/kybern.conf
 for command in kybern kybern-store kybern-master kybern-node; do
   [ ! -L "$COMMANDS/$command" ] || rm -f "$COMMANDS/$command"
 done

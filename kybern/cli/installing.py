@@ -67,11 +67,9 @@ def install_here(*, node: bool, runtime: str = "", places: Places | None = None,
     found = machine.problems(host, node=node)
     if fatal := [p for p in found if p.fatal]:
         raise CliError("; ".join(p.text for p in fatal), "; ".join(p.remedy for p in fatal))
-    if any(str(places.prefix).startswith(home) for home in ("/home/", "/root/")) and host.systemd:
-        raise CliError(
-            f"Kybern is installed in {places.prefix}, which its daemons cannot see",
-            "install it elsewhere: python3 -m venv /opt/kybern; deploy/install.sh does so",
-        )
+    if places.prefix.stat().st_uid != 0:
+        remedy = "deploy/install.sh installs a copy in /opt/kybern"
+        found.append(machine.Problem(f"the daemons run as root from {places.prefix}, which another user owns", remedy))
     for problem in found:
         typer.echo(f"note: {problem.text}: {problem.remedy}", err=True)
     for step in machine.plan(host, places, packaged.units(), node=node):

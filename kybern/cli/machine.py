@@ -1,7 +1,7 @@
-"""What a host needs besides this package: programs of the system, commands on the PATH, units, settings of others.
+"""Prepares a host: system packages, commands on the PATH, systemd units, and settings of other programs.
 
-`survey` looks, `plan` and `problems` decide, `carry_out` acts. Only Python's own library is used, so that
-`deploy/install.sh --dry-run` can ask before anything is installed.
+`survey` inspects the host; `plan` and `problems` decide. Only the standard library of Python 3.10 (Ubuntu 22.04) is
+used, so that `deploy/install.sh --dry-run` works before anything is installed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import shutil
 import socket
 import subprocess
 import sys
-import tomllib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -28,6 +27,7 @@ ADMIN_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 DOCKER_SETTINGS = Path("/etc/docker/daemon.json")
 # They keep systemd-networkd away from the pods' links and routes. deploy/networkd has a file of each name.
 NETWORKD_SETTINGS = (Path("/etc/systemd/networkd.conf.d/kybern.conf"), Path("/etc/systemd/network/05-kybern.network"))
+NEEDRESTART_SETTINGS = Path("/etc/needrestart/conf.d/kybern.conf")
 # What runs a node's containers: Docker, containerd, or (`cri`) another CRI runtime, which its owner installs.
 DOCKER, CONTAINERD, CRI = RUNTIMES = ("docker", "containerd", "cri")
 _DOCKER_SOCKET = Path("/var/run/docker.sock")
@@ -78,10 +78,16 @@ class Host:
     # Docker's own package of containerd switches the plugin off that nodes talk to.
     cri_disabled: bool = False
     apparmor: bool = False
+    needrestart: bool = False
+    ufw: bool = False
+    docker_snap: bool = False
+    python_prerelease: bool = False
     # Whether this host belongs to a cluster already: then its ports are its own.
     member: bool = False
     taken_ports: Sequence[int] = ()
     controllers: frozenset[str] = frozenset(_CONTROLLERS)
+    # False inside a container that was not given the kernel's memory controller.
+    memory_accounted: bool = True
     kernel_lacks: Sequence[str] = ()
     # None when nobody can tell.
     clock_in_step: bool | None = True
@@ -104,7 +110,7 @@ class Step:
     """Something to do."""
 
     text: str
-    act: Callable[[], None]
+    act: Callable[[], object]
 
 
 def survey(*, node: bool, runtime: str = "") -> Host:
@@ -122,8 +128,13 @@ def survey(*, node: bool, runtime: str = "") -> Host:
         apt=shutil.which("apt-get", path=path) is not None,
         programs=frozenset(p for p in wanted if shutil.which(p, path=path)),
         runtime=runtime or configured_runtime(_read(str(_NODE_SETTINGS))),
-        cri_disabled=_cri_disabled(_read(str(_CONTAINERD_SETTINGS))),
+        cri_disabled=cri_disabled(_read(str(_CONTAINERD_SETTINGS))),
         apparmor=_read("/sys/module/apparmor/parameters/enabled").strip() == "Y",
+        needrestart=NEEDRESTART_SETTINGS.parent.is_dir(),
+        ufw="ENABLED=yes" in _read("/etc/ufw/ufw.conf").splitlines(),
+        docker_snap=Path("/snap/docker/current").exists(),
+        python_prerelease=sys.version_info.releaselevel != "final",
+        memory_accounted=Path("/sys/fs/cgroup/memory").is_dir() or "memory" in _unified_controllers(),
         member=Path("/etc/kybern/cluster.yaml").exists(),
         taken_ports=[port for port in ports if _taken(port)],
         controllers=_controllers(),
@@ -157,6 +168,12 @@ def problems(host: Host, *, node: bool) -> list[Problem]:
         found.append(Problem("the clock is not synchronized", remedy))
     if host.memory < 900 << 20:
         found.append(Problem(f"there are only {host.memory >> 20} MiB of memory", "give this host 1 GiB or more"))
+    if host.ufw and not host.member:
+        remedy = "`ufw allow from NETWORK`, for the machines' network and for the pods' (10.244.0.0/16 by default)"
+        found.append(Problem("ufw is enabled, and blocks other machines and pods by default", remedy))
+    if host.python_prerelease:
+        remedy = "set PYTHON to a final release for deploy/install.sh"
+        found.append(Problem("this Python is a pre-release, which lacks later security fixes", remedy))
     return found + (_node_problems(host) if node else [])
 
 
@@ -168,6 +185,12 @@ def _node_problems(host: Host) -> list[Problem]:
     if absent := [c for c in _CONTROLLERS if c not in host.controllers]:
         remedy = "boot with cgroup_enable=memory" if "memory" in absent else "use a kernel that has them"
         found.append(Problem(f"the kernel offers no cgroups for {', '.join(absent)}", remedy, fatal=True))
+    elif not host.memory_accounted:
+        remedy = "if this machine is a container, run it on a host that uses only cgroup v2"
+        found.append(Problem("the memory cgroup is not mounted, so limits and `kubectl top pods` won't work", remedy))
+    if host.runtime == DOCKER and host.docker_snap and "dockerd" not in host.programs:
+        remedy = "`snap remove docker`, then run this again to get the docker.io package"
+        found.append(Problem("Docker is installed as a snap, which cannot read pods' volumes", remedy, fatal=True))
     if host.runtime == CONTAINERD and host.cri_disabled:
         remedy = f"take cri out of disabled_plugins in {_CONTAINERD_SETTINGS}, then `systemctl restart containerd`"
         found.append(Problem("containerd runs without its CRI plugin, through which pods are started", remedy))
@@ -208,6 +231,9 @@ def plan(host: Host, places: Places, units: Path, *, node: bool) -> list[Step]:
     if node and host.networkd:
         text = f"let systemd-networkd leave the pods' links and routes alone ({', '.join(map(str, NETWORKD_SETTINGS))})"
         steps.append(Step(text, lambda: _configure_networkd(units.parent / "networkd")))
+    if host.needrestart:
+        text = f"keep needrestart from restarting the daemons during package upgrades ({NEEDRESTART_SETTINGS})"
+        steps.append(Step(text, lambda: shutil.copy(units.parent / "needrestart/kybern.conf", NEEDRESTART_SETTINGS)))
     names = ", ".join(COMMANDS)
     steps.append(Step(f"put the commands {names} into {places.commands}", lambda: _link(places)))
     steps.append(Step(f"put the systemd units into {places.units}", lambda: _units(places, units, host)))
@@ -215,7 +241,8 @@ def plan(host: Host, places: Places, units: Path, *, node: bool) -> list[Step]:
 
 
 def _install(packages: Sequence[str]) -> None:
-    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+    # On Ubuntu 24.04, needrestart would restart unrelated services without asking.
+    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
     # On a new machine, unattended upgrades often hold the lock.
     command = ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0", "-o", "DPkg::Lock::Timeout=300"]
     subprocess.run([*command, "update"], env=environment, check=False, stdin=subprocess.DEVNULL)
@@ -258,12 +285,25 @@ def _link(places: Places) -> None:
 def _units(places: Places, units: Path, host: Host) -> None:
     places.units.mkdir(parents=True, exist_ok=True)
     for unit in sorted(units.glob("kybern-*")):
-        (places.units / unit.name).write_text(unit.read_text().replace("/opt/kybern/", f"{places.prefix}/"))
+        (places.units / unit.name).write_text(unit_for(unit.read_text(), places.prefix, Path(sys.base_prefix)))
     Path("/etc/kybern").mkdir(mode=0o700, exist_ok=True)
     if host.systemd:
         subprocess.run(["systemctl", "daemon-reload"], check=True)
         if host.member:
             subprocess.run(["systemctl", "enable", "--now", f"{RENEWAL}.timer"], check=False, capture_output=True)
+
+
+def unit_for(unit: str, prefix: Path, python: Path) -> str:
+    """Adapt a unit to the virtual environment in `prefix` and the Python that it is based on.
+
+    Sandboxed units hide home and temporary folders, so an installation in one of them is mounted back, read-only.
+    """
+    hiding = ("/home", "/root", "/tmp", "/var/tmp")  # noqa: S108 - only compared
+    hidden = sorted(str(path) for path in {prefix, python} if any(map(path.is_relative_to, hiding)))
+    unit = unit.replace("/opt/kybern/", f"{prefix}/")
+    if not hidden:
+        return unit
+    return unit.replace("ProtectHome=yes", f"ProtectHome=tmpfs\nBindReadOnlyPaths={' '.join(hidden)}")
 
 
 def _taken(port: int) -> bool:
@@ -276,11 +316,14 @@ def _taken(port: int) -> bool:
     return False
 
 
+def _unified_controllers() -> list[str]:
+    return _read("/sys/fs/cgroup/cgroup.controllers").split()
+
+
 def _controllers() -> frozenset[str]:
-    unified = _read("/sys/fs/cgroup/cgroup.controllers").split()
     # Version 1, or both: name, hierarchy, groups, whether it is enabled.
     older = [line.split() for line in _read("/proc/cgroups").splitlines() if not line.startswith("#")]
-    return frozenset([*unified, *(words[0] for words in older if words[-1] == "1")])
+    return frozenset([*_unified_controllers(), *(words[0] for words in older if words[-1] == "1")])
 
 
 def _clock() -> bool | None:
@@ -302,12 +345,10 @@ def configured_runtime(node_yaml: str) -> str:
     return CONTAINERD if any(w[:1] == ["endpoint:"] and "containerd" in w[-1] for w in words) else CRI
 
 
-def _cri_disabled(settings: str) -> bool:
-    try:
-        disabled = tomllib.loads(settings).get("disabled_plugins", [])
-    except tomllib.TOMLDecodeError:
-        return False
-    return any(plugin == "cri" or ".cri." in str(plugin) or str(plugin).endswith(".cri") for plugin in disabled)
+def cri_disabled(settings: str) -> bool:
+    """Whether containerd's config.toml disables its CRI plugin. Read as text: Python 3.10 has no tomllib."""
+    listed = re.search(r"^\s*disabled_plugins\s*=\s*\[([^]]*)", re.sub(r"#.*", "", settings), re.MULTILINE)
+    return listed is not None and re.search(r"\bcri\b", listed[1]) is not None
 
 
 def _docker_settings() -> Mapping[str, object] | None:
@@ -341,6 +382,11 @@ def main(arguments: Sequence[str]) -> int:
     places = Places(prefix=Path(os.environ.get("KYBERN_PREFIX", "/opt/kybern")))
     show(host, plan(host, places, Path(), node=node), problems(host, node=node))
     return 0
+
+
+def every_package() -> list[str]:
+    """Every system package that an installation may ask for; deploy/bundle.sh downloads them."""
+    return sorted({name for runtime in RUNTIMES for name in missing(Host(runtime=runtime, apparmor=True), node=True)})
 
 
 def show(host: Host, steps: Sequence[Step], found: Sequence[Problem]) -> None:

@@ -15,7 +15,9 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
+import zipfile
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -126,10 +128,13 @@ def _install(wheel: Path, prefix: Path) -> None:
     kybern = str(prefix / "bin" / "kybern")
     # A checkout changes without a new version number, so packages are told apart by the digest that pip records.
     digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
-    for options in (["--upgrade"], ["--force-reinstall", "--no-deps"]):
-        records = prefix.glob("lib/python*/site-packages/kybern-*.dist-info/direct_url.json")
-        if not any(digest in record.read_text() for record in records):
-            _run(*pip, *options, f"{wheel.as_uri()}#sha256={digest}")
+    with tempfile.TemporaryDirectory() as scratch, zipfile.ZipFile(wheel) as package:
+        # The same library versions as on a machine that is installed from scratch.
+        pip += ["--constraint", package.extract("kybern/share/constraints.txt", scratch)]
+        for options in (["--upgrade"], ["--force-reinstall", "--no-deps"]):
+            records = prefix.glob("lib/python*/site-packages/kybern-*.dist-info/direct_url.json")
+            if not any(digest in record.read_text() for record in records):
+                _run(*pip, *options, f"{wheel.as_uri()}#sha256={digest}")
     if (ETC / "master.yaml").exists() and not (ETC / "pki" / "ca.key").exists():
         try:
             _run(kybern, "certs", "renew", "--authority")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.cli import machine
+from kybern.cli import machine, packaged
 from kybern.cli.cluster import ClusterFile, Layout, NodeOptions, node_config
 from kybern.cli.files import configuration
 from kybern.cli.machine import Host, Places, missing, plan, problems
@@ -83,6 +83,10 @@ def test_the_longest_names_are_those_that_are_checked_later() -> None:
             "CONFIG_VETH, CONFIG_NF_CONNTRACK",
             False,
         ),
+        (replace(READY, ufw=True), "ufw", False),
+        (replace(READY, python_prerelease=True), "pre-release", False),
+        (replace(READY, memory_accounted=False), "kubectl top pods", False),
+        (Host(docker_snap=True), "snap", True),
         (replace(READY, swap=True), "swap", False),
         (replace(READY, memory=512 << 20), "512 MiB", False),
         (replace(READY, docker_settings=None), "daemon.json", False),
@@ -97,3 +101,23 @@ def test_what_is_in_the_way_comes_with_a_remedy(host: Host, says: str, fatal: bo
 
 def test_a_member_of_a_cluster_has_its_own_ports() -> None:
     assert problems(replace(READY, taken_ports=[2379, 6443], member=True), node=True) == []
+
+
+@pytest.mark.parametrize(
+    ("settings", "disabled"),
+    [
+        ('disabled_plugins = ["cri"]', True),
+        ("version = 2\ndisabled_plugins = [\n  'io.containerd.grpc.v1.cri',\n]", True),
+        ('#disabled_plugins = ["cri"]', False),
+        ('disabled_plugins = []\n[plugins."io.containerd.grpc.v1.cri"]', False),
+    ],
+)
+def test_a_disabled_cri_plugin_is_noticed(settings: str, disabled: bool) -> None:
+    assert machine.cri_disabled(settings) is disabled
+
+
+def test_a_sandboxed_daemon_sees_an_installation_in_a_home_folder() -> None:
+    unit = (packaged.units() / "kybern-store.service").read_text()
+    assert machine.unit_for(unit, Path("/opt/kybern"), Path("/usr")) == unit
+    lines = machine.unit_for(unit, Path("/tmp/venv"), Path("/root/python")).splitlines()
+    assert {"ProtectHome=tmpfs", "BindReadOnlyPaths=/root/python /tmp/venv"} <= set(lines)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -14,3 +15,9 @@ def test_every_folder_of_modules_is_a_package(package: str) -> None:
     # Python finds folders without __init__.py on a disk, and not in a wheel.
     folders = {path.parent for path in (ROOT / package).rglob("*.py")}
     assert [str(folder) for folder in folders if not (folder / "__init__.py").exists()] == []
+
+
+def test_code_is_generated_for_the_libraries_that_get_installed() -> None:
+    needed = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
+    generator = next(name for name in needed if name.startswith("grpcio-tools"))
+    assert generator in (ROOT / "constraints.txt").read_text().splitlines()

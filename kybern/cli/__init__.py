@@ -1,7 +1,7 @@
 """The `kybern` command.
 
-What is wrong with a daemon is in the answers: gRPC's own log lines are kept away from people. gRPC reads the variable
-when it is loaded, so this comes before anything that does so.
+gRPC's own log lines are silenced, since the commands report failures themselves. gRPC reads the variable on import,
+so it must be set first.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Commands that ask the API as their user: which kubeconfig, which namespace, which object."""
+"""Shared by commands that call the API as the user: choosing the kubeconfig, the namespace and the object."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ WordsArgument = Annotated[
 
 
 def access_of(kubeconfig: Path | None, context: str, folder: Path) -> Access:
-    """What the chosen kubeconfig says.
+    """Load the chosen kubeconfig.
 
     Raises:
         CliError: it cannot be used.
@@ -55,7 +55,7 @@ def kind_and_name(words: Sequence[str]) -> tuple[str, str]:
 
 
 def ask(access: Access, what: str, path: str, query: Mapping[str, str], answer: type[T]) -> T:
-    """What the API answers under a path.
+    """GET a path of the API and decode the response.
 
     Raises:
         CliError: it refuses, or cannot be reached.
@@ -71,10 +71,10 @@ def ask(access: Access, what: str, path: str, query: Mapping[str, str], answer: 
         raise CliError(error.message or f"the API answers with {error.code}", hint) from error
     except msgspec.ValidationError as error:
         raise CliError(
-            f"the API at {access.server} answers something else: {error}", "is it a Kybern cluster?"
+            f"unexpected response from the API at {access.server}: {error}", "is it a Kybern cluster?"
         ) from error
 
 
 def printable(text: str) -> str:
-    """Text of users without what a terminal would obey."""
+    """Neutralize terminal control characters in untrusted text."""
     return "".join(c if c.isprintable() else " " for c in text)

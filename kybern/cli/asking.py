@@ -1,4 +1,4 @@
-"""Short questions to daemons: are you well, who leads, which nodes are there."""
+"""Quick queries to the daemons: health, leadership and the list of nodes."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ Check = grpc.aio.UnaryUnaryMultiCallable[health_pb2.HealthCheckRequest, health_p
 # How long a daemon may take to answer, in seconds.
 PATIENCE = 3.0
 CONTROLLERS_LEASE = ("kube-system", "kybern-controllers")
-# What gRPC says of connections, and what that means.
-_ANOTHER_PORT = "what listens there does not speak gRPC: is it another port?"
+# Fragments of gRPC's connection errors, and their plain meaning.
+_ANOTHER_PORT = "that port does not speak gRPC: is it the right one?"
 _MEANINGS = {
     "Connection refused": "connection refused: the daemon does not run",
     "CERTIFICATE_VERIFY_FAILED": "its certificate is expired or of another cluster",
@@ -36,7 +36,7 @@ _MEANINGS = {
     "WRONG_VERSION_NUMBER": _ANOTHER_PORT,
     "Socket closed": "it ended the connection: it stopped, or does not take the certificate that it is shown",
     "Handshake read failed": "it does not answer: it hangs, or something else listens there",
-    "errors resolving": "there is no host of this name",
+    "errors resolving": "unknown host name",
     "No route to host": "no route to host",
     "Network is unreachable": "the network is unreachable",
 }
@@ -60,7 +60,7 @@ class Health:
 
 @dataclass(frozen=True, slots=True)
 class StoreStatus:
-    """A member's view of its group. Ids are the store's; `alarms` are names of those that are on."""
+    """A member's view of its group. Ids are the store's; `alarms` names the active ones."""
 
     member: int
     leader: int
@@ -120,10 +120,10 @@ class _Lease(msgspec.Struct):
 
 
 def channel(address: str, tls: Tls) -> grpc.aio.Channel:
-    """A channel for a question or two: whoever needs long to connect has all of `PATIENCE` for it.
+    """A short-lived channel that allows all of `PATIENCE` for connecting.
 
-    gRPC takes the least time between two attempts for the most that one may take, and a daemon's own channels try again
-    soon: a busy daemon, or one that is far away, would be called down.
+    gRPC uses the minimum reconnect backoff as the connect timeout. With the daemons' short backoff, a busy or
+    distant daemon would be reported as down.
 
     Raises:
         StartupError: when a file of `tls` cannot be read.
@@ -132,7 +132,7 @@ def channel(address: str, tls: Tls) -> grpc.aio.Channel:
 
 
 async def health(address: str, tls: Tls) -> Health:
-    """What a daemon's health service says."""
+    """Query a daemon's health service."""
     async with channel(address, tls) as connection:
         check: Check = connection.unary_unary(
             "/grpc.health.v1.Health/Check",
@@ -149,7 +149,7 @@ async def health(address: str, tls: Tls) -> Health:
 
 
 async def store_status(address: str, tls: Tls) -> StoreStatus | None:
-    """What a store member knows of its group; None when it does not answer."""
+    """A store member's status; None if it does not answer."""
     async with channel(address, tls) as connection:
         stub = maintenance_pb2_grpc.MaintenanceStub(connection)
         try:
@@ -166,13 +166,13 @@ def alarm(problem: str) -> re.Match[str] | None:
 
 
 def store_leader(found: Mapping[str, StoreStatus | None]) -> str | None:
-    """The member that leads, by the answers of all. Of several that say they do, the one of the latest term."""
+    """The leader, judging by all answers. If several claim to lead, the highest term wins."""
     leading = [(s.term, name) for name, s in found.items() if s is not None and s.member == s.leader]
     return max(leading)[1] if leading else None
 
 
 async def lease_holder(addresses: Iterable[str], tls: Tls) -> str:
-    """Who holds the controllers' Lease, as the first master says that answers; empty when none does or nobody holds it.
+    """The holder of the controllers' Lease; empty if it has none or no master answers.
 
     `addresses` are those of the gRPC APIs.
     """
@@ -190,7 +190,7 @@ async def lease_holder(addresses: Iterable[str], tls: Tls) -> str:
 
 
 async def nodes(addresses: Iterable[str], tls: Tls) -> list[NodeInfo] | None:
-    """All nodes, as the first master says that answers; None when none does."""
+    """All nodes, from the first master that answers; None if none does."""
     request = objects_pb2.ListRequest(resource=_NODES, encoding=objects_pb2.ENCODING_JSON)
 
     async def ask(address: str) -> list[NodeInfo]:
@@ -208,7 +208,7 @@ def holder_name(identity: str, names: Collection[str]) -> str | None:
 
 
 async def _first(ask: Callable[[str], Awaitable[T]], addresses: Iterable[str]) -> T | None:
-    """The first answer; the questions are put to all at once, so that one that is down costs no time."""
+    """Ask all at once and return the first answer, so that a daemon that is down causes no delay."""
     tasks = [asyncio.ensure_future(ask(a)) for a in addresses]
     try:
         for next_one in asyncio.as_completed(tasks):
@@ -230,7 +230,7 @@ def _node(document: bytes) -> NodeInfo:
 
 
 def reason(error: grpc.aio.AioRpcError) -> str:
-    """Why a call failed, in words for people; what the daemon itself says is left as it is."""
+    """A readable reason for a failed call. The daemon's own messages are passed through."""
     text = " ".join((error.details() or "").split())
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         return "no answer in time"

@@ -1,4 +1,4 @@
-"""`kybern backup verify`: a copy of the store is restored into a scratch store, which is asked for all that it has."""
+"""`kybern backup verify`: restores a copy into a scratch store and compares it with the running one."""
 
 from __future__ import annotations
 
@@ -41,20 +41,20 @@ _FIRST, _BEYOND = b"\0", b"\xff" * 8
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What was found. `changed` are keys that differ since the copy was made, which is as it should be."""
+    """The result. `changed` counts keys written since the copy was made, which is expected."""
 
     file: str
     revision: int
     keys: int
     same: int
     changed: int
-    # Keys that the store has had unchanged since before the copy, and that the copy has otherwise or not at all.
+    # Keys that have not changed since the copy was made, but are missing or different in it.
     wrong: list[str]
 
 
 @dataclass(frozen=True, slots=True)
 class Scratch:
-    """A member of a group of its own, on loopback."""
+    """A single-member store on loopback."""
 
     address: str
     tls: Tls
@@ -76,7 +76,7 @@ def verify(
     with tempfile.TemporaryDirectory(prefix="kybern-backup-") as place, _serving(copy, Path(place)) as scratch:
         found = run("comparing", _compared(copy, scratch, config))
     if found.keys != info.keys:
-        raise CliError(f"{copy} says that it has {info.keys} keys, and restored it has {found.keys}")
+        raise CliError(f"{copy} claims {info.keys} keys, but {found.keys} were restored")
     if output == "json":
         typer.echo(msgspec.json.encode(found).decode())
     else:
@@ -87,9 +87,9 @@ def verify(
 
 
 def compare(copied: dict[bytes, KeyValue], live: dict[bytes, KeyValue], revision: int) -> tuple[int, list[bytes]]:
-    """How many keys are the same, and which the copy should have as the store has them and has not. Pure.
+    """Count the matching keys, and list those that are missing or wrong in the copy. Pure.
 
-    What was last changed after `revision`, that of the copy, may differ.
+    Keys modified after `revision`, the copy's, may differ.
     """
     same, wrong = 0, []
     for key, value in live.items():
@@ -108,7 +108,7 @@ def _newest(config: StoreConfig) -> Path:
     if not found:
         raise CliError(
             f"there is no copy in {config.backup_directory} yet",
-            "the first comes some minutes after the store has begun; `kybern store snapshot save FILE` makes one now",
+            "the first is written minutes after the store starts; `kybern store snapshot save FILE` makes one now",
         )
     return Path(found[-1].file)
 
@@ -123,7 +123,7 @@ async def _compared(copy: Path, scratch: Scratch, config: StoreConfig) -> Verdic
 
 
 async def restored(copy: Path, place: Path) -> dict[bytes, KeyValue]:
-    """All keys of a copy, which is restored below the folder `place` for that.
+    """Restore a copy under `place` and return all its keys.
 
     Raises:
         CliError: when it cannot be restored.

@@ -1,4 +1,4 @@
-"""`kybern certs`: bundles for further hosts, and certificates that are renewed."""
+"""`kybern certs`: issues bundles for new hosts and renews certificates."""
 
 from __future__ import annotations
 
@@ -52,12 +52,12 @@ def certs_master(
     _check_out(out, force=force)
     bundle = hosts.master_bundle(folder.absolute(), name, utc_now(), authority=authority, address=address)
     _write_bundle(out, bundle)
-    typer.echo(f"{out}: copy it to {name} in a safe way, then run there: kybern join master --bundle {out.name}")
+    typer.echo(f"{out}: copy it securely to {name}, then run there: kybern join master --bundle {out.name}")
 
 
 @certs.command("node")
 def certs_node(
-    name: Annotated[str, typer.Argument(help="Name of the node; no other may have it.")],
+    name: Annotated[str, typer.Argument(help="Unique name of the node.")],
     address: Annotated[str, typer.Option(help="Address at which other machines reach the node.")],
     out: OutOption,
     folder: FolderOption = ETC,
@@ -66,7 +66,7 @@ def certs_node(
     """Issue a bundle for a node. With `kybern join node --token` you do not need one."""
     _check_out(out, force=force)
     _write_bundle(out, hosts.node_bundle(folder.absolute(), name, address, utc_now()))
-    typer.echo(f"{out}: copy it to {name} in a safe way, then run there: kybern join node --bundle {out.name}")
+    typer.echo(f"{out}: copy it securely to {name}, then run there: kybern join node --bundle {out.name}")
 
 
 @certs.command("renew")
@@ -107,13 +107,13 @@ def certs_renew(
     for name in written:
         typer.echo(f"{folder / name}: renewed")
     if "admin.kubeconfig" in written:
-        typer.echo(f"Copies of {folder / 'admin.kubeconfig'} must be made again before the old certificate ends.")
+        typer.echo(f"Replace your copies of {folder / 'admin.kubeconfig'} before the old certificate expires.")
     if due and until is not None:
-        typer.echo(f"(the first would have ended at {until:%Y-%m-%d %H:%M} UTC)")
+        typer.echo(f"(the first would have expired at {until:%Y-%m-%d %H:%M} UTC)")
 
 
 def near_end(folder: Path, now: datetime) -> datetime | None:
-    """When the first of a host's certificates ends, if a third of its time or less is left; else None. Not authorities.
+    """The earliest expiry among host certificates with at most a third of their lifetime left, or None.
 
     Raises:
         StartupError: when one cannot be read.
@@ -155,13 +155,13 @@ async def _ask(masters: list[str], tls: Tls, address: str) -> bytes:
             else:
                 return answer.bundle
     raise CliError(
-        f"no master renews this host's certificates: {'; '.join(reasons)}",
-        "if they have expired: `kybern token create` on a master, and here its line with --force",
+        f"no master renewed this host's certificates: {'; '.join(reasons)}",
+        "if they have expired, run `kybern token create` on a master, then its command here with --force",
     )
 
 
 def _check_out(out: Path, *, force: bool) -> None:
-    """Before anything is done."""
+    """Check that the bundle can be written before issuing it."""
     if out.exists() and not force:
         raise CliError(f"{out} exists already", "choose another --out, or replace it with --force")
     if not out.absolute().parent.is_dir():

@@ -1,4 +1,4 @@
-"""What every host of a cluster must know of it, and the daemons' configurations that follow from it.
+"""The cluster description that all hosts share, and the daemon configurations derived from it.
 
 `kybern init` writes it to `cluster.yaml`; bundles carry it to the other hosts. Pure: nothing is read or written here.
 """
@@ -46,7 +46,7 @@ class Ports(Frozen, forbid_unknown_fields=True):
 class ClusterFile(Frozen, forbid_unknown_fields=True):
     """`cluster.yaml`."""
 
-    # What kubeconfigs name: `https://host:port`, which must lead to a master.
+    # The server in kubeconfigs: `https://host:port`, which must reach a master.
     endpoint: str
     # Masters, each with a member of the store: name and address.
     members: dict[str, str]
@@ -56,7 +56,7 @@ class ClusterFile(Frozen, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """Where things lie on a host."""
+    """A host's configuration and data folders."""
 
     folder: Path
     data: Path
@@ -119,7 +119,7 @@ KUBELET = Path("/var/lib/kubelet")
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """What only the node's own host knows."""
+    """Settings that are specific to one node."""
 
     docker: str = "unix:///var/run/docker.sock"
     cgroup_parent: str = ""
@@ -155,10 +155,10 @@ def _runtime(options: NodeOptions) -> DockerRuntime | CriRuntime:
 
 
 def kubeconfig(file: ClusterFile, *, user: str, ca: str, cert: str, key: str, own: str = "") -> str:
-    """A kubeconfig whose certificates are inside it (`ca`, `cert`, `key`: PEM in base64).
+    """A kubeconfig with embedded certificates (`ca`, `cert`, `key`: PEM in base64).
 
-    Its first context leads to the cluster's endpoint; when that is merely another master's address, to the master `own`
-    instead. There is a further context for each master, so that kubectl can go on when the first one is lost.
+    The default context uses the cluster's endpoint, or the master `own` if the endpoint is just another master's
+    address. Each master also gets its own context, for use when the default one is down.
     """
     masters = {name: f"https://{address}:{file.ports.rest}" for name, address in file.members.items()}
     first = masters.get(own, file.endpoint) if file.endpoint in masters.values() else file.endpoint
@@ -191,7 +191,7 @@ def server_names(file: ClusterFile, name: str) -> list[str]:
 
 
 def settings(pairs: Sequence[str], **given: object) -> Cluster:
-    """Cluster settings out of `field=value` texts and values that are set (not None).
+    """Build cluster settings from `field=value` strings and the keyword arguments that are not None.
 
     Raises:
         CliError: for an unknown field or a value that breaks its rule.
@@ -218,7 +218,7 @@ def _option(field: str) -> str:
 
 
 def check(file: ClusterFile) -> None:
-    """Check what the daemons would stumble over.
+    """Reject settings that the daemons would refuse.
 
     Raises:
         CliError: naming the option and the rule.
@@ -236,7 +236,7 @@ def check(file: ClusterFile) -> None:
 
 
 def check_name(option: str, name: str, most: int = LONGEST_MASTER_NAME) -> str:
-    """The name, which must be a DNS label that a certificate has room for.
+    """Return the name if it is a DNS label that fits in a certificate.
 
     Raises:
         CliError: when it is not.
@@ -250,7 +250,7 @@ def check_host(file: ClusterFile, option: str, address: str) -> str:
     """The address of a host, which must not lie in the cluster's own ranges.
 
     Raises:
-        CliError: when it does, or is no IPv4 address.
+        CliError: when it does, or is not an IPv4 address.
     """
     with _explained():
         checking.check_host(option, address, checking.ranges(file.cluster))
@@ -258,7 +258,7 @@ def check_host(file: ClusterFile, option: str, address: str) -> str:
 
 
 def check_options(options: NodeOptions) -> None:
-    """Check what a node's host says of itself.
+    """Validate a node's labels and reserved resources.
 
     Raises:
         CliError: naming the option and the rule.

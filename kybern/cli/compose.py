@@ -1,4 +1,4 @@
-"""`kybern apply --compose` and `kybern delete --compose`: a Compose project on the cluster, and off it."""
+"""`kybern apply --compose` and `kybern delete --compose`: deploy and remove a Compose project."""
 
 from __future__ import annotations
 
@@ -14,12 +14,14 @@ from kybern.cli.options import ETC, LookedAtOption
 ComposeOption = Annotated[
     list[Path] | None,
     typer.Option(
-        "--compose", "-f", metavar="FILE", help="A Compose file, or its folder. Further ones go on top of the first."
+        "--compose", "-f", metavar="FILE", help="A Compose file, or its folder. Later files override earlier ones."
     ),
 ]
 ProjectOption = Annotated[str, typer.Option("--project-name", "-p", help="Default: `name:`, or the file's folder.")]
-IntoOption = Annotated[str, typer.Option("--namespace", "-n", help="Default: one of the project's own name.")]
-ProfileOption = Annotated[list[str] | None, typer.Option("--profile", help="Take the services of this profile too.")]
+IntoOption = Annotated[str, typer.Option("--namespace", "-n", help="Default: the project's name.")]
+ProfileOption = Annotated[
+    list[str] | None, typer.Option("--profile", help="Also include the services of this profile.")
+]
 EnvFileOption = Annotated[
     list[Path] | None, typer.Option("--env-file", help="Variables. Default: .env beside the file.")
 ]
@@ -33,36 +35,36 @@ def apply(
     env_file: EnvFileOption = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the manifests; change nothing.")] = False,
     output: Annotated[
-        Literal["table", "yaml", "json"], typer.Option("--output", "-o", help="yaml and json: as with --dry-run.")
+        Literal["table", "yaml", "json"], typer.Option("--output", "-o", help="yaml and json imply --dry-run.")
     ] = "table",
     prune: Annotated[
         bool, typer.Option("--prune", "--remove-orphans", help="Remove services that are no longer in the file.")
     ] = False,
     strict: Annotated[
-        bool, typer.Option("--strict", help="Change nothing when something cannot be taken over.")
+        bool, typer.Option("--strict", help="Change nothing unless everything can be converted.")
     ] = False,
     force_conflicts: Annotated[
-        bool, typer.Option("--force-conflicts", help="Take back fields that others have changed since.")
+        bool, typer.Option("--force-conflicts", help="Overwrite fields that others have changed.")
     ] = False,
     wait: Annotated[
-        float, typer.Option("--timeout", help="Seconds that a service may take until those start that wait for it.")
+        float, typer.Option("--timeout", help="Seconds to wait for a service that others depend on.")
     ] = 300.0,
     folders_on: Annotated[
-        str, typer.Option("--host-folders-on", metavar="NODE", help="The node that has the folders which are mounted.")
+        str, typer.Option("--host-folders-on", metavar="NODE", help="The node that has the bind-mounted folders.")
     ] = "",
-    volume_size: Annotated[str, typer.Option("--volume-size", help="Size of volumes that say none.")] = "10Gi",
+    volume_size: Annotated[str, typer.Option("--volume-size", help="Default size of volumes.")] = "10Gi",
     context: ContextOption = "",
     kubeconfig: KubeconfigOption = None,
     folder: LookedAtOption = ETC,
 ) -> None:
-    """Run a Compose file on the cluster, and say what could not be taken over.
+    """Run a Compose file on the cluster, and report what could not be converted.
 
-    Services become Deployments, StatefulSets or Jobs, and go on answering under their names. Applying a file again
-    changes what has changed in it.
+    Services become Deployments, StatefulSets or Jobs, and keep their DNS names. Applying a file again
+    updates only what has changed.
 
     kybern apply --compose compose.yaml · kybern apply --compose . -o yaml > manifests.yaml
     """
-    # Not at the top: it takes half a second, which most commands can do without.
+    # Imported here because it takes half a second.
     from kybern.cli import manifests  # noqa: PLC0415
     from kybern.cli.composing import Applying, Choices  # noqa: PLC0415
 
@@ -70,7 +72,7 @@ def apply(
     converted = manifests.converted(project, folders_on, volume_size, namespace)
     notes = manifests.told(converted.notes)
     if strict and converted.notes:
-        raise CliError(f"nothing was changed, since not all of it can be taken over\n{notes}")
+        raise CliError(f"nothing was changed, because not everything can be converted\n{notes}")
     if dry_run or output != "table":
         typer.echo(manifests.written(converted, "json" if output == "json" else "yaml"), nl=False)
     else:
@@ -90,7 +92,7 @@ def delete(
     kubeconfig: KubeconfigOption = None,
     folder: LookedAtOption = ETC,
 ) -> None:
-    """Remove what `kybern apply --compose` has made of a file, but for its volumes.
+    """Remove what `kybern apply --compose` created, except for volumes.
 
     kybern delete --compose compose.yaml · kybern delete --project-name shop --volumes
     """

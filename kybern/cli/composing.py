@@ -1,4 +1,4 @@
-"""Brings a converted Compose project to the cluster: in the order of its services, and only what has changed."""
+"""Applies a converted Compose project in dependency order, changing only what differs."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Name = tuple[str, str]
 
 @dataclass(frozen=True)
 class Choices:
-    """What was asked for. `patience` in seconds: for one service that others wait for."""
+    """The user's options. `patience` is the wait for one dependency, in seconds."""
 
     prune: bool = False
     force: bool = False
@@ -40,7 +40,7 @@ class Choices:
 
 
 class Applying:
-    """Call it with a client; it says what it does."""
+    """Applies a project when called with a client, and reports each step."""
 
     def __init__(self, converted: Converted, choices: Choices, say: Say) -> None:
         self._converted = converted
@@ -53,7 +53,7 @@ class Applying:
 
         Raises:
             StatusError: the API refuses something, or cannot be reached.
-            CliError: a service did not become what others wait for.
+            CliError: a service did not reach the state that others depend on.
         """
         converted = self._converted
         self._before = await owned(client, converted.project, converted.namespace)
@@ -80,7 +80,7 @@ class Applying:
         except StatusError as error:
             if name[0] not in ("Job", "StatefulSet") or error.reason != Reason.INVALID or name not in self._before:
                 raise
-            # What cannot be changed is made anew, as Compose does with every container.
+            # Immutable objects are recreated, as Compose recreates containers.
             await _delete(client, [name], self._converted.namespace, lambda _: None)
             await self._gone(client, name)
             stored = await self._send(client, document)
@@ -104,7 +104,7 @@ class Applying:
             if error.reason == Reason.CONFLICT and not self._choices.force:
                 raise CliError(
                     f"{_said((kind, name))} was changed by others: {error.message}",
-                    "--force-conflicts makes it again as the file says",
+                    "--force-conflicts overwrites their changes",
                 ) from error
             raise
 
@@ -121,7 +121,7 @@ class Applying:
         await self._until(gone, _said(name))
 
     async def _await(self, client: ObjectsClient, service: str, condition: str) -> None:
-        """Wait for what another service has asked of this one; being started is had by being applied."""
+        """Wait for a depends_on condition. Applying a service counts as starting it."""
         if condition not in (HEALTHY, COMPLETED):
             return
         workload = next(w for w in self._converted.workloads if w.document["metadata"]["name"] == service)
@@ -147,12 +147,12 @@ class Applying:
         except TimeoutError:
             raise CliError(
                 f"{what}: {problem} after {self._choices.patience:g} s; what waits for it was not started",
-                f"`kubectl describe pods --namespace={self._converted.namespace}` tells more; apply again afterwards",
+                f"see `kubectl describe pods --namespace={self._converted.namespace}`, then apply again",
             ) from None
 
 
 def lacking(document: Mapping[str, Any], condition: str) -> str:
-    """Why a workload is not yet what others wait for; empty when it is.
+    """Why a workload does not meet its condition yet; empty if it does.
 
     Raises:
         CliError: when it never will be.
@@ -161,9 +161,9 @@ def lacking(document: Mapping[str, Any], condition: str) -> str:
     if document["kind"] == "Job":
         states = {c["type"]: c for c in status.get("conditions") or () if c["status"] == "True"}
         if "Failed" in states:
-            raise CliError(f"{name} failed, and others wait for its end: {states['Failed'].get('message', '')}")
+            raise CliError(f"{name} failed, and others need it to complete: {states['Failed'].get('message', '')}")
         if condition == COMPLETED:
-            return "" if "Complete" in states else "it is not through"
+            return "" if "Complete" in states else "it has not completed"
         return "" if status.get("ready") or "Complete" in states else "it is not healthy"
     if status.get("observedGeneration", 0) < document["metadata"].get("generation", 0):
         return "it is not known to the cluster's controllers yet"
@@ -173,7 +173,7 @@ def lacking(document: Mapping[str, Any], condition: str) -> str:
 
 
 async def owned(client: ObjectsClient, project: str, namespace: str) -> dict[Name, int]:
-    """What a project has in a namespace, with revisions.
+    """A project's objects in a namespace, with their revisions.
 
     Raises:
         StatusError: the API refuses, or cannot be reached.
@@ -183,7 +183,7 @@ async def owned(client: ObjectsClient, project: str, namespace: str) -> dict[Nam
         listed = await client.list(_OF_KIND[kind], namespace, labels=f"{naming.PROJECT}={project}")
         for item in listed.items:
             metadata = msgspec.json.decode(item)["metadata"]
-            # Endpoints and pods take over labels, and are somebody's; what people have is nobody's.
+            # Endpoints and pods inherit the labels, but they have owners; applied objects do not.
             if not metadata.get("ownerReferences"):
                 found[kind, metadata["name"]] = int(metadata["resourceVersion"])
     return found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-# What placing pods and keeping them depends on. Nobody needs secrets for that.
+# Everything that affects scheduling and eviction. Secrets are not needed.
 KINDS = (
     "namespaces", "nodes", "pods", "replicationcontrollers", "services", "endpointslices", "persistentvolumes",
     "persistentvolumeclaims", "resourcequotas", "limitranges", "serviceaccounts", "deployments", "replicasets",

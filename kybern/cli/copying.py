@@ -22,7 +22,7 @@ _REGISTRY = b"/registry/"
 
 
 def from_api(access: Access, file: Path) -> None:
-    """Write what the API has to a file, as a List.
+    """Write the API's objects to a file, as a List.
 
     Raises:
         CliError: when the API refuses, or cannot be reached.
@@ -32,7 +32,7 @@ def from_api(access: Access, file: Path) -> None:
         found: list[bytes] = []
         async with ObjectsClient(access) as client:
             for resource in resources.BUILT_IN:
-                # Metrics of nodes and pods go by the names of these.
+                # Node and pod metrics use the same resource names.
                 if resource.plural in KINDS and not resource.computed:
                     listed = await client.list(resource)
                     kind = {"apiVersion": resource.api_version, "kind": resource.kind}
@@ -48,7 +48,7 @@ def from_api(access: Access, file: Path) -> None:
 
 
 def from_file(copy: Path, file: Path) -> None:
-    """Write what a copy of the store holds, or a List of kubectl as it is.
+    """Write the objects of a store snapshot, or pass a kubectl List through.
 
     Raises:
         CliError: when it cannot be read.

@@ -1,4 +1,4 @@
-"""`kybern dashboard`: where the page is, and a token that logs in to it for a while."""
+"""`kybern dashboard`: prints the dashboard's address and a short-lived login token."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kybern.cli.talking import run
 from kybern.cli.tokens import api_client, lifetime
 from kybern.client.grpc import GrpcClient
 
-# Who may make tokens of accounts in kube-system may do everything anyhow.
+# Anyone who can create tokens for accounts in kube-system is already an administrator.
 _NAMESPACE, _ADMINISTRATOR = "kube-system", "dashboard-admin"
 
 
@@ -29,7 +29,7 @@ def dashboard(
     account: Annotated[
         str,
         typer.Option(
-            "--service-account", metavar="NAMESPACE/NAME", help="Log in as this one. Default: an administrator's."
+            "--service-account", metavar="NAMESPACE/NAME", help="Account to log in as. Default: an administrator."
         ),
     ] = "",
     folder: LookedAtOption = ETC,
@@ -69,7 +69,7 @@ async def _token(folder: Path, namespace: str, name: str, time: timedelta) -> st
 
 
 async def _make_administrator(client: GrpcClient) -> None:
-    """The account that the command's own tokens are for, unless it is there."""
+    """Create the default dashboard account if it does not exist."""
     account = {"kind": "ServiceAccount", "namespace": _NAMESPACE, "name": _ADMINISTRATOR}
     role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}
     metadata = {"metadata": {"name": _ADMINISTRATOR}}

@@ -1,4 +1,4 @@
-"""Cluster settings that are written in a host's files because they were the defaults when it joined.
+"""Updates cluster settings that still have an earlier version's default.
 
 `kybern init` writes every setting out, so a better default would never reach a cluster that exists. What somebody chose
 themselves stays.
@@ -37,9 +37,9 @@ def renewed(cluster: Cluster) -> Cluster:
 
 
 def renew_defaults(folder: Path) -> list[str]:
-    """Write today's defaults into a host's files; which ones changed. Its daemons take them up when they start.
+    """Write the current defaults into a host's files and return those that changed. Daemons read them at startup.
 
-    Nodes tell masters how long to wait for them, so hosts with both kinds of settings go together.
+    Nodes tell masters how long to wait for them, so old and new settings can coexist.
 
     Raises:
         CliError: when a file cannot be read or written.

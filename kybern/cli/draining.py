@@ -23,7 +23,7 @@ _INTERVAL = 1.0
 
 
 def must_leave(pod: Mapping[str, Any]) -> bool:
-    """Whether a drain evicts this pod. Those of DaemonSets and of the node's own files would only come back."""
+    """Whether a drain evicts this pod. DaemonSet pods and static pods would only come back."""
     metadata = pod["metadata"]
     owners = [owner["kind"] for owner in metadata.get("ownerReferences", ()) if owner.get("controller")]
     return "DaemonSet" not in owners and MIRROR not in metadata.get("annotations", {})

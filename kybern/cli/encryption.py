@@ -24,13 +24,13 @@ from kybern.config import encryption as keys
 from kybern.config.models import MasterConfig
 from kybern.daemon import StartupError
 
-encryption = typer.Typer(help="Encryption of what the store keeps.", no_args_is_help=True)
+encryption = typer.Typer(help="Encrypt data in the store.", no_args_is_help=True)
 
 _PAGE = 500
 
 
 class Outcome(msgspec.Struct):
-    """What was found, and done: how many objects have which key."""
+    """The number of objects for each key, and how many were rewritten."""
 
     keys: Counter[str] = msgspec.field(default_factory=Counter)
     rewritten: int = 0
@@ -39,19 +39,19 @@ class Outcome(msgspec.Struct):
 
 @encryption.command()
 def enable(folder: FolderOption = ETC) -> None:
-    """Make a key for the cluster's Secrets, and name it in this master's configuration. Nothing is encrypted yet."""
+    """Create a key for Secrets and add it to this master's configuration. Nothing is encrypted yet."""
     config = _master(folder)
     path = folder.absolute() / ENCRYPTION
     if config.encryption is not None or path.exists():
-        raise CliError(f"{config.encryption or path} is there already", "docs/security.md says how keys are exchanged")
+        raise CliError(f"{config.encryption or path} already exists", "docs/security.md explains how to rotate keys")
     known = msgspec.structs.replace(config, encryption=path)  # type: ignore[type-var] # it is a struct
     text = keys.example("key1", os.urandom(32))
     on_disk.write(folder, {ENCRYPTION: text.encode(), "master.yaml": on_disk.configuration(known)}, force=True)
-    typer.echo(f"{path} has a new key. Keep a copy of it apart from the store's: without it no Secret can be read.")
+    typer.echo(f"{path} has a new key. Back it up separately from the store: Secrets cannot be read without it.")
     typer.echo("Next:")
     typer.echo("  systemctl restart kybern-master")
     typer.echo("  kybern encryption rewrite")
-    typer.echo("Are there other masters already? Then see docs/security.md first: all must have the key before.")
+    typer.echo("If there are other masters, read docs/security.md first: they all need the key beforehand.")
 
 
 @encryption.command()
@@ -68,7 +68,7 @@ def rewrite(
     """Rewrite what is stored in plain text, or with a key other than the first in the configuration."""
     found = run("writing", _all(_master(folder), rewrite=not dry_run))
     _say(found)
-    typer.echo(f"{found.rewritten} objects {'would be' if dry_run else 'were'} written anew.")
+    typer.echo(f"{found.rewritten} objects {'would be' if dry_run else 'were'} rewritten.")
 
 
 def _say(found: Outcome) -> None:
@@ -81,7 +81,7 @@ def _say(found: Outcome) -> None:
 def _master(folder: Path) -> MasterConfig:
     config = configured(folder.absolute() / "master.yaml", MasterConfig)
     if config is None:
-        raise CliError("this host is no master", "run this on one")
+        raise CliError("this host is not a master", "run this on a master")
     return config
 
 
@@ -102,7 +102,7 @@ async def _all(config: MasterConfig, *, rewrite: bool) -> Outcome:
 async def renewed(store: StoreClient, keyring: Keyring, *, rewrite: bool) -> Outcome:
     """Look at every stored object, and rewrite those that would be written differently today.
 
-    An object that somebody changes meanwhile is left to them: they write it with the present key.
+    An object that changes meanwhile is skipped: that write already uses the current key.
     """
     found = Outcome()
     async for pair in _objects(store):

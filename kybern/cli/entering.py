@@ -1,4 +1,4 @@
-"""How a host that has only a token talks to a master: finds the authority by its fingerprint, then asks to join."""
+"""The client side of joining with a token: verifies the authority by its fingerprint, then requests a bundle."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ _SERVER_NAME = "kubernetes"
 
 
 def fingerprint(cert: x509.Certificate) -> str:
-    """What a join line names the authority by: SHA-256 of its public key, as `kubeadm join` has it."""
+    """The authority's fingerprint: SHA-256 of its public key, as in `kubeadm join`."""
     key = cert.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return _FORM + hashlib.sha256(key).hexdigest()
 
 
 def with_port(address: str) -> str:
-    """A master's address with the port that lets hosts in, when it has none.
+    """Add the default join port to an address that has no port.
 
     Raises:
         CliError: when it is not an address.
@@ -47,28 +47,28 @@ def with_port(address: str) -> str:
 
 
 def own_address(master: str) -> str:
-    """The address of this host that leads to a master. Nothing is sent.
+    """The local address on the route to a master. Nothing is sent.
 
     Raises:
-        CliError: when there is no way to it.
+        CliError: when there is no route.
     """
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.connect(split(master))
             return str(probe.getsockname()[0])
     except OSError as error:
-        raise CliError(f"there is no way from here to {master}: {error.strerror}", "--address names one") from error
+        raise CliError(f"there is no route to {master}: {error.strerror}", "--address names one") from error
 
 
 def authority(master: str, wanted: str) -> bytes:
-    """The certificate (PEM) of the authority with a fingerprint, as the master shows it.
+    """Fetch the authority certificate (PEM) that has this fingerprint from the master's handshake.
 
     Raises:
         CliError: when the master cannot be reached, or is of another cluster.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Whom to trust is what this is about to find out: nothing is sent on this connection.
+    # There is nothing to verify against yet, and no data is sent on this connection.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
@@ -81,7 +81,7 @@ def authority(master: str, wanted: str) -> bytes:
     except OSError as error:
         raise CliError(
             f"cannot reach the master at {master}: {error.strerror or error}",
-            "does kybern-master run there, and does a firewall let this port through?",
+            "check that kybern-master is running there, and that no firewall blocks the port",
         ) from error
     found = next((cert for cert in chain if fingerprint(cert) == wanted.lower()), None)
     if found is None:
@@ -93,7 +93,7 @@ def authority(master: str, wanted: str) -> bytes:
 
 
 def _chain(connection: ssl.SSLSocket) -> list[bytes]:
-    """The certificates that the other side showed. Public only since Python 3.13; before, the same of its inner one."""
+    """The peer's certificate chain. The method is public only since Python 3.13."""
     anyhow: Any = connection
     if hasattr(anyhow, "get_unverified_chain"):
         return list(anyhow.get_unverified_chain())
@@ -104,7 +104,7 @@ async def ask(master: str, ca: bytes, request: joining_pb2.JoinRequest) -> bytes
     """The bundle for this host.
 
     Raises:
-        CliError: when the master does not let it in, with what it said.
+        CliError: with the master's reason, when it refuses.
     """
     credentials = grpc.ssl_channel_credentials(root_certificates=ca)
     options = [("grpc.ssl_target_name_override", _SERVER_NAME)]
@@ -112,5 +112,5 @@ async def ask(master: str, ca: bytes, request: joining_pb2.JoinRequest) -> bytes
         try:
             answer = await joining_pb2_grpc.JoiningStub(channel).Join(request, timeout=_JOINING)
         except grpc.aio.AioRpcError as error:
-            raise CliError(f"the master at {master} does not let this host in: {reason(error)}") from error
+            raise CliError(f"the master at {master} refused this host: {reason(error)}") from error
     return answer.bundle

@@ -1,4 +1,4 @@
-"""Errors of commands, and how a command ends."""
+"""Command errors and exit codes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def invoke(app: typer.Typer, name: str, arguments: Sequence[str]) -> int:
         app(args=list(arguments), prog_name=name)
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else int(end.code is not None)
-    # The last: such as a full disk below the output.
+    # OSError covers, for example, output redirected to a full disk.
     except (CliError, StartupError, OSError) as error:
         print(f"{name}: {str(error) or type(error).__name__}", file=sys.stderr)
         if hint := getattr(error, "hint", "") or _hint(error):
@@ -39,6 +39,6 @@ def invoke(app: typer.Typer, name: str, arguments: Sequence[str]) -> int:
 
 
 def _hint(error: Exception) -> str:
-    """What may be said to an error that says nothing itself."""
+    """A hint for an error that has none of its own."""
     refused = isinstance(error, PermissionError) or isinstance(error.__cause__, PermissionError)
     return "does it need root?" if refused and "root" not in str(error) else ""

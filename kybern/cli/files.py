@@ -20,12 +20,12 @@ from kybern.struct import Frozen
 
 CLUSTER = "cluster.yaml"
 _MANIFEST = "bundle.json"
-# Far more than a bundle ever holds; what is larger is not one.
+# Far more than any real bundle needs.
 _MOST_BYTES = 1 << 20
 
 
 class Manifest(Frozen, forbid_unknown_fields=True):
-    """What a bundle says about itself. `address` is the host's own."""
+    """A bundle's metadata. `address` is that of the host it was issued for."""
 
     kind: Literal["master", "node"]
     name: str
@@ -34,7 +34,7 @@ class Manifest(Frozen, forbid_unknown_fields=True):
 
 
 def existing(folder: Path, names: Iterable[str]) -> list[str]:
-    """Those of the files that are there already."""
+    """The files that already exist."""
     return [name for name in names if (folder / name).exists()]
 
 
@@ -42,7 +42,7 @@ def write(folder: Path, files: Files, *, force: bool) -> None:
     """Write all files; private ones (keys, kubeconfigs) are readable only by their owner.
 
     Raises:
-        CliError: when one is there already and `force` is off (nothing is written then), or cannot be written.
+        CliError: when one cannot be written, or exists and `force` is off (then nothing is written).
     """
     if not force and (there := existing(folder, files)):
         names = ", ".join(there[:3]) + (f" and {len(there) - 3} more" if len(there) > 3 else "")
@@ -99,7 +99,7 @@ def pack(manifest: Manifest, files: Files) -> bytes:
 
 
 def unpack(path: Path) -> tuple[Manifest, Files]:
-    """What a bundle holds. Entries are taken only as names: none of them can lead out of the folder.
+    """Read a bundle. Entries are never extracted, so none can escape the folder.
 
     Raises:
         CliError: when the file cannot be read or is not a bundle.

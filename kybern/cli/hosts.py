@@ -1,4 +1,4 @@
-"""`kybern init`, `kybern certs` and `kybern join`: how hosts become parts of a cluster.
+"""`kybern init`, `kybern certs` and `kybern join`: how hosts become part of a cluster.
 
 The first master creates the authorities. Masters issue bundles: a host's certificates and what it must know about the
 cluster. A host gets its bundle with a token, or as a file, and writes its configuration from it.
@@ -69,13 +69,13 @@ def init(file: ClusterFile, name: str, layout: Layout, now: datetime, *, force: 
 def master_bundle(
     folder: Path, name: str, now: datetime, *, authority: bool = False, address: str | None = None
 ) -> bytes:
-    """A bundle for the further master `name`; with `authority`, it can issue bundles itself.
+    """A bundle for the master `name`; with `authority`, it can issue bundles itself.
 
-    With `address`, a master of that name is a part of the cluster from now on, or is there now: this host's
-    `cluster.yaml` says so to those for whom bundles are issued afterwards, and its `store.yaml` to its own member.
+    With `address`, the master is added to this host's `cluster.yaml` and `store.yaml`, or its address is updated,
+    so that later bundles and the local store member know it.
 
     Raises:
-        CliError: when this host cannot issue, the cluster has no such member, or the address cannot be one's.
+        CliError: when this host cannot issue, the cluster has no such member, or the address is invalid.
     """
     file, authorities = on_disk.read_cluster(folder), load_authorities(folder)
     if address is not None and file.members.get(name) != address:
@@ -84,7 +84,7 @@ def master_bundle(
     if name not in file.members:
         raise CliError(
             f"the cluster has no master {name}; it has {', '.join(file.members)}",
-            "--address makes it one; the store lets it in with `kybern store join` there",
+            "--address adds it; then run `kybern store join` there",
         )
     content = master_files(file, name, authorities, now, LIFETIME)
     if authority:
@@ -94,10 +94,10 @@ def master_bundle(
 
 
 def acquaint(folder: Path, masters: Mapping[str, str]) -> ClusterFile:
-    """Tell this host's files of masters that joined the cluster, or have other addresses now; what they say then.
+    """Record new masters or changed addresses in this host's files; returns the updated cluster.
 
     Raises:
-        CliError: when this host is no part of a cluster, or an address cannot be a master's.
+        CliError: when this host is not in a cluster, or an address is invalid.
     """
     before = on_disk.read_cluster(folder)
     file = ClusterFile(before.endpoint, {**before.members, **masters}, before.cluster, before.ports)
@@ -112,10 +112,10 @@ def acquaint(folder: Path, masters: Mapping[str, str]) -> ClusterFile:
 
 
 def _acquainted(folder: Path, file: ClusterFile, names: Iterable[str]) -> Files:
-    """This host's `store.yaml` with other masters in it, once its member has begun.
+    """This host's `store.yaml` with the other masters added, once its member has started.
 
-    A member goes by that only when it has nothing: were its disk lost, one whose file named itself alone would found
-    another group without asking anybody.
+    A member reads that list only when it has no data. After losing its disk, a member that knew no others would
+    start a second group.
     """
     store = configured(folder / "store.yaml", StoreConfig)
     if store is None or not (store.data_dir / "identity.json").exists():
@@ -130,7 +130,7 @@ def _acquainted(folder: Path, file: ClusterFile, names: Iterable[str]) -> Files:
 
 
 def complete(folder: Path) -> bool:
-    """Give a master that an earlier version configured what lets further hosts join; whether something was missing.
+    """Enable joining on a master that an earlier version configured; returns whether anything changed.
 
     Raises:
         CliError: when a file cannot be read or written.
@@ -144,7 +144,7 @@ def complete(folder: Path) -> bool:
         master, join_address=address, issuing_dir=folder
     )
     on_disk.write(folder, {"master.yaml": on_disk.configuration(known)}, force=True)
-    # The first master alone had a kubeconfig, and that led to it alone.
+    # In those versions, only the first master had a kubeconfig, and it named no other master.
     administer(folder, pki.utc_now())
     return True
 
@@ -220,7 +220,7 @@ def renew(folder: Path, now: datetime) -> list[str]:
     """Reissue this host's certificates; returns the files that were written. Running daemons pick them up.
 
     Raises:
-        CliError: when this host cannot issue, or is no part of a cluster.
+        CliError: when this host cannot issue, or is not in a cluster.
     """
     file, authorities = on_disk.read_cluster(folder), load_authorities(folder)
     files: Files = {}
@@ -337,15 +337,15 @@ def configured(path: Path, kind: type[_Config]) -> _Config | None:
 
 
 def _replace_certificates(folder: Path, files: Files) -> list[str]:
-    """Write what was issued; authorities and the key of tokens stay as they are, and must be the same."""
+    """Write new certificates. The authorities and the service account key must match the existing ones."""
     for name in ("pki/ca.crt", "pki/store-ca.crt", "pki/service-account.key"):
         if name in files and not _reads_as(folder / name, files[name]):
             raise CliError(
                 f"{folder / name} is not that of whoever issued these certificates; nothing was written",
-                "a host that is to belong to another cluster joins it: `kybern join --force`",
+                "to move this host to another cluster, use `kybern join --force`",
             )
         files.pop(name, None)
-    # Keys are exchanged on one master after the other, so this one may have newer ones.
+    # Keys are rotated one master at a time, so this one may have newer ones.
     files.pop(ENCRYPTION, None)
     on_disk.write(folder, files, force=True)
     return sorted(files)

@@ -21,7 +21,7 @@ _USUAL = Places()
 
 def install(
     node: Annotated[
-        bool, typer.Option("--node", help="Also what a node needs: a container runtime, iptables, conntrack.")
+        bool, typer.Option("--node", help="Also install what a node needs: a container runtime, iptables, conntrack.")
     ] = False,
     runtime: Annotated[
         str,
@@ -57,10 +57,10 @@ def install(
 
 
 def install_here(*, node: bool, runtime: str = "", places: Places | None = None, quiet: bool = True) -> None:
-    """Do what is to be done on this host; without a `runtime`, for the one that it uses.
+    """Prepare this host. `runtime` defaults to the one that it already uses.
 
     Raises:
-        CliError: when something is in the way.
+        CliError: when a check or a step fails.
     """
     places = places or _USUAL
     host = machine.survey(node=node, runtime=runtime)

@@ -30,11 +30,11 @@ class Authorities:
     api: KeyPair
     store: KeyPair
     service_account_key: bytes
-    # What is encrypted in the store, and its keys; empty when nothing is.
+    # The encryption configuration; empty if encryption is off.
     encryption: bytes = b""
 
     def files(self) -> Files:
-        """What must stay on hosts that issue certificates."""
+        """The authorities' private keys, for hosts that issue certificates."""
         return {"pki/ca.key": self.api.key_pem, "pki/store-ca.key": self.store.key_pem}
 
 
@@ -83,13 +83,13 @@ def node_files(name: str, address: str, by: KeyPair, now: datetime, lifetime: ti
 
 
 def admin_files(file: ClusterFile, by: KeyPair, now: datetime, lifetime: timedelta, own: str = "") -> Files:
-    """The administrator's certificate, and a kubeconfig with it, which begins with the master `own`."""
+    """The administrator's certificate, and a kubeconfig that defaults to the master `own`."""
     pair = pki.issue(by, Identity(ADMIN, (pki.GROUP_ADMINS,)), now, lifetime=lifetime)
     return {**_pem({"admin": pair}), **_kubeconfig(file, by.cert_pem, pair.cert_pem, pair.key_pem, own)}
 
 
 def kubeconfig_of(file: ClusterFile, folder: Path, own: str) -> Files:
-    """The administrator's kubeconfig as it should be with the certificate that is in a configuration folder."""
+    """Rebuild the administrator's kubeconfig from the certificate in a configuration folder."""
     ca, cert, key = ((folder / "pki" / name).read_bytes() for name in ("ca.crt", "admin.crt", "admin.key"))
     return _kubeconfig(file, ca, cert, key, own)
 

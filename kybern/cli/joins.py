@@ -1,4 +1,4 @@
-"""`kybern join`: this host becomes part of a cluster, with a token or with a bundle that was brought here."""
+"""`kybern join`: adds this host to a cluster, with a token or a bundle."""
 
 from __future__ import annotations
 
@@ -77,16 +77,14 @@ def join_master(
         manifest = hosts.join_master(file, layout, force=force)
     typer.echo(f"{layout.folder}: this machine is now the master {manifest.name} of {manifest.cluster.cluster.name}.")
     if bundle is not None:
-        typer.echo(
-            "Where the store runs already and this is a further master, or one whose disk was lost: kybern store join"
-        )
+        typer.echo("If the store is already running on other masters, first run: kybern store join")
         typer.echo("Next: systemctl enable --now kybern-store kybern-master")
         return
     hosts.administer(layout.folder, utc_now())
     services = services_of(layout)
-    # A member that runs holds its data.
+    # A running member locks its data directory.
     services.stop(["kybern-master", "kybern-store"])
-    # What is next after it is done here.
+    # Hide the next steps that it prints: they are done below.
     with contextlib.redirect_stdout(io.StringIO()):
         code = invoke(store, "kybern store", ["--config", str(layout.folder / "store.yaml"), "join", "--yes"])
     if code != 0:
@@ -116,7 +114,7 @@ def join_node(
         typer.Option(
             metavar="unix:///PATH",
             help="Run pods through this CRI runtime (containerd, CRI-O) instead. "
-            "Default, where there is no Docker engine: the one that listens at its usual place.",
+            "Default, without Docker: the runtime found at its usual socket.",
         ),
     ] = "",
     cgroup_parent: Annotated[str, typer.Option(help="Parent of the containers' cgroups.")] = "",
@@ -149,7 +147,7 @@ def join_node(
 
 
 def host_name() -> str:
-    """This host's name as a cluster takes it: the first label, in lower case."""
+    """This host's default name in a cluster: the first label, in lower case."""
     return socket.gethostname().partition(".")[0].lower()
 
 

@@ -1,4 +1,4 @@
-"""What a host's files say of a master that leaves, and what they say without it. Reads files; writes nothing."""
+"""Works out how a host's files change when a master is removed. Reads files; writes nothing."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 class Leaving:
     """A master that leaves, as one host knows it.
 
-    `address` is empty when no file names it. `files` are those that change, with what they will say. `store` is this
-    host's member of the store; None when it has none, and `others` are the masters that stay.
+    `address` is empty if no file names it. `files` maps changed files to their new content. `store` is this
+    host's store member, if it has one. `others` are the remaining masters.
     """
 
     name: str
@@ -36,7 +36,7 @@ class Leaving:
 
 
 def leaving(folder: Path, name: str) -> Leaving:
-    """What there is to do about a master in a host's files.
+    """Plan the removal of a master from this host's files.
 
     Raises:
         CliError: when this host belongs to no cluster, is that master itself, or would know no master any more.
@@ -54,7 +54,7 @@ def leaving(folder: Path, name: str) -> Leaving:
     if not others:
         raise CliError(f"{name} is the only master of the cluster; nothing was changed")
     address = file.members.get(name) or (split(store.members[name])[0] if store and name in store.members else "")
-    # One that stays may have the address by now.
+    # A remaining master may have taken over the address.
     gone = address if address not in others.values() else ""
     files: Files = {}
     if store is not None and name in (store.members | store.clients):
@@ -69,7 +69,7 @@ def leaving(folder: Path, name: str) -> Leaving:
                 "join the node again: `kybern token create` on a master prints the command; add --force",
             )
         files["node.yaml"] = _changed(node, masters=kept)
-    # The last: until it is written, the command can be given again and knows the address.
+    # Written last, so that an interrupted command can be repeated and still finds the address.
     if name in file.members:
         files[CLUSTER] = _changed(file, members=others)
     return Leaving(name, address, file, files, store, list(others))

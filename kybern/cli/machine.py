@@ -34,7 +34,7 @@ _DOCKER_SOCKET = Path("/var/run/docker.sock")
 _CRI_SOCKETS = (Path("/run/containerd/containerd.sock"), Path("/var/run/crio/crio.sock"))
 _NODE_SETTINGS = Path("/etc/kybern/node.yaml")
 _CONTAINERD_SETTINGS = Path("/etc/containerd/config.toml")
-# By program: the package of Debian and Ubuntu that has it.
+# The Debian or Ubuntu package that provides each program.
 _ENGINES = {DOCKER: {"dockerd": "docker.io"}, CONTAINERD: {"containerd": "containerd"}, CRI: {}}
 _NODE_PROGRAMS = {
     "iptables-restore": "iptables",
@@ -44,7 +44,7 @@ _NODE_PROGRAMS = {
     # NetworkPolicies are enforced with it, whatever routes the Services.
     "nft": "nftables",
 }
-# Of kybern.config.checking, which needs more than Python's own library.
+# Copied from kybern.config.checking, which needs more than the standard library.
 LONGEST_NODE_NAME, LONGEST_MASTER_NAME = 52, 43
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 _CONTROLLERS = ("cpu", "memory", "pids")
@@ -65,31 +65,31 @@ class Places:
 class Host:
     """What was found on a host."""
 
-    # As `kybern init` and `kybern join` would take it.
+    # The default name for `kybern init` and `kybern join`.
     name: str = "host"
     root: bool = True
     systemd: bool = True
     networkd: bool = False
     apt: bool = True
-    # Of those that a node needs.
+    # Which of the programs that a node needs are installed.
     programs: frozenset[str] = frozenset()
     # One of RUNTIMES.
     runtime: str = DOCKER
-    # Docker's own package of containerd switches the plugin off that nodes talk to.
+    # Docker's containerd.io package disables the CRI plugin.
     cri_disabled: bool = False
     apparmor: bool = False
     needrestart: bool = False
     ufw: bool = False
     docker_snap: bool = False
     python_prerelease: bool = False
-    # Whether this host belongs to a cluster already: then its ports are its own.
+    # Whether this host is already in a cluster, in which case its own daemons hold the ports.
     member: bool = False
     taken_ports: Sequence[int] = ()
     controllers: frozenset[str] = frozenset(_CONTROLLERS)
     # False inside a container that was not given the kernel's memory controller.
     memory_accounted: bool = True
     kernel_lacks: Sequence[str] = ()
-    # None when nobody can tell.
+    # None if unknown.
     clock_in_step: bool | None = True
     swap: bool = False
     memory: int = 4 << 30
@@ -98,7 +98,7 @@ class Host:
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Something that is in the way (`fatal`) or will be, and what helps."""
+    """A problem with its remedy. A `fatal` one stops the installation."""
 
     text: str
     remedy: str
@@ -114,7 +114,7 @@ class Step:
 
 
 def survey(*, node: bool, runtime: str = "") -> Host:
-    """Look at this host; changes nothing. Without a `runtime`, it is the one that the host's node uses, or Docker."""
+    """Inspect this host without changing it. `runtime` defaults to the configured one, or Docker."""
     ports = MASTER_PORTS | (NODE_PORTS if node else {})
     path = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
     wanted = (*_NODE_PROGRAMS, *_ENGINES[DOCKER], *_ENGINES[CONTAINERD], "apparmor_parser")
@@ -147,7 +147,7 @@ def survey(*, node: bool, runtime: str = "") -> Host:
 
 
 def problems(host: Host, *, node: bool) -> list[Problem]:
-    """What is in the way on a host. Pure."""
+    """The problems found on a host. Pure."""
     found = []
     if not host.root:
         found.append(Problem("this needs root", "run it with sudo", fatal=True))
@@ -195,7 +195,7 @@ def _node_problems(host: Host) -> list[Problem]:
         remedy = f"take cri out of disabled_plugins in {_CONTAINERD_SETTINGS}, then `systemctl restart containerd`"
         found.append(Problem("containerd runs without its CRI plugin, through which pods are started", remedy))
     if host.runtime == DOCKER and host.docker_settings is None:
-        remedy = 'put "live-restore": true in it yourself, so that pods go on while the engine is restarted'
+        remedy = 'add "live-restore": true to it yourself, so that pods survive a restart of the engine'
         found.append(Problem(f"{DOCKER_SETTINGS} is not JSON", remedy))
     if host.swap:
         remedy = "`swapoff -a`, and take it out of /etc/fstab: pods that swap are slow before they reach their limit"
@@ -210,26 +210,26 @@ def lacking_options(kernel_config: str) -> list[str]:
 
 
 def missing(host: Host, *, node: bool) -> list[str]:
-    """Packages whose programs are not there. Pure."""
+    """The packages to install. Pure."""
     if not node:
         return []
     programs = _ENGINES[host.runtime] | _NODE_PROGRAMS
     packages = [package for program, package in programs.items() if program not in host.programs]
-    # Where the kernel has AppArmor, engines start no container without its parser, which is only recommended to them.
+    # With AppArmor in the kernel, engines need its parser, but their packages only recommend it.
     return packages + (["apparmor"] if host.apparmor and "apparmor_parser" not in host.programs else [])
 
 
 def plan(host: Host, places: Places, units: Path, *, node: bool) -> list[Step]:
-    """What is to be done on a host, in order. `units` is the folder that has the units. Pure."""
+    """The installation steps, in order. `units` is the folder with the unit files. Pure."""
     steps = []
     if packages := missing(host, node=node):
         steps.append(Step(f"install {' '.join(packages)} with apt-get", lambda: _install(packages)))
     docker = node and host.runtime == DOCKER
     if docker and host.docker_settings is not None and "live-restore" not in host.docker_settings:
-        text = f"let pods go on while the Docker engine is restarted (live-restore in {DOCKER_SETTINGS})"
+        text = f"keep pods running when Docker restarts (live-restore in {DOCKER_SETTINGS})"
         steps.append(Step(text, lambda: _live_restore(host)))
     if node and host.networkd:
-        text = f"let systemd-networkd leave the pods' links and routes alone ({', '.join(map(str, NETWORKD_SETTINGS))})"
+        text = f"keep systemd-networkd off the pods' links and routes ({', '.join(map(str, NETWORKD_SETTINGS))})"
         steps.append(Step(text, lambda: _configure_networkd(units.parent / "networkd")))
     if host.needrestart:
         text = f"keep needrestart from restarting the daemons during package upgrades ({NEEDRESTART_SETTINGS})"
@@ -259,7 +259,7 @@ def _live_restore(host: Host) -> None:
     DOCKER_SETTINGS.parent.mkdir(parents=True, exist_ok=True)
     DOCKER_SETTINGS.write_text(json.dumps({**(host.docker_settings or {}), "live-restore": True}, indent=2) + "\n")
     if host.systemd:
-        # The engine takes this setting up without a restart.
+        # This setting needs only a reload.
         subprocess.run(["systemctl", "reload", "docker"], check=False, capture_output=True)
 
 
@@ -331,7 +331,7 @@ def _clock() -> bool | None:
 
 
 def cri_endpoint() -> str:
-    """Where the CRI runtime of a host without a Docker engine listens; empty where there is one, or neither."""
+    """The socket of this host's CRI runtime; empty if it has none, or has Docker."""
     if _DOCKER_SOCKET.exists() or shutil.which("dockerd", path=ADMIN_PATH):
         return ""
     return next((f"unix://{socket}" for socket in _CRI_SOCKETS if socket.exists()), "")
@@ -390,7 +390,7 @@ def every_package() -> list[str]:
 
 
 def show(host: Host, steps: Sequence[Step], found: Sequence[Problem]) -> None:
-    """Print what would be done, and what is in the way."""
+    """Print the planned steps and the problems."""
     for step in steps:
         print(f"would {step.text}")
     for problem in found:

@@ -14,8 +14,8 @@ import typer
 
 from kybern.cli.errors import invoke
 
-_HELP = "Set up the machines of a Kybern cluster and look after it."
-# Commands, and commands with commands of their own, by name: the module in kybern.cli that has them, in the order of
+_HELP = "Set up and maintain a Kybern cluster."
+# The module in kybern.cli for each command and command group, in the order of
 # `kybern --help`.
 _COMMANDS = {
     "install": "installing", "up": "up", "upgrade": "upgrading", "reset": "reset", "why": "why", "apply": "compose",
@@ -29,12 +29,12 @@ _GROUPS = {
 
 
 def application(command: str = "") -> typer.Typer:
-    """The program with one of its commands; with all of them when there is none of that name."""
+    """The application with only this command, or with all commands if the name is unknown."""
     made = typer.Typer(
         help=_HELP,
         no_args_is_help=True,
         pretty_exceptions_enable=False,
-        # Only so are the lines of a docstring's second paragraph joined.
+        # Other modes keep the line breaks in a docstring's second paragraph.
         rich_markup_mode="markdown",
         context_settings={"help_option_names": ["-h", "--help"]},
         # Without it the only command would be the program itself.

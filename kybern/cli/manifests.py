@@ -1,4 +1,4 @@
-"""Compose projects between files, people and the API: read, written as manifests, told about."""
+"""Loads Compose projects, and prints their manifests and conversion notes."""
 
 from __future__ import annotations
 
@@ -27,15 +27,13 @@ from kybern.compose.project import Asked, Project, load
 def project(
     compose: Sequence[Path] | None, name: str, profiles: Sequence[str] | None, env_files: Sequence[Path] | None
 ) -> Project:
-    """The project that is meant.
+    """Load the selected project.
 
     Raises:
         CliError: naming what is wrong with its files.
     """
     if not compose:
-        raise CliError(
-            "name a Compose file: --compose FILE", "manifests of Kubernetes are applied with `kubectl apply -f FILE`"
-        )
+        raise CliError("name a Compose file: --compose FILE", "apply Kubernetes manifests with `kubectl apply -f FILE`")
     try:
         return load(Asked(compose, os.environ, name, profiles or (), env_files or ()))
     except ComposeError as error:
@@ -55,7 +53,7 @@ def converted(project: Project, folders_on: str, volume_size: str, namespace: st
 
 
 def carry_out(access: Access, what: str, work: Callable[[ObjectsClient], Awaitable[None]]) -> None:
-    """Do something with the API, and say what is waited for.
+    """Run an API operation, with a progress message if it is slow.
 
     Raises:
         CliError: when the API refuses, or cannot be reached.
@@ -82,7 +80,7 @@ def written(converted: Converted, form: Literal["yaml", "json"]) -> str:
 
 
 def told(notes: Sequence[Note]) -> str:
-    """What could not be taken over, service by service."""
+    """What could not be converted, service by service."""
     lines = ["Not taken over as it is:"] if notes else []
     for service, group in groupby(sorted(notes, key=lambda n: n.service), key=lambda n: n.service):
         lines.append(f"  {printable(service) or 'the whole project'}")
@@ -91,7 +89,7 @@ def told(notes: Sequence[Note]) -> str:
 
 
 class _Dumper(yaml.SafeDumper):
-    """YAML without anchors, and with texts of several lines as they are read."""
+    """YAML without anchors, with multi-line strings as block scalars."""
 
     def ignore_aliases(self, data: object) -> bool:
         """Write everything out."""

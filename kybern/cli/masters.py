@@ -34,7 +34,7 @@ _STORE_IS_AWAY = (
 
 
 class Removal(msgspec.Struct, frozen=True):
-    """What was done, or with `dry_run` would be. `member`: the member of the store that was removed, as it lists it."""
+    """The result of a removal or a dry run. `member` is the removed store member."""
 
     name: str
     address: str
@@ -48,16 +48,16 @@ class Removal(msgspec.Struct, frozen=True):
 def remove(
     name: Annotated[str, typer.Argument(help="Name of the master.")],
     files_only: Annotated[
-        bool, typer.Option(_FILES_ONLY, help="Do not ask the store, nor remove a member from it.")
+        bool, typer.Option(_FILES_ONLY, help="Change only this host's files, not the store.")
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would be done; change nothing.")] = False,
     output: OutputOption = "table",
     folder: FolderOption = ETC,
 ) -> None:
-    """Take a master out of the cluster: its member out of the store, and its name out of this host's files.
+    """Remove a master from the store and from this host's files.
 
-    The store refuses when the members that stay and answer would be no majority. Run it on the other hosts too: each
+    The store refuses if that would leave it without a majority. Run it on the other hosts too, since each
     has its own files. Running it again does no harm.
     """
     folder = folder.absolute()
@@ -130,7 +130,7 @@ def own_member(known: Sequence[MemberRow], found: Leaving) -> MemberRow | None:
 
 
 def described(removal: Removal, found: Leaving, folder: Path) -> str:
-    """What was done, and what there is to do."""
+    """Describe the result and the next steps."""
     name = removal.name
     if removal.member is None and not removal.files:
         left = ", ".join(removal.masters)
@@ -143,14 +143,14 @@ def described(removal: Removal, found: Leaving, folder: Path) -> str:
         return "\n".join(lines)
     if len(removal.masters) % 2 == 0:
         count = len(removal.masters)
-        lines.append(f"Note: {count} masters survive no more losses than {count - 1} do; take an odd number.")
+        lines.append(f"Note: {count} masters survive no more losses than {count - 1}; use an odd number.")
     if removal.address and f"//{removal.address}:" in f"{found.file.endpoint}/":
         lines.append(f"Note: kubeconfigs name {found.file.endpoint}, which was this master: they need another address.")
     lines += [
         "Next:",
         f"  on every other host of the cluster: kybern master remove {name}",
         f"  on {name}, if it is still there: systemctl disable --now kybern-master kybern-store",
-        "  Its certificates are good until they end: destroy those that it has in /etc/kybern/pki.",
+        "  Its certificates stay valid until they expire: delete its /etc/kybern/pki.",
     ]
     return "\n".join(lines)
 
@@ -165,7 +165,7 @@ def _access(found: Leaving) -> Access | None:
 
 
 async def _members(access: Access) -> list[MemberRow]:
-    """The members as a majority has them: what one says that lags behind may be what was before."""
+    """The member list from a quorum read: a lagging member's own list may be stale."""
     try:
         return await store_calls.members(access, by_quorum=True)
     except CliError as error:
@@ -179,7 +179,7 @@ def _remove_member(access: Access, found: Leaving, member: MemberRow, *, yes: bo
         err=True,
     )
     if not yes and asked(f"Type the master's name ({found.name}) to go on: ") != found.name:
-        raise CliError("not confirmed; nothing was changed", "--yes goes on without asking")
+        raise CliError("not confirmed; nothing was changed", "--yes skips the question")
     try:
         run("removing the member", store_calls.remove_member(access, int(member.id, 16)))
     except CliError as error:

@@ -1,4 +1,4 @@
-"""Options that several commands have: where a host's files lie."""
+"""Options that several commands share: the configuration and data folders."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ETC = Path("/etc/kybern")
 DATA = Path("/var/lib/kybern")
 
 FolderOption = Annotated[Path, typer.Option("--dir", help="Configuration folder.")]
-# What only looks may be pointed elsewhere by a variable (the lab's `kybern-lab env` sets it); what writes is told so.
+# Read-only commands also take the folder from a variable (set by `kybern-lab env`); the others need the option.
 LookedAtOption = Annotated[Path, typer.Option("--dir", envvar="KYBERN_DIR", help="Configuration folder.")]
 DataOption = Annotated[Path, typer.Option("--data-dir", help="Data folder of the daemons.")]
 ForceOption = Annotated[bool, typer.Option("--force", help="Replace existing files.")]

@@ -1,10 +1,10 @@
-"""Files that come with Kybern and are no modules: systemd units, the example."""
+"""Data files that come with Kybern: systemd units and the example."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-# In the package that is installed (pyproject.toml puts them there), and in a checkout.
+# Their locations in an installed package (see pyproject.toml) and in a checkout.
 _PACKAGE = Path(__file__).resolve().parents[1] / "share"
 _CHECKOUT = Path(__file__).resolve().parents[2]
 

@@ -1,4 +1,4 @@
-"""Puts another version of Kybern on this host and restarts its daemons; goes back when they do not serve.
+"""Installs another version on this host and restarts the daemons; rolls back if they do not serve.
 
 It uses only the standard library, since it runs from the new version's wheel, with the old one still installed:
 
@@ -23,10 +23,10 @@ from pathlib import Path
 
 ETC = Path("/etc/kybern")
 UNITS = Path("/etc/systemd/system")
-# In the order in which they need each other.
+# In dependency order.
 KINDS = ("store", "master", "node")
 _PATIENCE = 180.0
-# In the folder of the version that is kept; `install.sh` names it too.
+# A subfolder of the saved version; `install.sh` uses the same name.
 _SETTINGS = "settings"
 
 
@@ -38,7 +38,7 @@ def replace(wheel: Path, prefix: Path) -> None:
     """Install a wheel over what is in `prefix`, and restart this host's daemons.
 
     Raises:
-        Failed: when that does not work; the version before runs again then.
+        Failed: when that does not work, after rolling back.
     """
     kept = keep(prefix)
     try:
@@ -53,16 +53,16 @@ def replace(wheel: Path, prefix: Path) -> None:
 
 
 def keep(prefix: Path) -> Path:
-    """Keep the version that is installed, with its settings and units: those of a later one would stop it.
+    """Save the installed version with its settings and units, since it may not start with newer ones.
 
-    On the host where `install.sh` has put the new version already, that has kept the one before.
+    If `install.sh` has already installed the new version, it has also saved the old one.
     """
     kept = prefix.with_name(f"{prefix.name}.previous")
     if not (kept / _SETTINGS).is_dir():
         shutil.rmtree(kept, ignore_errors=True)
-        # Links: pip removes files and writes new ones, so what is kept stays as it is, and takes no room.
+        # Hard links are enough: pip replaces files instead of rewriting them.
         shutil.copytree(prefix, kept, symlinks=True, copy_function=os.link)
-        # Under another name until all is there.
+        # Renamed only when complete.
         partly = kept / f"{_SETTINGS}.new"
         partly.mkdir()
         for path in (*ETC.glob("*.yaml"), *UNITS.glob("kybern-*")):
@@ -158,7 +158,7 @@ def _said(error: Exception) -> str:
 
 def main(arguments: Sequence[str]) -> int:
     """The command."""
-    # It leads into the wheel, and what is asked below must be what is installed.
+    # It points into the wheel, but the commands run below must use the installed version.
     os.environ.pop("PYTHONPATH", None)
     try:
         replace(Path(arguments[0]).absolute(), Path(sys.prefix))

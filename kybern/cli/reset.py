@@ -1,4 +1,4 @@
-"""`kybern reset`: this host leaves its cluster, and all that Kybern made on it goes."""
+"""`kybern reset`: takes this host out of its cluster and removes everything that Kybern created on it."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ async def _drain(node: NodeConfig, *, comes_back: bool) -> str:
 
 
 def _leave(layout: Layout, node: NodeConfig | None, *, keep_data: bool) -> Iterator[str]:
-    """Do it, and say what was looked for; yields what is left behind."""
+    """Stop and remove everything, reporting each step; yields what could not be removed."""
     ran = services_of(layout).stop(tuple(reversed(DAEMONS)))
     typer.echo(f"daemons: {', '.join(ran) + ' stopped' if ran else 'none were running'}")
     if node is not None:
@@ -99,13 +99,13 @@ def _leave(layout: Layout, node: NodeConfig | None, *, keep_data: bool) -> Itera
         sys.stdout.flush()
         if subprocess.run(program, check=False).returncode != 0:
             yield "something that the node made"
-            # With its configuration, the same command can go on.
+            # Keep the configuration, so that the command can be run again.
             return
     else:
         typer.echo("pods, mounts and links: none, this machine was not a node")
     if keep_data:
         return
-    # Asked now, since it takes this host's certificates, and said last, where it is read.
+    # This needs the certificates that are about to be deleted, but is printed last.
     next_steps = list(_elsewhere(layout, node)) if (layout.folder / "cluster.yaml").exists() else []
     for path in (layout.folder, layout.data):
         there = path.exists()
@@ -121,7 +121,7 @@ def _leave(layout: Layout, node: NodeConfig | None, *, keep_data: bool) -> Itera
 
 
 def _empty(path: Path) -> None:
-    """Remove a folder, or all in it when it is a file system of its own."""
+    """Remove a folder, or only its contents if it is a mount point."""
     for entry in path.iterdir():
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry)

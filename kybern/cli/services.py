@@ -1,4 +1,4 @@
-"""Starts and stops this host's daemons: through systemd, or, where there is none, as processes of their own."""
+"""Starts and stops this host's daemons: through systemd if it runs, otherwise as background processes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kybern.cli.machine import RENEWAL, SYSTEMD
 from kybern.cli.options import ETC
 
 _PATIENCE = 60.0
-# Less than what an agent or a member takes to end in order.
+# Seconds between SIGTERM and SIGKILL.
 _STOPPING = 30.0
 
 
@@ -26,7 +26,7 @@ class Services(Protocol):
     """This host's daemons, by the names of their units: `kybern-store` and so on."""
 
     def start(self, names: Sequence[str]) -> None:
-        """Start those that do not run, now and at each boot, and return once they serve or say what they wait for.
+        """Enable and start the daemons; returns once each is serving or waiting for other hosts.
 
         Raises:
             CliError: when one does not start.
@@ -34,12 +34,12 @@ class Services(Protocol):
         ...
 
     def stop(self, names: Sequence[str]) -> list[str]:
-        """Stop them for good; returns those that ran."""
+        """Stop and disable the daemons; returns those that were running."""
         ...
 
 
 class Systemd:
-    """Units that `kybern install` put there."""
+    """The units installed by `kybern install`."""
 
     def start(self, names: Sequence[str]) -> None:
         """Enable and start the units, and the timer that renews certificates."""
@@ -68,13 +68,13 @@ class Systemd:
 
 
 class Processes:
-    """Processes that go on when this command ends. Nobody starts them again but `kybern up`."""
+    """Background processes that outlive this command. Only `kybern up` restarts them."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
 
     def start(self, names: Sequence[str]) -> None:
-        """Start those that do not run, one after the other."""
+        """Start the stopped daemons, one at a time."""
         for name in names:
             if self._pid(name) is None:
                 self._begin(name)
@@ -124,7 +124,7 @@ class Processes:
         return [str(Path(sys.executable).parent / name), "--config", str(config)]
 
     def _pid(self, name: str) -> int | None:
-        """The daemon's process, when it is still that: ids are given out again."""
+        """The daemon's PID, unless it has exited or the PID has been reused."""
         try:
             pid = int(self._file(name, "pid").read_text())
             words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
@@ -141,7 +141,7 @@ class Processes:
 
 
 def services_of(layout: Layout) -> Services:
-    """Whoever runs this host's daemons: units read only /etc/kybern."""
+    """The service manager for a layout. The systemd units work only with /etc/kybern."""
     return Systemd() if SYSTEMD.is_dir() and layout.folder == ETC else Processes(layout)
 
 

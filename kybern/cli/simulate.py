@@ -1,4 +1,4 @@
-"""`kybern simulate`: what would happen if, asked of the real API server, controllers and scheduler in virtual time."""
+"""`kybern simulate`: runs what-if scenarios on the real API server, controllers and scheduler in virtual time."""
 
 from __future__ import annotations
 
@@ -20,33 +20,27 @@ from kybern.cli.tables import OutputOption
 
 def simulate(
     scenario: Annotated[
-        Path | None, typer.Argument(help="A scenario (YAML). One without `nodes:` begins with your cluster.")
+        Path | None, typer.Argument(help="A scenario (YAML). Without `nodes:`, it starts from your cluster.")
     ] = None,
     lose: Annotated[
-        list[str] | None, typer.Option("--lose", metavar="NODE", help="A node that dies, or zone=NAME for all of one.")
+        list[str] | None, typer.Option("--lose", metavar="NODE", help="A node to lose, or zone=NAME for a whole zone.")
     ] = None,
-    drain: Annotated[list[str] | None, typer.Option("--drain", metavar="NODE", help="A node that is emptied.")] = None,
-    apply: Annotated[
-        list[Path] | None, typer.Option("--apply", metavar="FILE", help="Manifests of something that you add.")
-    ] = None,
-    duration: Annotated[
-        str, typer.Option("--for", metavar="TIME", help="How long, in the cluster's time, such as 10m or 1h.")
-    ] = "",
-    seed: Annotated[
-        int | None, typer.Option(help="What chance decides, it decides in the same way for the same number.")
-    ] = None,
+    drain: Annotated[list[str] | None, typer.Option("--drain", metavar="NODE", help="A node to drain.")] = None,
+    apply: Annotated[list[Path] | None, typer.Option("--apply", metavar="FILE", help="Manifests to add.")] = None,
+    duration: Annotated[str, typer.Option("--for", metavar="TIME", help="Simulated duration, such as 10m or 1h.")] = "",
+    seed: Annotated[int | None, typer.Option(help="Random seed: the same seed gives the same result.")] = None,
     copy: Annotated[
         Path | None,
-        typer.Option("--from", metavar="FILE", help="Begin with a copy of the store, or a List of kubectl, instead."),
+        typer.Option("--from", metavar="FILE", help="Start from a store snapshot or a kubectl List instead."),
     ] = None,
     output: OutputOption = "table",
     context: ContextOption = "",
     kubeconfig: KubeconfigOption = None,
     folder: LookedAtOption = ETC,
 ) -> None:
-    """Try on simulated nodes what would happen to your cluster; nothing in it is changed.
+    """Simulate a change or a failure without touching your cluster.
 
-    Says which pods moved, how long that took in the cluster's time, and which would wait, and why.
+    Reports which pods moved, how long that took, and which would stay pending and why.
 
     kybern simulate --lose n1 · kybern simulate --apply new.yaml --for 10m · kybern simulate scenario.yaml -o json
     """
@@ -63,7 +57,7 @@ def simulate(
     with tempfile.TemporaryDirectory(prefix="kybern-simulate-") as place:
         if copy is not None or not asked.get("nodes"):
             file = Path(place) / "cluster.json"
-            # Not at the top: they take half a second, which most commands can do without.
+            # Imported here because they take half a second.
             from kybern.cli import copying  # noqa: PLC0415
 
             if copy is not None:
@@ -84,5 +78,5 @@ def _read(path: Path) -> dict[str, Any]:
     except (OSError, ValueError, yaml.YAMLError) as error:
         raise CliError(f"cannot read {path}: {' '.join(str(error).split())}") from error
     if not isinstance(document, dict):
-        raise CliError(f"{path} is no scenario: it must be a mapping, such as `nodes: [{{count: 100}}]`")
+        raise CliError(f"{path} is not a scenario: it must be a mapping, such as `nodes: [{{count: 100}}]`")
     return document

@@ -1,4 +1,4 @@
-"""Files of `kybern store snapshot save` (and `etcdctl snapshot save`): written whole, checked, looked into."""
+"""Writes, verifies and inspects snapshot files (`kybern store snapshot save`, `etcdctl snapshot save`)."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ class SnapshotInfo(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def writing(path: Path) -> Iterator[Callable[[bytes], object]]:
-    """A function that adds to a new file, which has its name only once it is whole, checked and on disk.
+    """Yield a function that appends to a new file. The file gets its name once it is verified and on disk.
 
     Raises:
         CliError: when there is such a file, it cannot be written, or what was written is not a snapshot.
     """
     if path.exists():
-        raise CliError(f"{path} is there already", "choose another name: a snapshot is never overwritten")
+        raise CliError(f"{path} already exists", "choose another name: a snapshot is never overwritten")
     part = path.with_name(f".{path.name}.part")
     try:
         # It holds all secrets of the cluster.
@@ -55,10 +55,10 @@ def writing(path: Path) -> Iterator[Callable[[bytes], object]]:
 
 
 def verify(path: Path) -> str:
-    """Check a file's length and checksum; the checksum, in hexadecimal.
+    """Verify a file's length and checksum; returns the checksum in hexadecimal.
 
     Raises:
-        CliError: when it cannot be read, is cut, or was changed.
+        CliError: when it is unreadable, truncated or modified.
     """
     with _explained():
         return snapshots.verify(path)
@@ -78,7 +78,7 @@ def inspect(path: Path) -> SnapshotInfo:
 
 
 def scheduled(folder: Path) -> list[Backup]:
-    """The files of members' schedules in a folder, the oldest first.
+    """The scheduled snapshots in a folder, oldest first.
 
     Raises:
         CliError: when it cannot be read.

@@ -1,4 +1,4 @@
-"""`kybern status`: every daemon of the cluster, as it answers from here."""
+"""`kybern status`: the state of every daemon, as seen from this host."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """All of the cluster. `problems` is empty when all is well."""
+    """The state of the whole cluster. `problems` is empty when it is healthy."""
 
     cluster: str
     daemons: list[Row]
@@ -41,7 +41,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 def credentials(folder: Path) -> tuple[Tls, Tls | None]:
-    """What this host can show to masters and nodes, and (masters only) to the store.
+    """This host's client certificates for masters and nodes, and (on masters) for the store.
 
     Raises:
         CliError: when there is no certificate here.
@@ -51,11 +51,11 @@ def credentials(folder: Path) -> tuple[Tls, Tls | None]:
         if layout.key(name).exists():
             store = layout.tls("store-client", "store-ca") if layout.key("store-client").exists() else None
             return layout.tls(name, "ca"), store
-    raise CliError(f"{folder}/pki has no certificate to ask with", "run this on a master or a node")
+    raise CliError(f"{folder}/pki has no client certificate", "run this on a master or a node")
 
 
 async def gather(folder: Path) -> Status:
-    """Ask every daemon that can be asked with what this host has."""
+    """Query every daemon that this host has credentials for."""
     file = read_cluster(folder)
     api, store = credentials(folder)
     (stores, alarms), masters, nodes = await asyncio.gather(
@@ -96,9 +96,9 @@ async def shown(what: str, console: Console, after: float = 1.0) -> AsyncIterato
 
 
 async def _stores(file: ClusterFile, tls: Tls | None) -> tuple[list[Row], set[str]]:
-    """The members, and the store's alarms that are on."""
+    """The members and the active alarms."""
     if tls is None:
-        return [], set()  # a node holds nothing that opens the store
+        return [], set()  # nodes have no credentials for the store
     addresses = {n: f"{a}:{file.ports.store}" for n, a in file.members.items()}
     answers = await asyncio.gather(*(asking.health(a, tls) for a in addresses.values()))
     found = await asyncio.gather(*(asking.store_status(a, tls) for a in addresses.values()))
@@ -132,13 +132,13 @@ async def _nodes(file: ClusterFile, tls: Tls) -> list[Row] | None:
     for node, health in zip(known, answers, strict=True):
         row = _row("node", node.name, node.address, health)
         if health.serves and not node.ready:
-            row = msgspec.structs.replace(row, state="NotReady", detail="it serves, but the API has it as not ready")
+            row = msgspec.structs.replace(row, state="NotReady", detail="it is serving, but its Node is not ready")
         rows.append(row)
     return rows
 
 
 async def _node_health(address: str, tls: Tls) -> Health:
-    return await asking.health(address, tls) if address else Health("Down", "it has told the API no address")
+    return await asking.health(address, tls) if address else Health("Down", "its Node has no address")
 
 
 def _row(kind: str, name: str, address: str, health: Health, *, leader: bool = False, detail: str = "") -> Row:

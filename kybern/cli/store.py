@@ -1,4 +1,4 @@
-"""`kybern store`: look at the store and look after it."""
+"""`kybern store`: inspects and maintains the store."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ BumpOption = Annotated[
         help="Skip this many revisions and compact earlier ones, so that watchers start over. Default: 1000000000.",
     ),
 ]
-FileArgument = Annotated[Path, typer.Argument(help="File of a snapshot.")]
+FileArgument = Annotated[Path, typer.Argument(help="A snapshot file.")]
 
 
 @dataclass(frozen=True, slots=True)
 class _Connection:
-    """What was said before the command: a member's configuration, and how to reach the store, once that is needed."""
+    """The options given before the subcommand: a member's configuration, and a lazily built connection."""
 
     config: Path
     access: Callable[[], Access]
@@ -69,10 +69,10 @@ def connect(
         str, typer.Option(metavar="HOST:PORT,...", help="Members to ask, instead of the configuration's.")
     ] = "",
     cacert: Annotated[Path | None, typer.Option(help="Authority of the store's certificates.")] = None,
-    cert: Annotated[Path | None, typer.Option(help="Certificate to show: a member's or a master's.")] = None,
+    cert: Annotated[Path | None, typer.Option(help="Client certificate: a member's or a master's.")] = None,
     key: Annotated[Path | None, typer.Option(help="Its key.")] = None,
 ) -> None:
-    """Keep what the commands below need to connect with; nothing is read before one of them asks."""
+    """Save the connection options; files are read only when a subcommand needs them."""
 
     def access() -> Access:
         given = [part for part in (cacert, cert, key) if part is not None]
@@ -85,7 +85,7 @@ def connect(
             known = load(config, StoreConfig)
             addresses = addresses or sorted(known.clients.values())
             tls = tls or known.tls
-        # gRPC says of files that it cannot use no more than that there is no connection.
+        # gRPC would report an unusable file only as a failed connection.
         channel_credentials(tls)
         client_context(tls)
         return Access(addresses, tls, partial=not given_addresses)
@@ -95,7 +95,7 @@ def connect(
 
 @store.command()
 def status(context: typer.Context, output: OutputOption = "table") -> None:
-    """Show every member; exits with 1 when one does not answer, there is no leader, or an alarm is on."""
+    """Show every member. Exits with 1 if one does not answer, there is no leader, or an alarm is active."""
     rows = _run("asking every member", store_calls.statuses(_access(context)))
     _print(rows, output, _status_table(rows))
     problems = [p for row in rows for p in row.problems]
@@ -120,7 +120,7 @@ def member_add(
     peer_address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Where the others reach the new member.")],
     learner: Annotated[bool, typer.Option("--learner", help="Without a vote, until it is promoted.")] = False,
 ) -> None:
-    """Let another member join, which is started afterwards. `kybern store join` on its host does all that is needed."""
+    """Add a member before starting it. `kybern store join` on its host does this and the other steps."""
     added = _run("adding the member", store_calls.add_member(_access(context), peer_address, learner=learner))
     typer.echo(f"member {added.id} at {added.peer_address} is added{' as a learner' if added.learner else ''}")
     typer.echo("Next, there: start it with an empty data directory, and `initial_state: existing` in its store.yaml")
@@ -128,7 +128,7 @@ def member_add(
 
 @member.command("remove")
 def member_remove(context: typer.Context, name: MemberArgument) -> None:
-    """Let a member leave for good."""
+    """Remove a member permanently."""
     typer.echo(f"{_with_member(context, name, store_calls.remove_member, 'removing the member')} is removed")
 
 
@@ -147,16 +147,16 @@ def move_leader(context: typer.Context, name: MemberArgument) -> None:
 @store.command()
 def compact(
     context: typer.Context,
-    revision: Annotated[int | None, typer.Argument(help="Default: the present revision.", min=1)] = None,
+    revision: Annotated[int | None, typer.Argument(help="Default: the current revision.", min=1)] = None,
 ) -> None:
-    """Forget history: what was superseded before a revision."""
+    """Discard the history before a revision."""
     done = _run("compacting", store_calls.compact(_access(context), revision))
     typer.echo(f"history before revision {done} is forgotten")
 
 
 @store.command()
 def defrag(context: typer.Context) -> None:
-    """Let every member give back unused space, one after the other (a real etcd stands still meanwhile)."""
+    """Free unused space on each member in turn (a real etcd blocks meanwhile)."""
     access = _access(context)
     failed = False
     for row in _run("asking every member", store_calls.statuses(access)):
@@ -173,14 +173,14 @@ def defrag(context: typer.Context) -> None:
 
 @alarm.command("list")
 def alarm_list(context: typer.Context, output: OutputOption = "table") -> None:
-    """List the alarms that are on."""
+    """List the active alarms."""
     rows = _run("asking the store", store_calls.alarms(_access(context), AlarmRequest.GET))
     _print(rows, output, render([("MEMBER", "ALARM"), *((r.member, r.alarm) for r in rows)]))
 
 
 @alarm.command("disarm")
 def alarm_disarm(context: typer.Context) -> None:
-    """Clear all alarms, once what they are about has been seen to."""
+    """Clear all alarms. Fix their cause first."""
     rows = _run("asking the store", store_calls.alarms(_access(context), AlarmRequest.DEACTIVATE))
     typer.echo("\n".join(f"{r.alarm} of member {r.member} is cleared" for r in rows) or "no alarm was on")
 
@@ -191,9 +191,7 @@ def snapshot_save(
     file: FileArgument,
     without_leader: Annotated[
         bool,
-        typer.Option(
-            "--without-leader", help="When no member knows a leader: what one of them has, which may not be the last."
-        ),
+        typer.Option("--without-leader", help="If there is no leader, save one member's state, which may be stale."),
     ] = False,
 ) -> None:
     """Save a copy of the whole state. It holds the cluster's secrets: keep it safe."""
@@ -205,7 +203,7 @@ def snapshot_save(
 
 @snapshot.command("verify")
 def snapshot_verify(file: FileArgument) -> None:
-    """Check that a file is whole and unchanged."""
+    """Verify a file's length and checksum."""
     checksum = _run("checking the file", asyncio.to_thread(snapshots.verify, file))
     typer.echo(f"{file}: whole, SHA-256 {checksum}")
 
@@ -230,7 +228,7 @@ def snapshot_list(
     ] = None,
     output: OutputOption = "table",
 ) -> None:
-    """List the files that the members' schedule has written on this host, the oldest first."""
+    """List the scheduled snapshots on this host, oldest first."""
     if folder is None:
         folder = load(_connection(context).config, StoreConfig).backup_directory
     if folder is None:
@@ -255,14 +253,15 @@ def snapshot_restore(
     skip_hash_check: Annotated[bool, typer.Option("--skip-hash-check", help="Restore without the checksum.")] = False,
     bump_revision: BumpOption = None,
     mark_compacted: Annotated[
-        bool, typer.Option("--mark-compacted", help="As etcdutl has it; always so when revisions are left out.")
+        bool,
+        typer.Option("--mark-compacted", help="For compatibility with etcdutl; implied when revisions are skipped."),
     ] = False,
-    token: Annotated[str, typer.Option(help="Tells groups apart that are made of one file for the same members.")] = "",
+    token: Annotated[str, typer.Option(help="Distinguishes groups restored from one file with the same members.")] = "",
 ) -> None:
-    """Make this host's member one of a NEW group with a file's state; the member must not have data yet.
+    """Restore a file as this host's member of a NEW group. The member must not have data yet.
 
     Do the same for every member, with the same file and options, and then start them. Members of the old group, and
-    those that were given something else, have no part in it. Needs no running store; `--config` comes before the
+    those restored differently, cannot take part. Needs no running store; `--config` comes before the
     command, and names the member's store.yaml.
     """
     words: list[str] = []
@@ -282,10 +281,10 @@ def recover(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what the member has; change nothing.")] = False,
     bump_revision: BumpOption = None,
 ) -> None:
-    """When the majority is lost for good: let this host's member, which must be stopped, go on ALONE with what it has.
+    """After losing the majority for good, make this host's stopped member the ONLY one, with the data it has.
 
-    Writes that only the lost members had are lost. Members of the old group have no part in the new one; on their
-    hosts, `kybern store join` makes members of it. `--config` comes before the command.
+    Writes that only the lost members had are gone. Members of the old group cannot take part until you run
+    `kybern store join` on their hosts. `--config` comes before the command.
     """
     words = ["--yes"] if yes else []
     words += ["--dry-run"] if dry_run else []
@@ -306,7 +305,7 @@ def join(
     others = [address for name, address in sorted(config.clients.items()) if name != config.name]
     given = _access(context)
     access = Access([a for a in given.addresses if a != config.client_address] or others, given.tls)
-    # Nothing is moved aside for a store that could not take the member in.
+    # Check that the store can accept the member before moving any data aside.
     known = _run("asking the store", store_calls.members(access, by_quorum=True))
     own = find_own(known, config)
     if own is not None:
@@ -315,7 +314,7 @@ def join(
             f"in {config.data_dir} is lost for good. While it learns, the store survives one loss less."
         )
         if not yes and _asked(f"Type the member's name ({config.name}) to go on: ") != config.name:
-            raise CliError("not confirmed; nothing was changed", "--yes goes on without asking")
+            raise CliError("not confirmed; nothing was changed", "--yes skips the question")
     # First here: while the group still knows the old member, one without its data is not let in.
     _here("join", context, None, [])
 
@@ -346,10 +345,10 @@ def find_own(known: Sequence[MemberRow], config: StoreConfig) -> MemberRow | Non
 
 
 def _here(command: str, context: typer.Context, bump: int | None, words: Sequence[str]) -> None:
-    """Let kybern-store do something to this host's data directory: only it knows the format."""
+    """Run kybern-store on this host's data directory: only it knows the format."""
     given = [] if bump is None else [f"--bump-revision={bump}"]
     config = f"--config={_connection(context).config.absolute()}"
-    # Not the current folder's modules: -P.
+    # -P keeps the current folder off sys.path.
     program = [sys.executable, "-P", "-m", "store.main"]
     sys.stdout.flush()
     done = subprocess.run([*program, command, config, *given, *words], check=False)
@@ -370,7 +369,7 @@ def _connection(context: typer.Context) -> _Connection:
 def _with_member(
     context: typer.Context, name: str, act: Callable[[Access, int], Coroutine[Any, Any, None]], what: str
 ) -> str:
-    """Do something with a member that is named or numbered; the member, in words."""
+    """Run an operation on a member given by name or id; returns a description of the member."""
 
     async def work() -> MemberRow:
         access = _access(context)
@@ -379,7 +378,7 @@ def _with_member(
         return found
 
     found = _run(what, work())
-    # One that has not come yet has no name.
+    # A member that has never started has no name.
     return f"member {found.id} ({found.name or found.peer_address})"
 
 

@@ -1,4 +1,4 @@
-"""Calls of etcd v3 that `kybern store` makes: to our store, and to a real etcd alike."""
+"""The etcd v3 calls behind `kybern store`. They work with a real etcd too."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ T = TypeVar("T")
 
 # Seconds that a member may take to do something.
 LONG_PATIENCE = 30.0
-# What to do about errors that do not say it; the first that fits.
+# Hints for the store's errors; the first match wins.
 _HINTS = {
     "Peer URLs already exists": "`kybern store member list` shows whose it is",
     "in sync with leader": "it has not caught up yet: try again soon",
     "only promote a learner": "`kybern store member list` shows who votes",
-    "too many learner": "promote or remove one of those that there are",
-    "unhealthy cluster": "too few of the members that vote answer: `kybern store status` shows which do not",
+    "too many learner": "promote or remove an existing learner",
+    "unhealthy cluster": "too few voting members answer: `kybern store status` shows which do not",
     "future revision": "`kybern store status` shows the present one",
 }
 _STATUS = "`kybern store status` shows them"
@@ -35,7 +35,7 @@ _STATUS = "`kybern store status` shows them"
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Where members are, and what to show them. `partial`: members that these know of are asked as well."""
+    """Member addresses and credentials. With `partial`, the members that they list are queried too."""
 
     addresses: Sequence[str]
     tls: Tls
@@ -83,17 +83,17 @@ class StatusRow(msgspec.Struct, frozen=True):
 
 
 class AlarmRow(msgspec.Struct, frozen=True):
-    """An alarm that is on."""
+    """An active alarm."""
 
     member: str
     alarm: str
 
 
 def address_of(text: str, what: str) -> str:
-    """An address out of `HOST:PORT` or a URL, as etcdctl's users write it.
+    """Parse `HOST:PORT` or a URL, as etcdctl accepts them.
 
     Raises:
-        CliError: when it is none; `what` is what it was given for.
+        CliError: when it is neither; `what` names the option.
     """
     address = text.removeprefix("https://").removesuffix("/")
     try:
@@ -104,21 +104,21 @@ def address_of(text: str, what: str) -> str:
 
 
 async def statuses(access: Access) -> list[StatusRow]:
-    """How every member is; those that do not answer are in the list too."""
+    """The status of every member, including those that do not answer."""
     rows = await _ask(access, access.addresses)
     known = await _known(access, rows)
     clients = {address: m.name for m in known for address in m.client_address.split(",") if address}
     if access.partial:
         rows += await _ask(access, sorted(set(clients) - set(access.addresses)))
         if any(row.knows_leader for row in rows):
-            # A configuration goes on naming members that left.
+            # A configuration may still name members that have left.
             rows = [row for row in rows if row.answers or row.address in clients or not clients]
     names = {m.id: m.name for m in known}
     return [_named(row, names.get(row.id) or clients.get(row.address, ""), names) for row in rows]
 
 
 async def members(access: Access, *, by_quorum: bool = False) -> list[MemberRow]:
-    """The members; `by_quorum`: as a majority has them now, so that there is one.
+    """List the members. `by_quorum` makes it a linearizable read, which also proves that there is a majority.
 
     Raises:
         CliError: when no member answers, or there is no majority that was asked for.
@@ -130,7 +130,7 @@ async def add_member(access: Access, peer_address: str, *, learner: bool) -> Mem
     """Let a member join.
 
     Raises:
-        CliError: when the address is none, or the group refuses it or does not answer.
+        CliError: when the address is invalid, or the group refuses it or does not answer.
     """
     peer_address = address_of(peer_address, "HOST:PORT")
     request = cluster_pb2.MemberAddRequest(peerURLs=[f"https://{peer_address}"], isLearner=learner)
@@ -151,7 +151,7 @@ async def promote_member(access: Access, number: int) -> None:
 
 
 async def find_member(access: Access, wanted: str) -> MemberRow:
-    """The member of a name or a hexadecimal number.
+    """Find a member by name or hexadecimal id.
 
     Raises:
         CliError: when there is none.
@@ -175,7 +175,7 @@ async def move_leader(access: Access, number: int) -> None:
 
 
 async def compact(access: Access, revision: int | None) -> int:
-    """Forget history before a revision (None: the present one); the revision.
+    """Discard history before a revision (None: the current one); returns that revision.
 
     Raises:
         CliError: when the store refuses it or does not answer.
@@ -215,19 +215,19 @@ async def alarms(access: Access, action: maintenance_pb2.AlarmRequest.AlarmActio
 
     found = await ask(maintenance_pb2.AlarmRequest(action=maintenance_pb2.AlarmRequest.GET))
     if action == maintenance_pb2.AlarmRequest.DEACTIVATE:
-        # One by one: etcd has no word for all.
+        # One by one: etcd has no call that clears all alarms.
         for one in found:
             await ask(maintenance_pb2.AlarmRequest(action=action, memberID=one.memberID, alarm=one.alarm))
     return [AlarmRow(_hex(a.memberID), maintenance_pb2.AlarmType.Name(a.alarm)) for a in found]
 
 
 async def save_snapshot(access: Access, write: Callable[[bytes], object], *, leaderless: bool = False) -> str:
-    """Stream a copy of the state from one member into `write`; the member's address.
+    """Stream a snapshot from one member into `write`; returns the member's address.
 
     Raises:
         CliError: when no member answers, none knows a leader (which `leaderless` allows), or one ends in the middle.
     """
-    hint = f"{_STATUS}; --without-leader saves what one of them has, which others may have gone on from"
+    hint = f"{_STATUS}; --without-leader saves one member's state, which may be stale"
     address = await _best(access, leaderless=leaderless, hint=hint)
     async with channel(address, access.tls) as connection:
         stream = maintenance_pb2_grpc.MaintenanceStub(connection).Snapshot(maintenance_pb2.SnapshotRequest())
@@ -273,7 +273,7 @@ async def _status(address: str, tls: Tls) -> StatusRow:
 
 
 async def _known(access: Access, rows: Sequence[StatusRow]) -> list[MemberRow]:
-    """The members as the best one says that answers: not linearizable, so that they are known without a quorum too."""
+    """The member list from the best reachable member. Not linearizable, so it works without a quorum."""
     for row in sorted(rows, key=_rank, reverse=True):
         if row.answers:
             try:
@@ -284,7 +284,7 @@ async def _known(access: Access, rows: Sequence[StatusRow]) -> list[MemberRow]:
 
 
 def _named(row: StatusRow, name: str, names: Mapping[str, str]) -> StatusRow:
-    """The row with its member's name, and its problems in words for people."""
+    """Add the member's name to a row, and make its problems readable."""
     problems = [_problem(row.address, problem, names) for problem in row.problems]
     return msgspec.structs.replace(row, name=name, problems=problems)
 
@@ -313,7 +313,7 @@ async def _members(address: str, tls: Tls, *, by_quorum: bool = False) -> list[M
 
 
 async def _best(access: Access, *, leaderless: bool = False, hint: str = _STATUS) -> str:
-    """The address of the leader, or of a member that knows one: the first thing to ask before anything is done once.
+    """The address of the leader, or of a member that knows one. Calls that cannot be retried go there.
 
     `leaderless`: when there is no such member, one that answers will do.
     """
@@ -330,7 +330,7 @@ def _rank(row: StatusRow) -> tuple[bool, bool, int, int]:
 
 
 async def _call(access: Access, call: Callable[[grpc.aio.Channel], Awaitable[T]], *, leaderless: bool = False) -> T:
-    """Make a call once, on the best member: it may not be harmless to make it again elsewhere."""
+    """Make a call once, on the best member: retrying it elsewhere may not be safe."""
     address = await _best(access, leaderless=leaderless)
     async with channel(address, access.tls) as connection:
         return await _explained(address, call(connection))

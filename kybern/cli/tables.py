@@ -1,4 +1,4 @@
-"""Tables as kubectl prints them, and the option to have none. Pure."""
+"""Tables in kubectl's style, and the output format option. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 import typer
 
 Output = Literal["table", "json"]
-OutputOption = Annotated[Output, typer.Option("--output", "-o", help="For people, or for programs.")]
+OutputOption = Annotated[Output, typer.Option("--output", "-o", help="Output format.")]
 
 
 def render(rows: Sequence[Sequence[str]]) -> str:
@@ -35,7 +35,7 @@ def duration(seconds: float) -> str:
 def size(number: float) -> str:
     """A short text of a number of bytes, such as `17 B`, `1.5 kB` or `2.1 GB` (powers of 1000)."""
     units = ["B", "kB", "MB", "GB"]
-    # What would be rounded to 1000 is one of the next unit.
+    # A value that would round to 1000 moves to the next unit.
     while number >= 999.95 and len(units) > 1:
         number /= 1000
         units.pop(0)

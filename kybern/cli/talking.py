@@ -1,4 +1,4 @@
-"""Work that someone at a terminal waits for, and what they are asked."""
+"""Progress messages and prompts on a terminal."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 def run(what: str, work: Coroutine[Any, Any, T]) -> T:
-    """Do something, and say what is waited for when it takes longer; what it returns or raises."""
+    """Run a coroutine and return its result, with a progress message if it is slow."""
 
     async def run() -> T:
         async with shown(what, Console(stderr=True)):
@@ -26,6 +26,6 @@ def run(what: str, work: Coroutine[Any, Any, T]) -> T:
 
 
 def asked(question: str) -> str:
-    """What is typed, which is nothing when nobody can."""
+    """Prompt for a line; empty if there is no input."""
     typer.echo(question, nl=False, err=True)
     return sys.stdin.readline().strip()

@@ -38,7 +38,7 @@ def timeline(
     """Show where the time of the last change of a workload went, step by step.
 
     From the request through store, controllers, scheduler, image, containers and readiness to the Services. The steps
-    follow the pod that everybody waited for, so they add up to the whole; below them is when each pod came how far.
+    follow the slowest pod, so they add up to the total. A line for each pod follows.
 
     kybern timeline deploy/web · kybern timeline pod web-1 -n shop
     """
@@ -50,7 +50,7 @@ def timeline(
 
 
 def told(found: Timeline) -> str:
-    """A timeline for people."""
+    """Format a timeline as text."""
     return "\n".join(_told(found))
 
 
@@ -81,5 +81,5 @@ def _after(seconds: float | None) -> str:
 
 
 def printable_table(text: str) -> str:
-    """A table without what a terminal would obey."""
+    """A table with terminal control characters neutralized."""
     return "\n".join(map(printable, text.splitlines()))

@@ -1,4 +1,4 @@
-"""`kybern token`: what further hosts join with."""
+"""`kybern token`: manages join tokens."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from kybern.client.grpc import GrpcClient
 from kybern.pki import load_certificates, utc_now
 from kybern.tokens import Token
 
-token = typer.Typer(help="Tokens with which machines join the cluster.", no_args_is_help=True)
+token = typer.Typer(help="Manage the tokens that machines join with.", no_args_is_help=True)
 
 # Seconds.
 _PATIENCE = 20
@@ -39,7 +39,7 @@ NODE_TIME, MASTER_TIME = timedelta(hours=24), timedelta(hours=2)
 
 
 class TokenRow(msgspec.Struct, frozen=True):
-    """A token in a list; its secret half is not shown. `expires` is empty for one that stays."""
+    """A listed token, without its secret. `expires` is empty if it never expires."""
 
     id: str
     lets_in: str
@@ -48,7 +48,7 @@ class TokenRow(msgspec.Struct, frozen=True):
 
 @token.command("create")
 def create(
-    master: Annotated[bool, typer.Option("--master", help="For a master, which may do everything.")] = False,
+    master: Annotated[bool, typer.Option("--master", help="For a master. Such a token gives full access.")] = False,
     ttl: Annotated[
         str, typer.Option(metavar="TIME", help="How long it is valid: 30m, 12h, 7d. Default: 24h; 2h for masters.")
     ] = "",
@@ -103,7 +103,7 @@ def delete(
 
 
 def new_token(*, master: bool = False, ttl: timedelta | None = None) -> Token:
-    """A token for the usual time, or another one."""
+    """A new token; `ttl` overrides the default lifetime."""
     return tokens.new(utc_now() + (ttl or (MASTER_TIME if master else NODE_TIME)), masters=master)
 
 
@@ -111,7 +111,7 @@ def lifetime(text: str) -> timedelta:
     """A time such as `12h`.
 
     Raises:
-        CliError: when it is none, or more than a year.
+        CliError: when it is malformed, or more than a year.
     """
     match = re.fullmatch(r"([1-9][0-9]{0,7})([smhd])", text)
     if match is None:
@@ -123,7 +123,7 @@ def lifetime(text: str) -> timedelta:
 
 
 async def keep(folder: Path, made: Token) -> None:
-    """Have the cluster know a token.
+    """Store a token in the cluster.
 
     Raises:
         CliError: when no master answers.
@@ -133,7 +133,7 @@ async def keep(folder: Path, made: Token) -> None:
             try:
                 await client.create(resources.SECRETS, tokens.to_secret(made), tokens.NAMESPACE)
             except StatusError as error:
-                # A cluster that has just begun makes its namespaces.
+                # A new cluster may not have created its namespaces yet.
                 if error.reason != Reason.NOT_FOUND or not patience:
                     raise
                 await asyncio.sleep(1)
@@ -142,7 +142,7 @@ async def keep(folder: Path, made: Token) -> None:
 
 
 def join_line(folder: Path, made: Token) -> str:
-    """What is typed on the host that joins."""
+    """The command to run on the joining host."""
     file = read_cluster(folder)
     address = file.members.get(own_master(folder)) or next(iter(file.members.values()))
     port = f":{file.ports.join}" if file.ports.join != PORT else ""

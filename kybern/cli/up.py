@@ -1,4 +1,4 @@
-"""`kybern up`: a whole cluster on this one machine, which further hosts can join; and what `kybern init` starts."""
+"""`kybern up`: a whole cluster on one machine. Also starts the first master for `kybern init`."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def starts_here(layout: Layout, members: Mapping[str, str]) -> bool:
 
 
 def begin(layout: Layout) -> list[str]:
-    """Start the first master; returns what to type on further hosts.
+    """Start the first master; returns the instructions for adding hosts.
 
     Raises:
         CliError: when it does not serve.
@@ -106,7 +106,7 @@ def begin(layout: Layout) -> list[str]:
 
 
 def images(engine: str) -> None:
-    """Have the engine that listens there know the images of the example, which no registry has."""
+    """Load the example's images, which are in no registry, into the engine at this socket."""
     done = subprocess.run(
         [sys.executable, "-P", "-m", "lab.images", engine.removeprefix("unix://")],
         capture_output=True,
@@ -118,10 +118,10 @@ def images(engine: str) -> None:
 
 
 def default_address() -> str:
-    """This host's address on the way out.
+    """This host's address on the default route.
 
     Raises:
-        CliError: when there is no such way, or more than can be told.
+        CliError: when there is no address, or several candidates.
     """
     routes = json.loads(_ip("route", "show", "default") or "[]")
     for route in routes:
@@ -131,12 +131,12 @@ def default_address() -> str:
     links = json.loads(_ip("address", "show", "scope", "global", *device) or "[]")
     found = [a["local"] for link in links for a in link.get("addr_info", []) if _is_ours(link.get("ifname", ""))]
     if not found or (len(found) > 1 and not device):
-        raise CliError("this machine has no address that is clearly its own", "name it with --address")
+        raise CliError("cannot tell which address of this machine to use", "name it with --address")
     return str(found[0])
 
 
 def _is_ours(link: str) -> bool:
-    """Whether an address of a link is the machine's: not one of a bridge for containers."""
+    """Whether a link belongs to the machine itself rather than to containers."""
     return not link.startswith(("docker", "ky", "br-", "veth"))
 
 
@@ -157,7 +157,7 @@ def _configure(layout: Layout, name: str, address: str, options: NodeOptions) ->
     own = hosts.own_master(layout.folder)
     if not own:
         raise CliError(
-            f"{layout.folder} has a cluster, but no master of it", "`kybern join node` makes this host a node"
+            f"{layout.folder} belongs to a cluster, but not to a master", "`kybern join node` makes this host a node"
         )
     where = read_cluster(layout.folder).members[own]
     bundle = layout.folder / "pki" / ".node.tar"

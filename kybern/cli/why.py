@@ -1,4 +1,4 @@
-"""`kybern why`: what keeps an object from being all right, and what to type next."""
+"""`kybern why`: explains why an object is unhealthy, and suggests what to do."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def why(
 
 
 def told(found: Explanation) -> str:
-    """An explanation for people."""
+    """Format an explanation as text."""
     return "\n".join(_told(found))
 
 

@@ -6,7 +6,7 @@ from ipaddress import ip_address
 
 
 def split(address: str) -> tuple[str, int]:
-    """Host (one of IPv6 without its brackets) and port.
+    """Split an address into host and port. An IPv6 host loses its brackets.
 
     Raises:
         ValueError: when it is not of the form host:port.
@@ -18,7 +18,7 @@ def split(address: str) -> tuple[str, int]:
 
 
 def split_literal(address: str) -> tuple[str, int]:
-    """As `split`, of an address whose host is an IP address.
+    """Split an address whose host must be an IP address.
 
     Raises:
         ValueError: when it is not one.

@@ -1,4 +1,4 @@
-"""Whose tokens name users, and how: Kubernetes' file of the kind AuthenticationConfiguration."""
+"""Reads Kubernetes' AuthenticationConfiguration: trusted token issuers, and how claims map to users."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ class _Part(Frozen, forbid_unknown_fields=True, rename="camel"):
 
 
 class Issuer(_Part):
-    """Who signs tokens. `audiences`: a token must be for one of them."""
+    """A token issuer. A token must be for one of `audiences`."""
 
     url: str
     audiences: tuple[str, ...]
     discovery_url: str = msgspec.field(default="", name="discoveryURL")
-    # In PEM; those of this host when it is empty.
+    # PEM; empty means this host's trusted authorities.
     certificate_authority: str = ""
     audience_match_policy: Literal["", "MatchAny"] = ""
 
@@ -53,14 +53,14 @@ class Mapped(_Part):
 
 
 class ExtraMapping(_Part):
-    """Something else that is known of the user."""
+    """An extra attribute of the user."""
 
     key: str
     value_expression: str
 
 
 class ClaimMappings(_Part):
-    """How a user comes from a token's claims."""
+    """How a token's claims map to a user."""
 
     username: Mapped
     groups: Mapped = msgspec.field(default_factory=Mapped)
@@ -94,7 +94,7 @@ def read(path: Path) -> tuple[JwtAuthenticator, ...]:
     """The issuers of a file.
 
     Raises:
-        StartupError: when it cannot be read, or something in it cannot be meant.
+        StartupError: when it is unreadable or invalid.
     """
     found = load(path, _Configuration)
     problems = [f"apiVersion and kind must be {_VERSIONS[0]} and {_KIND}"]

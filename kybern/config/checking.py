@@ -1,7 +1,7 @@
-"""The rules of a configuration that concern more than the form of one field.
+"""Configuration rules that go beyond the type of a single field.
 
 `load` applies them to every file that it reads, and `kybern init` to what it is about to write, so that a mistake is
-named before anything runs. All are pure. An error begins with the field; `named` says how whoever wrote it calls it.
+reported before anything runs. All are pure. Errors start with the field; `named` gives its name as the user wrote it.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from kybern.config.models import NODES_OWN, Cluster, DockerRuntime, MasterConfig
 
 Named = Callable[[str], str]
 
-# A certificate's common name has at most 64 characters; who a host is stands before its name there
+# A certificate's common name has at most 64 characters, including the prefix for the host's role
 # (`system:node:`, `system:kybern:master:`).
 LONGEST_NODE_NAME = 52
 LONGEST_MASTER_NAME = 43
 _RESERVABLE = ("cpu", "memory")
-# The least number of Service addresses: the API's and the cluster DNS's are among them.
+# The smallest Service range, including the addresses of the API and the cluster DNS.
 _FEWEST_SERVICES = 16
 
 
 @dataclass(frozen=True, slots=True)
 class Ranges:
-    """A cluster's ranges and addresses, which fit together."""
+    """A cluster's validated ranges and addresses."""
 
     pods: IPv4Network
     services: IPv4Network
@@ -61,7 +61,7 @@ def check_cluster(cluster: Cluster, named: Named = _in_cluster) -> Ranges:
     if found.dns in (services[0], services[1], services[-1]):
         raise ValueError(
             f"{named('dns_address')} {found.dns} is taken: the first address of {services} is the API's, and those at "
-            "its ends are nobody's"
+            "both ends are reserved"
         )
     if cluster.node_port_first > cluster.node_port_last:
         raise ValueError(
@@ -71,7 +71,7 @@ def check_cluster(cluster: Cluster, named: Named = _in_cluster) -> Ranges:
     if cluster.node_lease_interval >= cluster.node_grace_period:
         raise ValueError(
             f"{named('node_lease_interval')} {cluster.node_lease_interval:g} must be less than "
-            f"{named('node_grace_period')} {cluster.node_grace_period:g}, or every node is taken for lost"
+            f"{named('node_grace_period')} {cluster.node_grace_period:g}, or every node will be considered lost"
         )
     balancer_ranges(cluster, named)
     second_family(cluster, named)
@@ -103,7 +103,7 @@ def ranges(cluster: Cluster, named: Named = _in_cluster) -> Ranges:
 
 
 def balancer_ranges(cluster: Cluster, named: Named = _in_cluster) -> tuple[IPv4Network, ...]:
-    """The addresses for load balancers; none when they use the nodes' own, or are not the cluster's to give.
+    """The address pool for load balancers; empty if they use the nodes' addresses or another program assigns them.
 
     Raises:
         ValueError: naming the field and the rule.
@@ -111,7 +111,7 @@ def balancer_ranges(cluster: Cluster, named: Named = _in_cluster) -> tuple[IPv4N
     field, texts = named("load_balancer_addresses"), cluster.load_balancer_addresses
     if NODES_OWN in texts:
         if len(texts) > 1:
-            raise ValueError(f"{field}: {NODES_OWN!r} stands alone, not beside ranges")
+            raise ValueError(f"{field}: {NODES_OWN!r} stands alone: it cannot be combined with ranges")
         return ()
     taken = ranges(cluster, named)
     found: list[IPv4Network] = []
@@ -134,7 +134,7 @@ def check_host(field: str, address: str, cluster: Ranges) -> IPv4Address:
     """The address of a host, which must not lie in the cluster's own ranges.
 
     Raises:
-        ValueError: when it does, or is no IPv4 address.
+        ValueError: when it does, or is not an IPv4 address.
     """
     parsed = ipv4_address(field, address)
     for what, network in (("pods", cluster.pods), ("services", cluster.services)):
@@ -147,7 +147,7 @@ def check_name(field: str, name: str, most: int = 63) -> None:
     """Check the name of a host.
 
     Raises:
-        ValueError: when it is no DNS label, or longer than its certificate can say.
+        ValueError: when it is not a DNS label, or too long for a certificate.
     """
     if names.label(name):
         raise ValueError(f"{field}: {name!r} is not a name: lower case letters, digits and '-', at most {most} of them")
@@ -169,11 +169,11 @@ def check_store(config: StoreConfig) -> None:
     if config.members.get(config.name) != config.peer_address:
         raise ValueError(f"members must give this member ({config.name!r}) its peer_address, {config.peer_address}")
     if config.backup_directory is not None and config.backup_directory.is_relative_to(config.data_dir):
-        raise ValueError("backup_directory must be outside of data_dir: what takes one would take the other")
+        raise ValueError("backup_directory must be outside of data_dir, or both would be lost together")
     if config.election_timeout_min >= config.election_timeout_max:
         raise ValueError("election_timeout_min must be less than election_timeout_max")
     if config.heartbeat_interval >= config.election_timeout_min:
-        raise ValueError("heartbeat_interval must be less than election_timeout_min, or every leader is taken for lost")
+        raise ValueError("heartbeat_interval must be less than election_timeout_min, or every leader will time out")
 
 
 def check_master(config: MasterConfig) -> None:
@@ -232,10 +232,10 @@ def check_labels(field: str, labels: Mapping[str, str]) -> None:
 
 
 def check_reserved(field: str, reserved: Mapping[str, str]) -> None:
-    """Check what is kept for the host itself.
+    """Check the resources reserved for the host.
 
     Raises:
-        ValueError: for a resource that cannot be reserved, or an amount that is no quantity.
+        ValueError: for a resource that cannot be reserved, or an invalid quantity.
     """
     for resource, amount in reserved.items():
         if resource not in _RESERVABLE:
@@ -253,7 +253,7 @@ def ipv4_network(field: str, text: str) -> IPv4Network:
     """A range.
 
     Raises:
-        ValueError: naming the field, when it is none.
+        ValueError: naming the field, when it is invalid.
     """
     try:
         return IPv4Network(text)
@@ -265,7 +265,7 @@ def ipv4_address(field: str, text: str) -> IPv4Address:
     """An address.
 
     Raises:
-        ValueError: naming the field, when it is none.
+        ValueError: naming the field, when it is invalid.
     """
     try:
         return IPv4Address(text)
@@ -295,7 +295,7 @@ def _engine(endpoint: str) -> None:
     raise ValueError(f"runtime.endpoint: {endpoint!r} is neither of the form unix:///PATH nor tcp://HOST:PORT")
 
 
-# What `load` asks for each kind of file.
+# The check that `load` runs for each kind of file.
 CHECKS: Mapping[type, Callable[[Any], None]] = {
     StoreConfig: check_store,
     MasterConfig: check_master,

@@ -1,4 +1,4 @@
-"""What is encrypted in the store, and with which keys: Kubernetes' file of the kind EncryptionConfiguration."""
+"""Reads Kubernetes' EncryptionConfiguration: which resources are encrypted in the store, and with which keys."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Rule:
     keys: tuple[Key, ...]
 
     def covers(self, plural: str, group: str) -> bool:
-        """Whether the rule is about a resource."""
+        """Whether the rule covers a resource."""
         own = f"{plural}.{group}" if group else plural
         return not {own, f"*.{group}", "*.*"}.isdisjoint(self.resources)
 
@@ -81,7 +81,7 @@ def read(path: Path) -> tuple[Rule, ...]:
     """The rules of a file, in their order: the first that covers a resource counts.
 
     Raises:
-        StartupError: when it cannot be read, or names what there is not.
+        StartupError: when it is unreadable or invalid.
     """
     found = load(path, _Configuration)
     if (found.api_version, found.kind) != (_API_VERSION, _KIND):

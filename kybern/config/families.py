@@ -1,7 +1,7 @@
-"""The second family of addresses of a dual-stack cluster: ranges of IPv6 beside those of IPv4. Pure.
+"""The IPv6 ranges of a dual-stack cluster. Pure.
 
-A pod's IPv6 address has the place in its range that the IPv4 address has in that one. So whoever knows the one address
-knows the other, and so it is with the ranges of nodes.
+A pod's IPv6 and IPv4 addresses have the same offset in their ranges, so each can be computed from the other.
+The same holds for the nodes' ranges.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ _BITS, _BITS6 = 32, 128
 
 @dataclass(frozen=True, slots=True)
 class SecondFamily:
-    """The ranges of IPv6, and those of IPv4 that pods' addresses go with."""
+    """The IPv6 ranges, and the IPv4 pod range that they correspond to."""
 
     pods: IPv6Network
     services: IPv6Network
     first_pods: IPv4Network
 
     def address(self, first: IPv4Address) -> IPv6Address | None:
-        """The IPv6 address of the pod with that IPv4 address; None when it is no pod's."""
+        """The IPv6 address of the pod with that IPv4 address; None if it is outside the pod range."""
         if first not in self.first_pods:
             return None
         return self.pods[int(first) - int(self.first_pods.network_address)]
@@ -38,7 +38,7 @@ class SecondFamily:
 
 
 def second_family(cluster: Cluster, named: Callable[[str], str] = "cluster.{}".format) -> SecondFamily | None:
-    """The ranges of IPv6; None in a cluster that has none.
+    """The IPv6 ranges; None in an IPv4-only cluster.
 
     Raises:
         ValueError: naming the field and the rule.

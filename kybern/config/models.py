@@ -47,21 +47,21 @@ class Cluster(_Config):
     node_cidr_bits: Annotated[int, msgspec.Meta(ge=8, le=30)] = 24
     service_cidr: str = "10.96.0.0/16"
     dns_address: str = "10.96.0.10"
-    # The same of IPv6, for pods and Services that have both (`fd00:10:244::/112`, `fd00:10:96::/112`); empty for none.
+    # IPv6 ranges for dual-stack pods and Services (`fd00:10:244::/112`, `fd00:10:96::/112`); empty for none.
     pod_cidr_v6: str = ""
     service_cidr_v6: str = ""
     domain: str = "cluster.local"
     node_port_first: NodePortNumber = 30000
     node_port_last: NodePortNumber = 32767
     # Where Services of type LoadBalancer get addresses: from ranges of the hosts' network that nobody else uses
-    # (`192.168.1.240-192.168.1.250` or `192.168.1.240/28`), which nodes announce by ARP; `nodes` alone: the nodes' own
-    # addresses; nothing: another program gives them addresses.
+    # (`192.168.1.240-192.168.1.250` or `192.168.1.240/28`), which nodes announce by ARP. `nodes`: the nodes' own
+    # addresses. Empty: another program assigns them.
     load_balancer_addresses: list[str] = msgspec.field(default_factory=lambda: [NODES_OWN])
-    # Where the program that the machines belong to (kybern.v1.CloudProvider) is on every master: `unix:///run/cloud.sock`.
+    # The socket of the cloud provider (kybern.v1.CloudProvider) on every master: `unix:///run/cloud.sock`.
     # Empty for bare machines.
     cloud_provider: str = ""
     # How packets get to the pods of other nodes. `auto`: by routes where nodes share a link, through VXLAN where there
-    # is a router between them; `vxlan`: through VXLAN always; `direct`: by routes alone; `wireguard`: encrypted.
+    # is a router between them; `vxlan`: always through VXLAN; `direct`: only by routes; `wireguard`: encrypted.
     # `cni`: a CNI plugin of containerd or CRI-O wires the pods and connects the nodes.
     pod_transport: Literal["auto", "vxlan", "direct", "wireguard", "cni"] = "auto"
     # Their UDP ports between nodes.
@@ -71,8 +71,8 @@ class Cluster(_Config):
     # longer than a change of the store's leader takes, or that would look like the loss of every node.
     node_lease_interval: Seconds = 2.0
     node_grace_period: Seconds = 8.0
-    # How long pods that say nothing else stay bound to a node that is NotReady or unreachable. When it is not set, they
-    # leave one that is silent at once, and one that says itself that it is not ready (its engine restarts) after 60 s.
+    # How long pods without their own toleration stay on a NotReady or unreachable node. If unset, they leave a
+    # silent node at once, and one that reports NotReady itself (while its engine restarts, say) after 60 s.
     default_toleration_seconds: Annotated[int, msgspec.Meta(ge=0)] | None = None
     # How long a leader's Lease is valid without renewal (scheduler and controllers).
     leader_lease: Seconds = 5.0
@@ -87,10 +87,10 @@ class StoreConfig(_Config):
 
     name: str
     data_dir: Path
-    # Where clients and members connect to. What is listened on is also what the others are told.
+    # Listen addresses for clients and members. They are also the advertised addresses.
     client_address: str
     peer_address: str
-    # Every member's name and peer address, this one's included. Only the first start of a group goes by it: from then
+    # Every member's name and peer address, including this one. It defines the group only at the first start; from then
     # on the log says who belongs to it, and a member that joins finds the others here.
     members: dict[str, str]
     # Every member's client address, for clients that ask for the member list.
@@ -100,25 +100,25 @@ class StoreConfig(_Config):
     # `existing`: this member was added to a group that runs, and waits until the leader finds it instead of making a
     # group out of `members`. It matters only while the data directory is empty.
     initial_state: Literal["new", "existing"] = "new"
-    # Raft timing. A prototype flapped under load with 0.4 to 1.4 s and held with 1.0 to 2.5 s.
+    # Raft timing. Election timeouts well under a second cause needless elections under load.
     heartbeat_interval: Seconds = 0.1
     election_timeout_min: Seconds = 1.0
     election_timeout_max: Seconds = 2.5
-    # How much history is kept for reads and watches of the past: at most so many revisions, none older than that.
+    # How much history is kept for past reads and watches: limits on the number of revisions and on their age.
     history_revisions: Annotated[int, msgspec.Meta(gt=0)] = 10_000
     history_seconds: Seconds = 300.0
     # About how many bytes of memory keys, values and their history may take. A write that exceeds it raises the alarm
-    # NOSPACE: until it is disarmed, what makes the store grow is refused.
+    # NOSPACE: until it is disarmed, writes that grow the store are refused.
     quota_bytes: Annotated[int, msgspec.Meta(gt=0)] = 2 * 1024**3
-    # Where /metrics and /health are served, over HTTPS to members and masters; empty for nowhere.
+    # Where /metrics and /health are served, over HTTPS to members and masters; empty disables them.
     metrics_address: str = ""
-    # A snapshot is taken when the log has grown by so many bytes (or by the last snapshot's size, if that is more) or
-    # entries since the last one; so many entries before it stay, for members that are a little behind.
+    # A snapshot is taken when the log has grown by this many bytes (or by the last snapshot's size, if larger) or
+    # entries. The last `snapshot_keep_entries` are kept for members that are slightly behind.
     snapshot_log_bytes: Annotated[int, msgspec.Meta(gt=0)] = 64 << 20
     snapshot_entries: Annotated[int, msgspec.Meta(gt=0)] = 50_000
     snapshot_keep_entries: Annotated[int, msgspec.Meta(ge=0)] = 5_000
-    # Where this member writes copies of its state by itself, outside of data_dir; none when it is not set. How often,
-    # and how many of its own files stay. Members may share the folder.
+    # Scheduled copies of the state: the folder (outside of data_dir; unset disables them), the interval,
+    # and how many files this member keeps. Members may share the folder.
     backup_directory: Path | None = None
     backup_interval_seconds: Seconds = 6 * 3600.0
     backup_keep: Annotated[int, msgspec.Meta(gt=0)] = 12
@@ -131,23 +131,23 @@ class SchedulerProfile(_Config):
     name: str = "default-scheduler"
     enabled: list[str] = msgspec.field(default_factory=list)
     disabled: list[str] = msgspec.field(default_factory=list)
-    # How much a plugin's preferences count beside the others'.
+    # The relative weight of each plugin's score.
     weights: dict[str, Annotated[float, msgspec.Meta(ge=0)]] = msgspec.field(default_factory=dict)
     arguments: dict[str, dict[str, Any]] = msgspec.field(default_factory=dict)
 
 
 class SchedulerExtender(_Config):
-    """A program that is asked over HTTP about the nodes for a pod, in the form of kube-scheduler's extenders."""
+    """An HTTP scheduler extender, with kube-scheduler's protocol."""
 
     url: str
-    # Paths below the URL; empty for what it is not asked.
+    # Paths below the URL; an empty one skips that step.
     filter: str = ""
     prioritize: str = ""
     bind: str = ""
     # Whether the names of the nodes are enough for it; if not, it is sent the whole Node objects.
     node_cache_capable: bool = True
     weight: Annotated[float, msgspec.Meta(ge=0)] = 1.0
-    # It is asked about pods that request one of these alone; about all when there is none.
+    # It is called only for pods that request one of these; for all pods if the list is empty.
     resources: list[str] = msgspec.field(default_factory=list)
     # Whether pods are scheduled without it when it fails.
     ignorable: bool = False
@@ -186,7 +186,7 @@ class Audit(_Config):
 
     policy: Path
     log: Path
-    # A full file is kept under another name; so many are.
+    # The size at which the file is rotated, and how many old files are kept.
     max_megabytes: Annotated[int, msgspec.Meta(gt=0)] = 100
     backups: Annotated[int, msgspec.Meta(ge=0)] = 10
 
@@ -201,13 +201,13 @@ class MasterConfig(_Config):
     store: list[str]
     # Server certificate; client certificates are checked against its `ca`.
     tls: Tls
-    # Client certificate towards the store.
+    # Client certificate for the store.
     store_tls: Tls
-    # Client certificate towards node agents (and towards other masters).
+    # Client certificate for node agents and other masters.
     client_tls: Tls
     # PEM key that service account tokens are signed with (the same on every master).
     service_account_key: Path
-    # Where hosts that have only a token yet ask to join: TLS without a client's certificate. Empty for nowhere.
+    # Where hosts join with a token, over TLS without a client certificate. Empty disables it.
     join_address: str = ""
     # Folder of cluster.yaml and of the authorities in pki/, with which this master issues certificates; none when it is
     # not set. A master that joins is written into the files there.
@@ -235,7 +235,7 @@ class DockerRuntime(_Config, tag="docker", tag_field="kind"):
     endpoint: str = "unix:///var/run/docker.sock"
     # Parent of the containers' cgroups; empty for the engine's default.
     cgroup_parent: str = ""
-    # Where links to containers' logs are kept, a folder for each pod; a folder `containers` lies beside it.
+    # The folder for links to containers' logs, with a subfolder per pod. A `containers` folder is created next to it.
     log_directory: Path = Path("/var/log/pods")
 
 
@@ -251,7 +251,7 @@ class CriRuntime(_Config, tag="cri", tag_field="kind"):
 
 
 class FakeRuntime(_Config, tag="fake", tag_field="kind"):
-    """Containers that exist in memory alone; for tests and simulations."""
+    """In-memory containers, for tests and simulations."""
 
     # Seconds that a container takes to start.
     start_seconds: Annotated[float, msgspec.Meta(ge=0)] = 0.1
@@ -282,7 +282,7 @@ class NodeConfig(_Config):
     max_pods: Annotated[int, msgspec.Meta(gt=0)] = 110
     # Resources kept for the host itself, as Kubernetes quantities (`cpu`, `memory`).
     reserved: dict[str, str] = msgspec.field(default_factory=dict)
-    # With less than this pods are evicted, and DiskPressure or MemoryPressure is told; the kubelet's names and amounts.
+    # Below these thresholds, pods are evicted and DiskPressure or MemoryPressure is reported. Same format as kubelet.
     eviction: dict[str, str] = msgspec.field(
         default_factory=lambda: {"memory.available": "100Mi", "nodefs.available": "10%", "imagefs.available": "15%"}
     )
@@ -290,11 +290,11 @@ class NodeConfig(_Config):
     static_pods: Path | None = None
     # Where storage drivers (CSI) look for a kubelet's folders; their manifests name it too.
     kubelet_dir: Path = Path("/var/lib/kubelet")
-    # How long pods have to end when the host goes down; a third of it is for critical ones, which end last.
+    # How long pods have to stop at host shutdown; the last third is for critical pods.
     shutdown_grace_seconds: Seconds = 30.0
     # Name servers that the cluster DNS forwards to; empty for those of the host's resolv.conf.
     upstream_dns: list[str] = msgspec.field(default_factory=list)
-    # What routes Services: `nftables` takes changes faster the more Services there are.
+    # The Service routing backend. With many Services, `nftables` applies changes faster.
     service_routing: Literal["iptables", "nftables"] = "iptables"
     # Serve Ingresses here, with HAProxy (which must be installed); `{}` for the usual ports.
     ingress: IngressProxy | None = None

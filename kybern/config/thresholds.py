@@ -1,4 +1,4 @@
-"""When a node is short of something: `eviction` in node.yaml, with the kubelet's signals and forms of amounts."""
+"""Eviction thresholds: `eviction` in node.yaml, with the kubelet's signals and formats."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SIGNALS = (MEMORY, NODE_DISK, IMAGE_DISK)
 
 @dataclass(frozen=True, slots=True)
 class Threshold:
-    """The least that must be available; `share` (0 to 1) of what there is, or bytes."""
+    """The minimum that must be available: a `share` (0 to 1) of the capacity, or bytes."""
 
     signal: str
     text: str
@@ -21,7 +21,7 @@ class Threshold:
     amount: int = 0
 
     def least(self, total: int) -> int:
-        """In bytes, where `total` is what there is."""
+        """The threshold in bytes, for a capacity of `total`."""
         return int(total * self.share) if self.share else self.amount
 
 
@@ -29,7 +29,7 @@ def parse(field: str, values: Mapping[str, str]) -> dict[str, Threshold]:
     """The thresholds by signal.
 
     Raises:
-        ValueError: naming the field, for a signal that is not known or an amount that is none.
+        ValueError: naming the field, for an unknown signal or an invalid amount.
     """
     found = {}
     for signal, text in values.items():

@@ -1,4 +1,4 @@
-"""Issues bundles on a master, out of its configuration folder, as `kybern certs` does for those who carry them."""
+"""Issues bundles from a master's configuration folder, like `kybern certs`."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ MASTER_PREFIX = pki.MASTER_USER_PREFIX
 
 
 class Issuer:
-    """Reads the authorities each time: they may have been exchanged. Raises `CliError`, which names what is wrong."""
+    """Rereads the authorities for each bundle, since they may have been rotated. Raises `CliError` on bad input."""
 
     def __init__(self, folder: Path, clock: Clock) -> None:
         self._folder = folder
         self._clock = clock
-        # A further master changes this host's files.
+        # Adding a master rewrites this host's files.
         self._one = asyncio.Lock()
 
     async def node(self, name: str, address: str) -> bytes:
@@ -32,7 +32,7 @@ class Issuer:
         return await asyncio.to_thread(hosts.node_bundle, self._folder, name, address, self._clock.now())
 
     async def master(self, name: str, address: str) -> bytes:
-        """The bundle of a master, with which it can issue too."""
+        """The bundle of a master, including the authorities' keys."""
 
         def issue() -> bytes:
             now = self._clock.now()
@@ -42,16 +42,16 @@ class Issuer:
             return await asyncio.to_thread(issue)
 
     async def acquaint(self, members: Mapping[str, str]) -> None:
-        """Write members of the store that came through another master into this host's files."""
+        """Record store members that joined through another master in this host's files."""
         try:
             found = {name: split_literal(address)[0] for name, address in members.items()}
             async with self._one:
                 await asyncio.to_thread(hosts.acquaint, self._folder, found)
         except (CliError, ValueError) as error:
-            log.warning("further masters cannot be noted in %s: %s", self._folder, error)
+            log.warning("cannot record new masters in %s: %s", self._folder, error)
 
     async def again(self, identity: pki.Identity, address: str) -> bytes | None:
-        """The bundle of a host that is part of the cluster; None when the identity is no host's."""
+        """A new bundle for an existing host; None if the identity is neither a node nor a master."""
         if pki.GROUP_NODES in identity.groups and identity.name.startswith(pki.NODE_USER_PREFIX):
             return await self.node(identity.name.removeprefix(pki.NODE_USER_PREFIX), address)
         if pki.GROUP_MASTERS in identity.groups and identity.name.startswith(MASTER_PREFIX):

@@ -1,4 +1,4 @@
-"""Where a master lets hosts in and renews their certificates, when it has what that takes."""
+"""Runs a master's join and certificate renewal services, if it is configured to issue certificates."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ class Joining:
             joining_pb2_grpc.add_JoiningServicer_to_server(self._joining, self._server.services)
 
     async def acquaint(self, members: Mapping[str, str]) -> None:
-        """Note masters in this host's files that joined through another one."""
+        """Record masters that joined through another one in this host's files."""
         if self._issuer is not None:
             await self._issuer.acquaint(members)
 
     @property
     def services(self) -> list[str]:
-        """What is served to hosts of the cluster, on the master's own gRPC server."""
+        """The names of the services for existing hosts, which run on the master's main gRPC server."""
         return [CERTIFICATES] if self._certificates is not None else []
 
     def serve_members(self, server: RpcServer) -> None:
-        """Add that to the server."""
+        """Register those services with the server."""
         if self._certificates is not None:
             joining_pb2_grpc.add_CertificatesServicer_to_server(self._certificates, server.services)
 
@@ -54,12 +54,12 @@ class Joining:
             await self._server.start()
 
     async def serving(self) -> None:
-        """Say that the API answers, without which no token can be looked at."""
+        """Report the service as healthy. Call it once the API answers, since tokens are stored there."""
         if self._server is not None:
             await self._server.serving(True)
 
     async def run(self) -> None:
-        """Keep the tokens, until cancelled."""
+        """Delete expired tokens until cancelled."""
         await (self._joining.run() if self._joining is not None else asyncio.Event().wait())
 
     async def stop(self) -> None:

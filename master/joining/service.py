@@ -1,6 +1,6 @@
-"""kybern.v1.Joining and kybern.v1.Certificates: hosts come in with a token, and renew what they have.
+"""kybern.v1.Joining and kybern.v1.Certificates: hosts join with a token, and renew their certificates.
 
-Reads Secrets in kube-system and Nodes; deletes Secrets of tokens whose time is over.
+Reads Nodes and the Secrets in kube-system; deletes the Secrets of expired tokens.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 JOINING = "kybern.v1.Joining"
 CERTIFICATES = "kybern.v1.Certificates"
 
-# Seconds that a wrong token costs whoever tries it, and how many are looked at together.
+# The delay for a wrong token in seconds, and how many requests are handled at once.
 _PENALTY = 1.0
 _AT_ONCE = 16
 _CLEANING = 60.0
@@ -39,7 +39,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class Refused(Exception):  # noqa: N818 - the answer to a call
-    """A host is not let in."""
+    """A join request was refused."""
 
     def __init__(self, code: grpc.StatusCode, reason: str) -> None:
         super().__init__(reason)
@@ -47,7 +47,7 @@ class Refused(Exception):  # noqa: N818 - the answer to a call
 
 
 class JoiningService(joining_pb2_grpc.JoiningServicer):
-    """Lets hosts in that show a token."""
+    """Admits hosts that present a valid token."""
 
     def __init__(self, client: Client, issuer: Issuer, clock: Clock) -> None:
         self._client = client
@@ -58,12 +58,12 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
     async def Join(  # noqa: N802
         self, request: joining_pb2.JoinRequest, context: Context
     ) -> joining_pb2.JoinResponse:
-        """As the .proto says."""
+        """Exchange a token for the host's bundle."""
         try:
             async with self._turns:
                 bundle = await self.admit(request)
         except Refused as refused:
-            log.warning("%s (%s) is not let in: %s", request.name[:63], context.peer(), refused)
+            log.warning("refused %s (%s): %s", request.name[:63], context.peer(), refused)
             await context.abort(refused.code, str(refused))
         except StatusError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, f"the API does not answer: {error}")
@@ -75,7 +75,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
         """The bundle of a host.
 
         Raises:
-            Refused: when it is not let in.
+            Refused: when the host may not join.
             StatusError: when the API fails.
         """
         token = await self._known(request.token)
@@ -97,16 +97,16 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
             raise Refused(grpc.StatusCode.INVALID_ARGUMENT, str(error)) from error
 
     async def run(self) -> None:
-        """Delete tokens whose time is over, until cancelled."""
+        """Delete expired tokens until cancelled."""
         while True:
             try:
                 await self.clean()
             except StatusError as error:
-                log.debug("old tokens cannot be looked at now: %s", error)
+                log.debug("cannot check for expired tokens: %s", error)
             await asyncio.sleep(_CLEANING)
 
     async def clean(self) -> None:
-        """Delete tokens whose time is over.
+        """Delete expired tokens.
 
         Raises:
             StatusError: when the API fails.
@@ -119,7 +119,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
                 await self._client.delete(resources.SECRETS, tokens.PREFIX + token.id, tokens.NAMESPACE)
 
     async def _known(self, text: str) -> tokens.Token:
-        """The token that a host shows. All that is wrong with one gives the same answer, and takes as long."""
+        """Look up a token. Every kind of failure gives the same answer after the same delay."""
         try:
             identifier, secret = tokens.split(text)
             document = await self._client.get(resources.SECRETS, tokens.PREFIX + identifier, tokens.NAMESPACE)
@@ -155,7 +155,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
 
 
 class CertificatesService(joining_pb2_grpc.CertificatesServicer):
-    """Renews what a host has. The certificate that it shows says who it is."""
+    """Renews a host's certificates. Its client certificate identifies it."""
 
     def __init__(self, issuer: Issuer) -> None:
         self._issuer = issuer
@@ -163,7 +163,7 @@ class CertificatesService(joining_pb2_grpc.CertificatesServicer):
     async def Renew(  # noqa: N802
         self, request: joining_pb2.RenewRequest, context: Context
     ) -> joining_pb2.RenewResponse:
-        """As the .proto says."""
+        """Issue a new bundle to the calling node or master."""
         identity = peer_identity(context)
         # Otherwise a node could get a server certificate for a master's address.
         covered = context.auth_context().get("x509_subject_alternative_name", ())
@@ -176,5 +176,5 @@ class CertificatesService(joining_pb2_grpc.CertificatesServicer):
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
         if bundle is None:
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, f"{identity.name!r} is neither a node nor a master")
-        log.info("the certificates of %s are renewed", identity.name)
+        log.info("renewed the certificates of %s", identity.name)
         return joining_pb2.RenewResponse(bundle=bundle)

@@ -92,7 +92,7 @@ def test_connections_that_cannot_be_are_explained(group: Group, tmp_path: Path) 
         f"kybern: cannot read {tmp_path}/x: No such file or directory"
     ]
     peers = group.configs["s1"].peer_address
-    assert "does not speak gRPC: is it another port?" in said(peers, tls.ca, tls.cert, tls.key)[0]
+    assert "does not speak gRPC: is it the right one?" in said(peers, tls.ca, tls.cert, tls.key)[0]
 
 
 def test_what_is_asked_for_wrongly_is_not_done(group: Group) -> None:

@@ -185,7 +185,7 @@ def test_what_would_go_wrong_changes_nothing(masters: Masters) -> None:
     refused = masters.run("master", "remove", "m3", "--yes")
     assert refused.returncode == 1, refused.stdout
     assert "this host's files were not changed" in refused.stderr
-    assert "too few of the members that vote answer" in refused.stderr
+    assert "too few voting members answer" in refused.stderr
     assert masters.members() == {"m1", "m2", "m3"}
     # There is nobody to ask.
     masters.kill("m3")

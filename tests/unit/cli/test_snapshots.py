@@ -57,7 +57,7 @@ def test_what_was_cut_on_its_way_is_not_there(tmp_path: Path) -> None:
 
 def test_nothing_is_overwritten(tmp_path: Path) -> None:
     (tmp_path / "s").write_text("mine")
-    with pytest.raises(CliError, match="is there already"):
+    with pytest.raises(CliError, match="already exists"):
         save(tmp_path / "s", content())
     assert (tmp_path / "s").read_text() == "mine"
 

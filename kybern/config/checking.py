@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network, summarize_address_range
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, summarize_address_range
 from pathlib import PurePath
 from typing import Any
 
@@ -74,6 +74,7 @@ def check_cluster(cluster: Cluster, named: Named = _in_cluster) -> Ranges:
             f"{named('node_grace_period')} {cluster.node_grace_period:g}, or every node will be considered lost"
         )
     balancer_ranges(cluster, named)
+    balancer_ranges_v6(cluster, named)
     second_family(cluster, named)
     scheme, _, path = cluster.cloud_provider.partition("://")
     if cluster.cloud_provider and not (scheme == "unix" and PurePath(path).is_absolute()):
@@ -115,7 +116,7 @@ def balancer_ranges(cluster: Cluster, named: Named = _in_cluster) -> tuple[IPv4N
         return ()
     taken = ranges(cluster, named)
     found: list[IPv4Network] = []
-    for text in texts:
+    for text in (text for text in texts if ":" not in text):
         first, dash, last = text.partition("-")
         if dash:
             ends = (ipv4_address(field, first.strip()), ipv4_address(field, last.strip()))
@@ -127,6 +128,27 @@ def balancer_ranges(cluster: Cluster, named: Named = _in_cluster) -> tuple[IPv4N
     for what, network in (("pods", taken.pods), ("services", taken.services)):
         if any(part.overlaps(network) for part in found):
             raise ValueError(f"{field} and the range of the {what}, {network}, overlap; they must not")
+    return tuple(found)
+
+
+def balancer_ranges_v6(cluster: Cluster, named: Named = _in_cluster) -> tuple[IPv6Network, ...]:
+    """The IPv6 addresses for load balancers.
+
+    Raises:
+        ValueError: naming the field and the rule.
+    """
+    field, taken = named("load_balancer_addresses"), second_family(cluster, named)
+    found: list[IPv6Network] = []
+    for text in (text for text in cluster.load_balancer_addresses if ":" in text):
+        first, dash, last = (part.strip() for part in text.partition("-"))
+        try:
+            found += summarize_address_range(IPv6Address(first), IPv6Address(last)) if dash else [IPv6Network(first)]
+        except ValueError as error:
+            raise ValueError(f"{field}: {text!r} is not an IPv6 range: {error}") from error
+        if taken is None:
+            raise ValueError(f"{field}: {text!r} needs {named('pod_cidr_v6')} and {named('service_cidr_v6')}")
+        if any(part.overlaps(taken.pods) or part.overlaps(taken.services) for part in found):
+            raise ValueError(f"{field}: {text!r} overlaps the range of the pods or the services")
     return tuple(found)
 
 

@@ -62,7 +62,7 @@ class Cluster(_Config):
     cloud_provider: str = ""
     # How packets get to the pods of other nodes. `auto`: by routes where nodes share a link, through VXLAN where there
     # is a router between them; `vxlan`: always through VXLAN; `direct`: only by routes; `wireguard`: encrypted.
-    # `cni`: a CNI plugin of containerd or CRI-O wires the pods and connects the nodes.
+    # `cni`: a CNI plugin wires the pods and connects the nodes.
     pod_transport: Literal["auto", "vxlan", "direct", "wireguard", "cni"] = "auto"
     # Their UDP ports between nodes.
     vxlan_port: NodePortNumber = 4789
@@ -237,6 +237,9 @@ class DockerRuntime(_Config, tag="docker", tag_field="kind"):
     cgroup_parent: str = ""
     # The folder for links to containers' logs, with a subfolder per pod. A `containers` folder is created next to it.
     log_directory: Path = Path("/var/log/pods")
+    # With `cluster.pod_transport: cni`: where the network's configuration and its plugins are.
+    cni_conf_dir: Path = Path("/etc/cni/net.d")
+    cni_bin_dirs: tuple[Path, ...] = (Path("/opt/cni/bin"), Path("/usr/lib/cni"))
 
 
 class CriRuntime(_Config, tag="cri", tag_field="kind"):

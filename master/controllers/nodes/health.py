@@ -15,7 +15,7 @@ RATE = 0.1
 # The same while so large a part of a large zone is lost that the fault is likely to be on our side.
 SLOW_RATE = 0.01
 # No node is waited for longer, whatever its Lease says.
-_LONGEST_LEASE = 60.0
+_LONGEST_LEASE = 300.0
 _MANY = 0.55
 _LARGE = 50
 _FEW = 2

@@ -14,8 +14,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
-import yaml
 
+from kybern import manifest_yaml
 from kybern.cli.errors import CliError
 from kybern.config import checking
 from kybern.config.checking import LONGEST_MASTER_NAME
@@ -179,7 +179,7 @@ def kubeconfig(file: ClusterFile, *, user: str, ca: str, cert: str, key: str, ow
         "contexts": [{"name": f"{user}@{c}", "context": {"cluster": c, "user": user}} for c in servers],
         "current-context": f"{user}@{name}",
     }
-    return yaml.safe_dump(document, sort_keys=False)
+    return manifest_yaml.dump([document])
 
 
 def server_names(file: ClusterFile, name: str) -> list[str]:

@@ -9,8 +9,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Literal
 
-import yaml
-
+from kybern import manifest_yaml
 from kybern.api.errors import StatusError
 from kybern.cli.api import printable
 from kybern.cli.errors import CliError
@@ -76,7 +75,7 @@ def written(converted: Converted, form: Literal["yaml", "json"]) -> str:
     manifests = converted.manifests()
     if form == "json":
         return json.dumps({"apiVersion": "v1", "kind": "List", "items": manifests}, indent=2) + "\n"
-    return yaml.dump_all(manifests, Dumper=_Dumper, sort_keys=False, width=120)
+    return manifest_yaml.dump(manifests)
 
 
 def told(notes: Sequence[Note]) -> str:
@@ -86,18 +85,3 @@ def told(notes: Sequence[Note]) -> str:
         lines.append(f"  {printable(service) or 'the whole project'}")
         lines += [f"    {printable(note.field)}: {printable(note.text)}" for note in group]
     return "\n".join(lines)
-
-
-class _Dumper(yaml.SafeDumper):
-    """YAML without anchors, with multi-line strings as block scalars."""
-
-    def ignore_aliases(self, data: object) -> bool:
-        """Write everything out."""
-        return True
-
-
-def _text(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
-    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style="|" if "\n" in text else None)
-
-
-_Dumper.add_representer(str, _text)

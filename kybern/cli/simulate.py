@@ -12,6 +12,7 @@ from typing import Annotated, Any
 import typer
 import yaml
 
+from kybern import manifest_yaml
 from kybern.cli.api import ContextOption, KubeconfigOption, access_of
 from kybern.cli.errors import CliError
 from kybern.cli.options import ETC, LookedAtOption
@@ -74,7 +75,7 @@ def simulate(
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        document = yaml.safe_load(path.read_bytes())
+        document = manifest_yaml.load(path.read_bytes())
     except (OSError, ValueError, yaml.YAMLError) as error:
         raise CliError(f"cannot read {path}: {' '.join(str(error).split())}") from error
     if not isinstance(document, dict):

@@ -88,7 +88,7 @@ def test_what_a_kubeconfig_names_is_said_to_be_gone(first: Path, capsys: pytest.
     assert remove(first, "m3", "--files-only") == 0
     said = capsys.readouterr().out
     assert "kubeconfigs name https://192.168.1.13:6443, which was this master" in said
-    assert "2 masters survive no more losses than 1 do" in said
+    assert "2 masters survive no more losses than 1;" in said
 
 
 def test_refusals_change_nothing(first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -200,7 +200,10 @@ _ZERO_WILL_DO = frozenset(
         "CSIDriver.spec", "CSINode.spec", "CSINodeSpec.drivers", "CustomResourceDefinitionVersion.served",
         "CustomResourceDefinitionVersion.storage", "Event.involvedObject", "HTTPHeader.value", "LimitRangeSpec.limits",
         "PodFailurePolicy.rules", "PreferredSchedulingTerm.preference", "ResourcePool.generation",
-        "SleepAction.seconds", "Sysctl.value", "TokenRequest.audience",
+        "SleepAction.seconds", "Sysctl.value", "TokenRequest.audience", "ForZone.name", "Counter.value",
+        "DeviceCapacity.value", "TypedLocalObjectReference.kind", "TypedLocalObjectReference.name",
+        "ConfigMapNodeConfigSource.kubeletConfigKey", "ConfigMapNodeConfigSource.name",
+        "ConfigMapNodeConfigSource.namespace",
     }
 )  # fmt: skip
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kybern.api import resources
-from master.admission.request import Admission, Verb
+from master.admission.request import Admission
 
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
@@ -23,12 +23,13 @@ class DefaultTolerations:
         self._seconds = {key: usual if seconds is None else seconds for key, usual in _USUAL.items()}
 
     async def admit(self, request: Admission) -> None:
-        """Add the tolerations that a new pod lacks."""
-        if request.verb is not Verb.CREATE or request.resource != resources.PODS or request.subresource:
+        """Add the tolerations that a new pod lacks, or that an update from its manifest would remove."""
+        if request.document is None or request.resource != resources.PODS or request.subresource:
             return
-        assert request.document is not None  # noqa: S101 - creates have one
         spec = request.document.setdefault("spec", {})
         present = spec.get("tolerations") or []
+        if request.old is not None and present == request.old["spec"].get("tolerations", []):
+            return
         missing = [self._toleration(k) for k in (NOT_READY, UNREACHABLE) if not any(_tolerates(t, k) for t in present)]
         if missing:
             spec["tolerations"] = [*present, *missing]

@@ -58,7 +58,8 @@ def plan(
         name = same.name
         if same.revision != highest:
             renumber = (same, highest + 1)
-    old = [r for r in ordered if r.name != name and r.name not in used]
+    # A negative limit keeps everything.
+    old = [r for r in ordered if r.name != name and r.name not in used and limit >= 0]
     return Plan(name, create, renumber, tuple(old[: max(0, len(old) - limit)]))
 
 

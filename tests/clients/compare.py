@@ -1,9 +1,9 @@
 """Asks Kybern and a real kube-apiserver the same, and prints where they differ.
 
-    python -m tests.clients.compare PATH/TO/kube-apiserver roles|discovery|KIND... (default: all of them)
+    python -m tests.clients.compare PATH/TO/kube-apiserver roles|discovery|samples|KIND... (default: all of them)
 
 Both run on loopback for the length of the command, Kubernetes on Debian's etcd. Each kind is created, shown as a table,
-and then created and replaced as a dry run with every field changed in turn.
+and then created and replaced as a dry run with every field changed in turn. So are the objects in samples.yaml.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import yaml
 
 from kybern.api import protobuf, resources, schema
 from kybern.api.resources import Resource
@@ -31,20 +32,27 @@ from master.auth.request import Access
 from master.interface import User
 from tests.integration.apiserver.api import Api
 from tests.integration.apiserver.test_lifecycles import NAMES, STORED, made
-from tests.integration.apiserver.variants import variants
+from tests.integration.apiserver.variants import nearby, variants
 from tests.integration.rest.serving import Served, serve
 from tests.ports import free_port
 from tests.unit.master.apiserver.test_default_roles import default_authorizer
 
 Session = aiohttp.ClientSession
 TABLE = {"Accept": "application/json;as=Table;v=v1;g=meta.k8s.io"}
+SAMPLES = Path(__file__).with_name("samples.yaml").read_text()
 DRY = "?dryRun=All&fieldValidation=Strict"
 # Pod templates and the further lists of containers have the rules of pods and their containers.
 SKIPPED = (
     ".metadata", ".status", ".template.spec", ".jobTemplate.spec", ".initContainers", ".ephemeralContainers",
     ".openAPIV3Schema",
 )  # fmt: skip
-# What each server makes up.
+# Kybern serves these fields. Kubernetes 1.34 would drop them unchecked.
+GATES = (
+    "ClusterTrustBundle", "ClusterTrustBundleProjection", "ContainerRestartRules", "ContainerStopSignals",
+    "DRAConsumableCapacity", "DRADeviceTaints", "DRAPartitionableDevices", "EnvFiles", "HostnameOverride",
+    "HPAConfigurableTolerance", "HPAScaleToZero", "ImageVolume", "MaxUnavailableStatefulSet", "PodCertificateRequest",
+)  # fmt: skip
+# Values that each server generates.
 OWN = re.compile(
     r"uid$|Timestamp|resourceVersion|managedFields|clusterIP|[nN]odePort$|podCIDR|TransitionTime|timeAdded"
 )
@@ -63,7 +71,8 @@ async def kubernetes(program: str, ours: Served) -> AsyncIterator[Session]:
         "--endpoint-reconciler-type=none --tls-cert-file=server.crt --tls-private-key-file=server.key "
         "--client-ca-file=ca.crt --authorization-mode=Node,RBAC --service-account-key-file=server.key "
         "--service-account-signing-key-file=server.key --service-account-issuer=https://kubernetes.default.svc "
-        "--service-cluster-ip-range=10.96.0.0/16 --allow-privileged"
+        "--service-cluster-ip-range=10.96.0.0/16 --allow-privileged --runtime-config=api/all=true "
+        f"--feature-gates={','.join(f'{gate}=true' for gate in GATES)}"
     )
     async with contextlib.AsyncExitStack() as stack:
         for command in (["etcd", *etcd.split()], [program, *flags.split()]):
@@ -98,6 +107,10 @@ def prefix(resource: Resource) -> str:
     return f"/apis/{resource.api_version}" if resource.group else "/api/v1"
 
 
+def collection(resource: Resource) -> str:
+    return f"{prefix(resource)}{'/namespaces/default' if resource.namespaced else ''}/{resource.plural}"
+
+
 class Comparison:
     """Both servers, and how often they agreed."""
 
@@ -109,8 +122,11 @@ class Comparison:
     async def ask(self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> list[Any]:
         answers = []
         for session in self.sessions:
-            async with session.request(method, path, json=body, headers=headers) as response:
-                answers.append(await response.json() if "json" in response.content_type else {"status": "Failure"})
+            try:
+                async with session.request(method, path, json=body, headers=headers) as response:
+                    answers.append(await response.json() if "json" in response.content_type else {"status": "Failure"})
+            except aiohttp.ServerDisconnectedError:
+                answers.append({"status": "Failure", "code": 500, "message": "the server closed the connection"})
         return answers
 
     def differ(self, subject: str, ours: Any, theirs: Any) -> bool:
@@ -148,8 +164,17 @@ class Comparison:
             )
             self.differ(path, {name: ours.get(name) for name in theirs}, theirs)
 
+    async def samples(self) -> None:
+        for sample in yaml.safe_load_all(SAMPLES):
+            resource = next(r for r in STORED if r.kind == sample["kind"])
+            for change, document in (("as it is", sample), *nearby(schema.load(resource), sample)):
+                if not change.startswith((".kind=", ".apiVersion=", ".metadata", ".status")):
+                    named = {**document, "metadata": {"name": "sample"}}
+                    answers = await self.ask("POST", collection(resource) + DRY, named)
+                    self._judge(resource, f"create {change}", *answers)
+
     async def kind(self, resource: Resource) -> None:
-        path = f"{prefix(resource)}{'/namespaces/default' if resource.namespaced else ''}/{resource.plural}"
+        path = collection(resource)
         one, two = NAMES.get(resource.kind, ("one", "two"))
         base = {"apiVersion": resource.api_version, "kind": resource.kind, **made(resource, one)}
         ours, theirs = await self.ask("POST", path, base)
@@ -211,7 +236,7 @@ async def main(program: str, *chosen: str) -> None:
             for name in ("default", "a"):
                 account = {"metadata": {"name": name}, "automountServiceAccountToken": False}
                 await both.ask("POST", "/api/v1/namespaces/default/serviceaccounts", account)
-            for part in (both.roles, both.discovery):
+            for part in (both.roles, both.discovery, both.samples):
                 if not chosen or part.__name__ in chosen:
                     await part()
             for resource in STORED:

@@ -31,8 +31,8 @@ def default(document: Document) -> None:
     named = spec.setdefault("names", {})
     kind = named.get("kind") or ""
     if kind:
-        named.setdefault("singular", kind.lower())
-        named.setdefault("listKind", f"{kind}List")
+        named["singular"] = named.get("singular") or kind.lower()
+        named["listKind"] = named.get("listKind") or f"{kind}List"
     conversion = spec.setdefault("conversion", {"strategy": "None"})
     service = ((conversion.get("webhook") or {}).get("clientConfig") or {}).get("service")
     if service is not None:

@@ -16,6 +16,8 @@ def pod(document: dict[str, Any]) -> None:
     pod_spec(spec)
     # Not in templates: a change of these defaults must not change a template, which would roll out new pods.
     spec.setdefault("enableServiceLinks", True)
+    if spec["terminationGracePeriodSeconds"] < 0:
+        spec["terminationGracePeriodSeconds"] = 1
     for name in ("initContainers", "containers"):
         for container in spec.get(name) or ():
             _requests_from_limits(container["resources"])

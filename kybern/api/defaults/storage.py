@@ -10,6 +10,9 @@ CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class"
 def claim(document: dict[str, Any]) -> None:
     """Defaults of a PersistentVolumeClaim, also of one in a StatefulSet's templates."""
     document.setdefault("spec", {}).setdefault("volumeMode", "Filesystem")
+    # Charts render `dataSource: {}` when there is none.
+    if not any(document["spec"].get("dataSource", {}).values()):
+        document["spec"].pop("dataSource", None)
     if not document.setdefault("status", {}).get("phase"):
         document["status"]["phase"] = "Pending"
 
@@ -41,7 +44,7 @@ def volume(document: dict[str, Any]) -> None:
 
 def storage_class(document: dict[str, Any]) -> None:
     """Defaults of a StorageClass."""
-    document.setdefault("reclaimPolicy", "Delete")
+    document["reclaimPolicy"] = document.get("reclaimPolicy") or "Delete"
     document.setdefault("volumeBindingMode", "Immediate")
 
 

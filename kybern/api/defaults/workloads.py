@@ -115,6 +115,7 @@ def job(document: dict[str, Any]) -> None:
         labels.update(dict.fromkeys(_UID_LABELS, metadata["uid"]))
         labels.update(dict.fromkeys(_NAME_LABELS, metadata["name"]))
         spec["selector"] = {"matchLabels": {_UID_LABELS[0]: metadata["uid"]}}
+        metadata["labels"] = metadata.get("labels") or dict(labels)
 
 
 def cron_job(document: dict[str, Any]) -> None:

@@ -44,7 +44,8 @@ JOBS = Resource(
     "batch", "v1", "Job", "jobs", categories=("all",), status_isolated=True, has_generation=True,
     subresources=(STATUS,), selectable_fields=("status.successful",),
     definition=Kind(
-        default=defaults.job, validate=batch.job, validate_change=batch.job_update, validate_status=batch.job_status,
+        default=defaults.job, validate=batch.job, validate_new=batch.new_job,
+        validate_change=batch.job_update, validate_status=batch.job_status,
         fields={"status.successful": lambda it: str((it.get("status") or {}).get("succeeded", 0))},
         printer=table(
             (NAME, Column("Status"), Column("Completions"), Column("Duration"), AGE, *COLUMNS), _job_row

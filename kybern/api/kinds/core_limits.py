@@ -59,12 +59,12 @@ RESOURCE_QUOTAS = Resource(
 
 
 def _default_limits(document: Document) -> None:
-    """A container's default limits and requests fall back to the maximum and minimum."""
+    """The default limit falls back to the maximum; the default request to that limit, then to the minimum."""
     for item in (document.get("spec") or {}).get("limits") or ():
         if item.get("type") != "Container":
             continue
         limits = {**(item.get("max") or {}), **(item.get("default") or {})}
-        requests = {**limits, **(item.get("min") or {}), **(item.get("defaultRequest") or {})}
+        requests = {**(item.get("min") or {}), **limits, **(item.get("defaultRequest") or {})}
         if limits:
             item["default"] = limits
         if requests:

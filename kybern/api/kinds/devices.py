@@ -6,10 +6,9 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api import names
 from kybern.api.kinds.kind import STATUS, Causes, Document, Kind, Resource
 from kybern.api.printers.base import AGE, NAME, Cell, Column, table
-from kybern.api.validation.field import invalid, one_of, required, same_spec
+from kybern.api.validation.field import required, same_spec
 
 _GROUP = "resource.k8s.io"
 
@@ -73,13 +72,6 @@ RESOURCE_SLICES = Resource(
 )  # fmt: skip
 
 
-def _taint_rule(document: Mapping[str, Any], out: Causes) -> None:
-    taint = (document.get("spec") or {}).get("taint") or {}
-    for field, rule in (("key", names.qualified), ("value", names.label_value)):
-        out += [invalid(f"spec.taint.{field}", taint.get(field, ""), text) for text in rule(taint.get(field, ""))]
-    one_of("spec.taint.effect", taint.get("effect"), frozenset({"None", "NoSchedule", "NoExecute"}), out)
-
-
 def _taint_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
     return tuple(it["spec"]["taint"].get(field, "") for field in ("key", "value", "effect"))
 
@@ -88,7 +80,7 @@ DEVICE_TAINT_RULES = Resource(
     _GROUP, "v1", "DeviceTaintRule", "devicetaintrules", namespaced=False, status_isolated=True, has_generation=True,
     delete_returns_object=True, subresources=(STATUS,),
     definition=Kind(
-        validate=_taint_rule, printer=table((NAME, Column("Key"), Column("Value"), Column("Effect"), AGE), _taint_row)
+        printer=table((NAME, Column("Key"), Column("Value"), Column("Effect"), AGE), _taint_row)
     ),
 )  # fmt: skip
 

@@ -173,7 +173,7 @@ def binding(document: Mapping[str, Any], out: Causes) -> None:
         out.append(required("spec.policyName"))
     reference = spec.get("paramRef")
     if reference is not None:
-        if bool(reference.get("name")) == bool(reference.get("selector")):
+        if bool(reference.get("name")) == ("selector" in reference):
             out.append(forbidden("spec.paramRef.name", "name and selector are mutually exclusive, and one is required"))
         if not reference.get("parameterNotFoundAction"):
             out.append(required("spec.paramRef.parameterNotFoundAction"))

@@ -75,7 +75,7 @@ def _target(target: Mapping[str, Any], path: str, goals: tuple[str, ...], out: C
     given = [goal for goal in goals if target.get(goal) is not None]
     if not given:
         out.append(required(path, f"must set {' or '.join(goals)}"))
-    elif len(given) > 1:
+    elif len(given) > 1 and not path.endswith(".object.target"):
         out.append(forbidden(f"{path}.{given[1]}", f"may not be set together with {given[0]}"))
     for goal in given:
         try:

@@ -22,6 +22,7 @@ from kybern.api.validation.field import (
     required,
     too_long,
 )
+from kybern.api.validation.workloads import matches
 
 _MODES = frozenset({"NonIndexed", "Indexed"})
 _REPLACEMENT = frozenset({"TerminatingOrFailed", "Failed"})
@@ -44,6 +45,14 @@ def job(document: Mapping[str, Any], out: Causes) -> None:
     if spec.get("selector") is None and spec.get("manualSelector"):
         out.append(required("spec.selector"))
     selectors.validate(spec.get("selector"), "spec.selector", out)
+
+
+def new_job(document: Mapping[str, Any], out: Causes) -> None:
+    """Reject a Job that would not recognize its own pods."""
+    spec = document.get("spec") or {}
+    labels = spec.get("template", {}).get("metadata", {}).get("labels") or {}
+    if spec.get("selector") and not matches(spec["selector"], labels):
+        out.append(invalid("spec.template.metadata.labels", labels, "`selector` does not match template `labels`"))
 
 
 def _job_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:

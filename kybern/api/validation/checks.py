@@ -1,21 +1,46 @@
-"""Small checks of one value, which tables of rules are made of. An empty text counts as a field that is not set."""
+"""The checks that the tables in `struct_rules` are built from.
+
+Pruning has already dropped the empty strings that mean "unset", so any that remain are checked like other values.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from kybern.api import names
-from kybern.api.validation.field import Causes, duplicate, forbidden, in_range, invalid, one_of, required
+from kybern.api import names, quantity
+from kybern.api.validation.field import Causes, duplicate, forbidden, in_range, invalid, not_supported, required
 
 # Gets a value, its path, and the list that it adds complaints to.
 Check = Callable[[Any, str, Causes], None]
+Struct = Mapping[str, Any]
+# Checks of the fields that are set; for a list, each item is checked.
+FieldRules = Mapping[str, Mapping[str, Check]]
+StructRules = Mapping[str, tuple[Check, ...]]
+# Immutable fields.
+FixedFields = Mapping[str, tuple[str, ...]]
+
+
+def not_empty(value: Any, path: str, out: Causes) -> None:
+    """Reject an empty string or struct."""
+    if not value:
+        out.append(invalid(path, value, "must not be empty"))
+
+
+def or_empty(check: Check) -> Check:
+    """An empty string, or a value that passes the check."""
+    return lambda value, path, out: check(value, path, out) if value else None
 
 
 def among(*supported: str) -> Check:
-    """One of some words."""
-    known = frozenset(supported)
-    return lambda value, path, out: one_of(path, value, known, out, needed=False)
+    """One of the given strings."""
+    return lambda value, path, out: None if value in supported else out.append(not_supported(path, value, supported))
+
+
+def amount(least: int) -> Check:
+    """A quantity with a lower bound."""
+    return named(lambda value: (f"must be greater than or equal to {least}",) if quantity.of(value) < least else ())
 
 
 def between(low: int, high: int = 2**63 - 1) -> Check:
@@ -27,19 +52,47 @@ def named(rule: Callable[[str], tuple[str, ...]]) -> Check:
     """A name by one of the rules of `kybern.api.names`."""
 
     def check(value: str, path: str, out: Causes) -> None:
-        if value and (wrong := rule(value)):
+        if wrong := rule(value):
             out += [invalid(path, value, text) for text in wrong]
 
     return check
 
 
+def matching(pattern: str, message: str) -> Check:
+    """A string that fully matches a regular expression."""
+    return named(lambda value: () if re.fullmatch(pattern, value, re.DOTALL) else (message,))
+
+
+def _relative(name: str) -> tuple[str, ...]:
+    return ("must be a relative path without '..'",) if name.startswith("/") or ".." in name.split("/") else ()
+
+
 LABEL, SUBDOMAIN, QUALIFIED, SEGMENT = map(named, (names.label, names.subdomain, names.qualified, names.path_segment))
+LABEL_VALUE, RELATIVE = named(names.label_value), named(_relative)
+API_VERSION = matching(r"([^/]*/)?[^/]+", "must be VERSION or GROUP/VERSION")
 DRIVER = named(lambda value: names.subdomain(value.lower()))
 
 
 def needs(*fields: str) -> Check:
     """A struct in which some fields are not empty."""
     return lambda it, path, out: out.extend(required(f"{path}.{f}".lstrip(".")) for f in fields if not it.get(f))
+
+
+def without(*fields: str, why: str) -> Check:
+    """A struct in which the fields are unset or false."""
+    return lambda it, path, out: out.extend(
+        forbidden(f"{path}.{f}", why) for f in fields if it.get(f, False) is not False
+    )
+
+
+def implies(field: str, other: str) -> Check:
+    """A struct that has `other` whenever it has `field`."""
+
+    def check(it: Struct, path: str, out: Causes) -> None:
+        if it.get(field) and it.get(other) in (None, ""):
+            out.append(required(f"{path}.{other}".lstrip("."), f"must be set together with `{field}`"))
+
+    return check
 
 
 def exactly_one(*fields: str) -> Check:
@@ -56,7 +109,7 @@ def only_with(field: str, switch: str, value: str, *, needed: bool = True) -> Ch
     """A struct that has a field when, and only when, another field has some value."""
 
     def check(it: Mapping[str, Any], path: str, out: Causes) -> None:
-        present = it.get(field) not in (None, "")
+        present = field in it
         if it.get(switch) != value and present:
             out.append(forbidden(f"{path}.{field}", f"may only be set when `{switch}` is {value}"))
         elif it.get(switch) == value and needed and not present:
@@ -65,14 +118,14 @@ def only_with(field: str, switch: str, value: str, *, needed: bool = True) -> Ch
     return check
 
 
-def unique_names(field: str) -> Check:
+def unique_names(field: str, key: str = "name") -> Check:
     """A struct with a list whose items have different names."""
 
     def check(it: Mapping[str, Any], path: str, out: Causes) -> None:
         seen = set()
         for index, item in enumerate(it.get(field) or ()):
-            if item.get("name") in seen:
-                out.append(duplicate(f"{path}.{field}[{index}].name", item.get("name")))
-            seen.add(item.get("name"))
+            if item.get(key) in seen:
+                out.append(duplicate(f"{path}.{field}[{index}].{key}", item.get(key)))
+            seen.add(item.get(key))
 
     return check

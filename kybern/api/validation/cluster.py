@@ -60,7 +60,6 @@ def event(document: Mapping[str, Any], out: Causes) -> None:
     for field in ("reason", "reportingComponent"):
         if len(document.get(field) or "") > 1024:
             out.append(invalid(field, document[field][:32] + "...", "can have at most 1024 characters"))
-    non_negative("count", document.get("count"), out)
 
 
 def binding(document: Mapping[str, Any], out: Causes) -> None:

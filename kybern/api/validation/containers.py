@@ -23,6 +23,7 @@ from kybern.api.validation.field import (
 
 PULL_POLICIES = frozenset({"Always", "IfNotPresent", "Never"})
 PROTOCOLS = frozenset({"TCP", "UDP", "SCTP"})
+AMOUNTS = [f"{side}.{name}" for side in ("limits", "requests") for name in ("cpu", "memory", "ephemeral-storage")]
 _MESSAGE_POLICIES = frozenset({"File", "FallbackToLogsOnError"})
 _RESTART_POLICIES = frozenset({"Always", "Never", "OnFailure"})
 _RESIZABLE = frozenset({"cpu", "memory"})
@@ -262,7 +263,7 @@ def validate_resources(resources: Mapping[str, Any], path: str, out: Causes) -> 
         if wanted > most:
             detail = f"must be less than or equal to {name} limit of {limit}"
             out.append(invalid(f"{path}.requests", str(value), detail))
-        elif wanted != most and _exclusive(name):
+        elif wanted != most and exclusive(name):
             out.append(invalid(f"{path}.requests", str(value), f"must be equal to {name} limit of {limit}"))
 
 
@@ -282,7 +283,7 @@ def _amount(name: str, value: Any, at: str, out: Causes) -> None:
         return
     if number < 0:
         out.append(invalid(at, str(value), "must be greater than or equal to 0"))
-    elif _exclusive(name) and number != number.to_integral_value():
+    elif exclusive(name) and number != number.to_integral_value():
         out.append(invalid(at, str(value), "must be an integer"))
 
 
@@ -293,7 +294,7 @@ def _number(value: Any) -> Decimal | None:
         return None
 
 
-def _exclusive(name: str) -> bool:
+def exclusive(name: str) -> bool:
     """Whether a resource comes in whole units that are not shared: extended resources and huge pages."""
     return name.startswith("hugepages-") or ("/" in name and "kubernetes.io/" not in name)
 

@@ -24,7 +24,7 @@ def validate(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> Non
     spec, before = new.get("spec") or {}, old.get("spec") or {}
     mirrors = [((it.get("metadata") or {}).get("annotations") or {}).get(MIRROR) for it in (new, old)]
     if mirrors[0] != mirrors[1]:
-        detail = "may not add, change or remove the mark of a node's own pods"
+        detail = "may not add, change or remove the mirror pod annotation"
         out.append(forbidden(f"metadata.annotations[{MIRROR}]", detail))
     if spec == before:
         return

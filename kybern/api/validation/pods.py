@@ -60,7 +60,6 @@ def validate_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
     containers.validate_all(spec, path, known, out)
     one_of(f"{path}.restartPolicy", spec.get("restartPolicy"), _RESTART_POLICIES, out)
     one_of(f"{path}.dnsPolicy", spec.get("dnsPolicy"), _DNS_POLICIES, out)
-    non_negative(f"{path}.terminationGracePeriodSeconds", spec.get("terminationGracePeriodSeconds"), out)
     if spec.get("activeDeadlineSeconds") is not None:
         in_range(f"{path}.activeDeadlineSeconds", spec["activeDeadlineSeconds"], 1, _LARGEST_INT32, out)
     one_of(f"{path}.preemptionPolicy", spec.get("preemptionPolicy"), _PREEMPTION_POLICIES, out, needed=False)
@@ -85,7 +84,6 @@ _TEXT_RULES: Mapping[str, Callable[[str], tuple[str, ...]]] = {
     "subdomain": names.label,
     "priorityClassName": names.subdomain,
     "runtimeClassName": names.subdomain,
-    "schedulerName": names.qualified,
 }
 
 

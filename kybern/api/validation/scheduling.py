@@ -191,7 +191,8 @@ def _spread(constraints: Sequence[Mapping[str, Any]], path: str, out: Causes) ->
         skew = constraint.get("maxSkew") or 0
         if skew <= 0:
             out.append(invalid(f"{at}.maxSkew", skew, "must be greater than zero"))
-        _topology_key(constraint.get("topologyKey"), f"{at}.topologyKey", "can not be empty", out)
+        if not constraint.get("topologyKey"):
+            out.append(required(f"{at}.topologyKey", "can not be empty"))
         action = constraint.get("whenUnsatisfiable")
         one_of(f"{at}.whenUnsatisfiable", action, _UNSATISFIABLE, out)
         pair = (constraint.get("topologyKey"), action)

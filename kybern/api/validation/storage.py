@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kybern.api import names, quantity
+from kybern.api.metadata import copy_json
 from kybern.api.validation import selectors
 from kybern.api.validation.containers import validate_amounts
 from kybern.api.validation.field import Causes, forbidden, invalid, not_supported, one_of, required
@@ -51,8 +52,6 @@ def volume(document: Mapping[str, Any], out: Causes) -> None:
             out.append(required("spec.local.path"))
         if not (spec.get("nodeAffinity") or {}).get("required"):
             out.append(required("spec.nodeAffinity", "Local volume requires node affinity"))
-    if "hostPath" in spec and not (spec["hostPath"] or {}).get("path"):
-        out.append(required("spec.hostPath.path"))
     _class_name(spec, "spec", out)
 
 
@@ -80,6 +79,11 @@ def claim(document: Mapping[str, Any], out: Causes) -> None:
     claim_spec(document.get("spec") or {}, "spec", out)
 
 
+def claim_template(template: Mapping[str, Any], path: str, out: Causes) -> None:
+    """Validate a template for claims."""
+    claim_spec(template.get("spec") or {}, f"{path}.spec", out)
+
+
 def claim_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
     """Validate the spec of a claim or claim template."""
     _access_modes(spec.get("accessModes"), f"{path}.accessModes", out)
@@ -87,14 +91,15 @@ def claim_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
     requests = (spec.get("resources") or {}).get("requests") or {}
     if "storage" not in requests:
         out.append(required(f"{path}.resources[storage]"))
-    validate_amounts(requests, f"{path}.resources.requests", out)
+    else:
+        validate_amounts({"storage": requests["storage"]}, f"{path}.resources.requests", out)
     one_of(f"{path}.volumeMode", spec.get("volumeMode"), _VOLUME_MODES, out)
     _class_name(spec, path, out)
 
 
 def claim_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
     """Reject changes to a claim other than binding or expanding it."""
-    now, then = dict(new.get("spec") or {}), dict(old.get("spec") or {})
+    now, then = copy_json(new.get("spec") or {}), copy_json(old.get("spec") or {})
     if not then.get("volumeName"):
         then.pop("volumeName", None)
         now.pop("volumeName", None)
@@ -102,9 +107,10 @@ def claim_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) ->
         # A default class that came later is filled in.
         then.pop("storageClassName", None)
         now.pop("storageClassName", None)
-    wanted, had = (((s.pop("resources", None) or {}).get("requests") or {}).get("storage", "0") for s in (now, then))
-    for spec in (now, then):
-        spec.pop("volumeAttributesClassName", None)
+    wanted, had = ((s.get("resources", {}).get("requests") or {}).pop("storage", "0") for s in (now, then))
+    if (old.get("status") or {}).get("phase") == "Bound":
+        for spec in (now, then):
+            spec.pop("volumeAttributesClassName", None)
     if now != then:
         detail = (
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"

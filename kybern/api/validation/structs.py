@@ -5,11 +5,14 @@ The rules are a table (`struct_rules`). A kind's schema says where they apply, s
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
+from kybern.api.errors import Cause
 from kybern.api.schema import Schema
 from kybern.api.validation.checks import Check
 from kybern.api.validation.field import IMMUTABLE, Causes, invalid
@@ -23,11 +26,39 @@ class _Plan:
     checks: tuple[Check, ...] = ()
     fixed: tuple[str, ...] = ()
     below: dict[str, _Plan] = field(default_factory=dict)
+    # For the values of a map.
+    values: _Plan | None = None
 
 
 def validate(schema: Schema, new: Mapping[str, Any], old: Mapping[str, Any] | None, out: Causes) -> None:
-    """Validate the structs of an object. Unchanged values pass, so stored objects stay writable."""
-    _visit(_plan_of_kind(schema), new, old, "", out)
+    """Validate the structs of an object. Errors that `old` already had pass, so stored objects stay writable."""
+    found: Causes = []
+    _visit(_plan_of_kind(schema), new, old, "", found)
+    if found and old is not None:
+        # Count the unchanged errors too, so that they do not excuse new ones of the same sort.
+        found = beyond([*_errors(schema, new), *(it for it in found if it.message.endswith(IMMUTABLE))], schema, old)
+    out += found
+
+
+def beyond(causes: Causes, schema: Schema, stored: Mapping[str, Any]) -> Causes:
+    """The causes that a stored object does not already have, wherever in it they occur."""
+    excused = Counter(map(_identity, _errors(schema, stored)))
+    remaining = []
+    for cause in causes:
+        excused[_identity(cause)] -= 1
+        if excused[_identity(cause)] < 0:
+            remaining.append(cause)
+    return remaining
+
+
+def _errors(schema: Schema, document: Mapping[str, Any]) -> Causes:
+    found: Causes = []
+    _visit(_plan_of_kind(schema), document, None, "", found)
+    return found
+
+
+def _identity(cause: Cause) -> tuple[str, str]:
+    return re.sub(r"\[\d+\]", "", cause.field.rpartition(".")[2]), cause.message
 
 
 def _visit(plan: _Plan, new: Any, old: Any, path: str, out: Causes) -> None:
@@ -39,10 +70,15 @@ def _visit(plan: _Plan, new: Any, old: Any, path: str, out: Causes) -> None:
         return
     for check in plan.checks:
         check(new, path, out)
+    if plan.values is not None:
+        for key, value in new.items():
+            _visit(plan.values, value, None, f"{path}[{key}]", out)
+    if not plan.below and not plan.fixed:
+        return
     prefix = f"{path}." if path else ""
     if old is not None:
         out += [invalid(prefix + key, new.get(key), IMMUTABLE) for key in plan.fixed if new.get(key) != old.get(key)]
-    for key in new if plan.below else ():
+    for key in new:
         if key in plan.below and new[key] not in (None, was := old.get(key) if old else None):
             _visit(plan.below[key], new[key], was, prefix + key, out)
 
@@ -57,15 +93,19 @@ _plans: dict[str, _Plan] = {}
 
 def _plan(schema: Schema) -> _Plan:
     schema = schema.items or schema
+    if schema.additional is not None:
+        values = _plan(schema.additional)
+        return _Plan(values=values if values.checks or values.below else None)
     plan = _plans.get(schema.definition)
     if plan is None:
-        name = schema.definition.removeprefix("io.k8s.api.")
+        name = ".".join(schema.definition.split(".")[-3:])
         # Entered before its fields: a definition may contain itself.
         plan = _plans[schema.definition] = _Plan(WHOLE.get(name, ()), FIXED.get(name, ()))
         for key, child in schema.properties.items():
             inner = _plan(child)
             if check := FIELDS.get(name, {}).get(key):
-                inner = _Plan((check, *inner.checks), inner.fixed, inner.below)
-            if key != "status" and (inner.checks or inner.fixed or inner.below):
+                inner = _Plan((check, *inner.checks), inner.fixed, inner.below, inner.values)
+            # The status of a whole object has separate rules.
+            if (key != "status" or check) and (inner.checks or inner.fixed or inner.below or inner.values):
                 plan.below[key] = inner
     return plan

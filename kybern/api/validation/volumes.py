@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from kybern.api import names, quantity
 from kybern.api.validation import certificates, pod_certificates, selectors
+from kybern.api.validation.checks import SUBDOMAIN, Check, needs
 from kybern.api.validation.containers import relative_path, validate_field_reference, validate_source
 from kybern.api.validation.field import (
     Causes,
@@ -56,18 +57,6 @@ def validate_all(spec: Mapping[str, Any], path: str, out: Causes) -> frozenset[s
     return frozenset(seen)
 
 
-Rule = Callable[[Mapping[str, Any], str, Causes], None]
-
-
-def _needs(*fields: str) -> Rule:
-    """A rule: these fields must be set."""
-
-    def rule(source: Mapping[str, Any], path: str, out: Causes) -> None:
-        out += [required(f"{path}.{field}") for field in fields if not source.get(field)]
-
-    return rule
-
-
 def _config_map(source: Mapping[str, Any], path: str, out: Causes) -> None:
     if not source.get("name"):
         out.append(required(f"{path}.name"))
@@ -106,7 +95,8 @@ def _file(item: Mapping[str, Any], path: str, out: Causes) -> None:
     _mode(item.get("mode"), f"{path}.mode", out)
 
 
-def _host_path(source: Mapping[str, Any], path: str, out: Causes) -> None:
+def host_path(source: Mapping[str, Any], path: str, out: Causes) -> None:
+    """Validate a hostPath volume."""
     where = source.get("path")
     if not where:
         out.append(required(f"{path}.path"))
@@ -149,8 +139,6 @@ def _projected(source: Mapping[str, Any], path: str, out: Causes) -> None:
     for index, projection in enumerate(source.get("sources") or ()):
         at = f"{path}.sources[{index}]"
         kinds = [k for k in projection if projection[k] is not None]
-        if not kinds:
-            out.append(required(at, "must specify at least one projection source"))
         for further in kinds[1:]:
             out.append(forbidden(f"{at}.{further}", "may not specify more than 1 volume type"))
         for kind in kinds[:1]:
@@ -186,7 +174,9 @@ def _projection(kind: str, source: Mapping[str, Any], path: str, out: Causes) ->
 
 
 def _trust_bundle(source: Mapping[str, Any], path: str, out: Causes) -> None:
-    if source.get("name"):
+    if "name" in source:
+        # The name of a signer's bundle is prefixed with that signer.
+        SUBDOMAIN(source["name"].rpartition(":")[2], f"{path}.name", out)
         others = (field for field in ("signerName", "labelSelector") if field in source)
         out += [forbidden(f"{path}.{field}", "may not be set together with name") for field in others]
     elif source.get("signerName"):
@@ -218,27 +208,28 @@ def _claim(source: Mapping[str, Any], path: str, out: Causes) -> None:
         out.append(required(f"{path}.claimName"))
 
 
-def _nfs(source: Mapping[str, Any], path: str, out: Causes) -> None:
-    _needs("server", "path")(source, path, out)
+def nfs(source: Mapping[str, Any], path: str, out: Causes) -> None:
+    """Validate an NFS volume."""
+    needs("server", "path")(source, path, out)
     if source.get("path") and not source["path"].startswith("/"):
         out.append(invalid(f"{path}.path", source["path"], "must be an absolute path"))
 
 
 def _iscsi(source: Mapping[str, Any], path: str, out: Causes) -> None:
-    _needs("targetPortal", "iqn")(source, path, out)
+    needs("targetPortal", "iqn")(source, path, out)
     in_range(f"{path}.lun", source.get("lun") or 0, 0, 255, out)
 
 
-_RULES: Mapping[str, Rule] = {
+_RULES: Mapping[str, Check] = {
     "configMap": _config_map,
-    "csi": _needs("driver"),
+    "csi": needs("driver"),
     "downwardAPI": _downward,
     "emptyDir": _empty_dir,
-    "ephemeral": _needs("volumeClaimTemplate"),
-    "hostPath": _host_path,
-    "image": _needs("reference"),
+    "ephemeral": needs("volumeClaimTemplate"),
+    "hostPath": host_path,
+    "image": needs("reference"),
     "iscsi": _iscsi,
-    "nfs": _nfs,
+    "nfs": nfs,
     "persistentVolumeClaim": _claim,
     "projected": _projected,
     "secret": _secret,

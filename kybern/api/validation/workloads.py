@@ -55,7 +55,7 @@ _RETENTION = frozenset({"Retain", "Delete"})
 def stateful_set(document: Mapping[str, Any], out: Causes) -> None:
     """Validate a StatefulSet."""
     spec = document.get("spec") or {}
-    for field in ("replicas", "minReadySeconds", "revisionHistoryLimit"):
+    for field in ("replicas", "minReadySeconds"):
         non_negative(f"spec.{field}", spec.get(field), out)
     one_of("spec.podManagementPolicy", spec.get("podManagementPolicy"), _ORDERS, out)
     strategy = spec.get("updateStrategy") or {}
@@ -147,7 +147,7 @@ def _selector_and_template(
         out.append(required("spec.template"))
         return
     labels = (template.get("metadata") or {}).get("labels") or {}
-    if not _matches(selector, labels):
+    if not matches(selector, labels):
         detail = "`selector` does not match template `labels`"
         out.append(invalid("spec.template.metadata.labels", labels, detail))
     pods.validate_template(_with_volumes(template, claims), "spec.template", out)
@@ -163,11 +163,12 @@ def _with_volumes(template: Mapping[str, Any], claims: frozenset[str]) -> Mappin
     return {**template, "spec": {**spec, "volumes": [*own, *more]}}
 
 
-def _matches(selector: Mapping[str, Any] | None, labels: Mapping[str, str]) -> bool:
+def matches(selector: Mapping[str, Any] | None, labels: Mapping[str, str]) -> bool:
+    """Whether a selector matches the labels of a template."""
     try:
         compiled = matching.from_label_selector(selector)
     except (ValueError, KeyError):
-        # Complained about elsewhere.
+        # A malformed selector is reported separately.
         return True
     return compiled is not None and (compiled.empty or compiled.matches(labels))
 

@@ -7,17 +7,19 @@ from typing import Any
 
 from kybern.api import errors
 from kybern.api.defaults import apply_defaults
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import Cause, Reason, StatusError
 from kybern.api.managed_fields import track_update
 from kybern.api.metadata import copy_json, prepare_create, reset_status
 from kybern.api.schema import load
-from kybern.api.validation import validate
+from kybern.api.validation import structs, validate
 from master.admission.request import Admission, Verb
 from master.apiserver import versions
 from master.apiserver.allocation import check_ranges
 from master.apiserver.machinery import Machinery
 from master.apiserver.writes import bodies, costly
 from master.apiserver.writes.committing import Committer, Guards
+from master.auth import users
+from master.auth.authorizer import privileged
 from master.interface import Body, Target, User, WriteOptions, Written
 
 Document = dict[str, Any]
@@ -107,12 +109,24 @@ class Creator:
         # What admission and defaults have set may change the first status (a pod's quality of service).
         reset_status(document, resource)
         causes = validate(resource, document, None)
+        if causes and (user.name == users.CONTROLLERS.name or privileged(user)):
+            causes = await self._not_inherited(causes, target, document)
         causes = causes or check_ranges(resource, document, None, self._machinery.allocator)
         if causes:
             raise errors.invalid(resource.kind, resource.group, name, causes)
         await costly.check(resource, document, None)
         await self._machinery.admission.validate(request)
         return request.guards
+
+    async def _not_inherited(self, causes: list[Cause], target: Target, document: Document) -> list[Cause]:
+        """Drop the errors copied from the owner's template: a workload that predates a rule must still get pods."""
+        for reference in document["metadata"].get("ownerReferences") or ():
+            kind = self._machinery.registry.by_kind(reference.get("apiVersion", ""), reference.get("kind", ""))
+            if reference.get("controller") and kind is not None and kind.group in ("", "apps", "batch"):
+                owner = await self._machinery.lookup.fresh(kind, target.namespace, reference.get("name", ""))
+                if owner is not None:
+                    return structs.beyond(causes, load(kind), owner.document())
+        return causes
 
     def _track(self, user: User, target: Target, document: Document, options: WriteOptions) -> None:
         resource = target.resource

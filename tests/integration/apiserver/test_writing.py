@@ -12,8 +12,11 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds import core_workloads, events
 from kybern.api.kinds.rbac import ROLE_BINDINGS, ROLES
 from kybern.api.managed_fields.last_applied import ANNOTATION
+from kybern.api.metadata import encode
 from kybern.client import kinds
 from kybern.client.interface import PatchType
+from kybern.client.memory_store import MemoryStore
+from kybern.client.store import Put
 from master.interface import User
 from tests.integration.apiserver.api import Api, config_map, deployment, namespace, pod
 
@@ -308,3 +311,25 @@ async def test_creating_by_update_needs_the_right_to_create(api: Api) -> None:
     await api.update(ROLE_BINDINGS, {**named, "roleRef": role, "subjects": [{"kind": "User", "name": "ann"}]})
     with pytest.raises(StatusError, match="cannot create"):
         await api.as_user(User("ann")).update(resources.LEASES, named)
+
+
+async def test_a_workload_that_predates_a_rule_keeps_working(api: Api, store: MemoryStore) -> None:
+    owner = await api.create(resources.REPLICA_SETS, {**deployment("web"), "kind": "ReplicaSet"})
+    owner["spec"]["template"]["spec"]["runtimeClassName"] = ""
+    await store.txn((), [Put(b"/registry/replicasets/default/web", encode(owner))])
+    await api.patch(resources.REPLICA_SETS, "web", {"spec": {"template": {"spec": {"hostname": "a"}}}})
+    copy = pod("web-1", runtimeClassName="")
+    with pytest.raises(StatusError, match="runtimeClassName"):
+        await api.create(resources.PODS, copy)
+    reference = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": owner["metadata"]["uid"]}
+    copy["metadata"]["ownerReferences"] = [{**reference, "controller": True}]
+    with pytest.raises(StatusError, match="hostnameOverride"):
+        await api.create(resources.PODS, {**copy, "spec": {**copy["spec"], "hostnameOverride": "!"}})
+    await api.create(resources.PODS, copy)
+    assert (await api.delete(resources.REPLICA_SETS, "web"))[1]
+
+
+async def test_adding_a_toleration_keeps_the_default_ones(api: Api) -> None:
+    before = (await api.create(resources.PODS, pod("a")))["spec"]["tolerations"]
+    after = await api.patch(resources.PODS, "a", {"spec": {"tolerations": [{"key": "gpu"}]}})
+    assert after["spec"]["tolerations"] == [{"key": "gpu"}, *before]

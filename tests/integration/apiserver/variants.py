@@ -46,3 +46,20 @@ def variants(schema: Schema, base: Any, skip: tuple[str, ...] = (), path: str = 
         for key, child in schema.properties.items():
             for change, item in variants(child, base.get(key), skip, f"{path}.{key}"):
                 yield change, {k: v for k, v in {**base, key: item}.items() if v is not None}
+
+
+def nearby(schema: Schema, base: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+    """Like `variants`, but for every list item, and only inside the structs that `base` already has."""
+    if path:
+        yield from ((f"{path}={value!r}", value) for value in values(schema) if value != base)
+    if isinstance(base, list) and schema.items is not None:
+        for index, item in enumerate(base):
+            for change, new in nearby(schema.items, item, f"{path}[{index}]"):
+                yield change, [*base[:index], new, *base[index + 1 :]]
+    elif isinstance(base, dict):
+        for key in schema.properties or base:
+            if key in base:
+                yield f"{path}.{key}=None", {k: v for k, v in base.items() if k != key}
+            if child := schema.child(key):
+                for change, new in nearby(child, base.get(key), f"{path}.{key}"):
+                    yield change, {**base, key: new}

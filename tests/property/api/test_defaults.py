@@ -46,6 +46,8 @@ def test_defaults_are_set_once_and_leave_the_rest_alone(data: st.DataObject) -> 
     assert document == once
     if resource.kind == "Service":
         before.get("spec", {}).pop("sessionAffinityConfig", None)
+    if resource.kind == "Pod" and before.get("spec", {}).get("terminationGracePeriodSeconds", 0) < 0:
+        before["spec"]["terminationGracePeriodSeconds"] = 1
     if resource.kind == "Secret":
         plain = before.pop("stringData", {})
         for key in plain:

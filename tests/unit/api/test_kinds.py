@@ -51,7 +51,7 @@ GOOD: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
     ("DaemonSet", {"spec": {"selector": LABELS, "template": template()}},
      {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1, "maxSurge": 0}}}),
     ("ReplicationController", {"spec": {"template": template()}}, {"selector": {"app": "web"}, "replicas": 1}),
-    ("HorizontalPodAutoscaler", {"spec": {"maxReplicas": 3, "scaleTargetRef": {"kind": "Deployment", "name": "web"}}},
+    ("HorizontalPodAutoscaler", {"spec": {"maxReplicas": 3, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}},
      {"minReplicas": 1}),
     ("PodDisruptionBudget", {"spec": {"minAvailable": "50%", "selector": LABELS}}, {}),
     ("NetworkPolicy", {"spec": {"podSelector": {}, "egress": [{"ports": [{"port": 53}]}]}},
@@ -116,7 +116,7 @@ BAD: list[tuple[str, dict[str, Any], str]] = [
     ("ValidatingWebhookConfiguration", {"webhooks": [{**WEBHOOK, "clientConfig": {"url": "http://hook.example"}}]},
      "webhooks[0].clientConfig.url"),
     ("HorizontalPodAutoscaler",
-     {"spec": {"maxReplicas": 1, "minReplicas": 2, "scaleTargetRef": {"kind": "Deployment", "name": "web"}}},
+     {"spec": {"maxReplicas": 1, "minReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}},
      "spec.maxReplicas"),
     ("HorizontalPodAutoscaler", autoscaler(minReplicas=0), "spec.metrics"),
     ("HorizontalPodAutoscaler", autoscaler({"averageUtilization": 0}), "spec.metrics[0].resource.target.averageUtilization"),
@@ -145,7 +145,11 @@ async def test_an_autoscaler_in_version_1_loses_nothing() -> None:
         "type": "Resource",
         "resource": {"name": "memory", "target": {"type": "AverageValue", "averageValue": "1Gi"}},
     }
-    spec = {"maxReplicas": 3, "minReplicas": 1, "scaleTargetRef": {"kind": "Deployment", "name": "web"}}
+    spec = {
+        "maxReplicas": 3,
+        "minReplicas": 1,
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
+    }
     sent = {"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "x"},
             "spec": {**spec, "targetCPUUtilizationPercentage": 60}}  # fmt: skip
     (stored,) = await older.conversion.to_stored([copy_json(sent)])

@@ -86,6 +86,8 @@ def carry_over(new: dict[str, Any], old: Mapping[str, Any]) -> None:
         _keep_ports(spec, before)
     elif now not in external and then in external:
         _drop_ports(spec, before)
+    if then == "LoadBalancer":
+        _carry_load_balancer(spec, before)
 
 
 def _keep_addresses(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
@@ -107,9 +109,7 @@ def _keep_addresses(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
 
 def _drop_addresses(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
     """A patch that only changes the type still carries the old addresses."""
-    for key in ("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"):
-        if spec.get(key) == before.get(key):
-            spec.pop(key, None)
+    _drop_unchanged(spec, before, "clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy")
 
 
 def _keep_ports(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
@@ -119,7 +119,14 @@ def _keep_ports(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
         kept = then.get((port.get("protocol") or "TCP", port.get("port")))
         if not port.get("nodePort") and kept and kept not in used:
             port["nodePort"] = kept
-    if not spec.get("healthCheckNodePort") and before.get("healthCheckNodePort"):
+
+
+def _carry_load_balancer(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
+    if spec.get("type") != "LoadBalancer":
+        _drop_unchanged(spec, before, "allocateLoadBalancerNodePorts", "loadBalancerClass", "healthCheckNodePort")
+    elif spec.get("externalTrafficPolicy") != "Local":
+        _drop_unchanged(spec, before, "healthCheckNodePort")
+    elif not spec.get("healthCheckNodePort") and before.get("healthCheckNodePort"):
         spec["healthCheckNodePort"] = before["healthCheckNodePort"]
 
 
@@ -128,6 +135,10 @@ def _drop_ports(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
     for port in spec.get("ports") or ():
         if port.get("nodePort") in then:
             port.pop("nodePort", None)
-    for key in ("externalTrafficPolicy", "allocateLoadBalancerNodePorts", "loadBalancerClass", "healthCheckNodePort"):
+    _drop_unchanged(spec, before, "externalTrafficPolicy")
+
+
+def _drop_unchanged(spec: dict[str, Any], before: Mapping[str, Any], *keys: str) -> None:
+    for key in keys:
         if spec.get(key) == before.get(key):
             spec.pop(key, None)

@@ -17,6 +17,7 @@ from kybern.api.metadata import (
     prepare_part_update,
     prepare_status_update,
     prepare_update,
+    set_type,
 )
 from kybern.api.patch import apply_patch
 from kybern.api.pruning import prune
@@ -102,6 +103,7 @@ class Updater:
             raise errors.invalid("PatchOptions", "meta.k8s.io", "", [cause])
         warnings = bodies.conform(resource, schema, applied, options, complaints, partial=True)
         bodies.check_name(target, applied)
+        set_type(applied, resource)
         inner = versions.working(target)
 
         async def merged(live: Document | None) -> Document:

@@ -144,6 +144,9 @@ class Measurer:
         """The recommendation from a custom or external metric."""
         metric, wanted = source["metric"], source["target"]
         average = milli(wanted["averageValue"]) if wanted.get("averageValue") is not None else 0
+        if kind == "Object" and wanted.get("type") == "Value" and "value" in wanted:
+            # Such a target may have both amounts, and its type decides.
+            average = 0
         if kind == "Pods":
             samples = await self._figures.pods(namespace, target.selector, metric)
             goal, now = proposing.Average(_some(average)), self._clock.now()

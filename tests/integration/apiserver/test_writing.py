@@ -18,7 +18,7 @@ from kybern.client.interface import PatchType
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put
 from master.interface import User
-from tests.integration.apiserver.api import Api, config_map, deployment, namespace, pod
+from tests.integration.apiserver.api import Api, config_map, deployment, namespace, pod, service
 
 
 async def test_a_created_object_is_complete_and_read_back(api: Api) -> None:
@@ -333,3 +333,15 @@ async def test_adding_a_toleration_keeps_the_default_ones(api: Api) -> None:
     before = (await api.create(resources.PODS, pod("a")))["spec"]["tolerations"]
     after = await api.patch(resources.PODS, "a", {"spec": {"tolerations": [{"key": "gpu"}]}})
     assert after["spec"]["tolerations"] == [{"key": "gpu"}, *before]
+
+
+@pytest.mark.parametrize("change", [{"type": "NodePort"}, {"type": "ClusterIP"}, {"externalTrafficPolicy": "Cluster"}])
+async def test_a_load_balancer_drops_the_fields_that_stop_applying(api: Api, change: dict[str, str]) -> None:
+    before = await api.create(resources.SERVICES, service("a", type="LoadBalancer", externalTrafficPolicy="Local"))
+    after = await api.patch(resources.SERVICES, "a", {"spec": change})
+    assert "healthCheckNodePort" in before["spec"].keys() - after["spec"].keys()
+
+
+async def test_applying_another_kind_says_so(api: Api) -> None:
+    with pytest.raises(StatusError, match="does not match the expected API version"):
+        await api.patch(resources.PODS, "a", deployment("a"), kind=PatchType.APPLY, field_manager="m")

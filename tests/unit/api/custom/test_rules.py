@@ -45,6 +45,11 @@ def test_rules_of_changes():
     assert complaints(structural, {"min": 1}, {"min": 2}) == ['spec: Invalid value: "object": only up']
 
 
+def test_a_whole_object_can_be_made_immutable():
+    structural = schema({"rule": "self == oldSelf", "message": "fixed"})
+    assert complaints(structural, {"min": 1}, {"min": 2}) == ['spec: Invalid value: "object": fixed']
+
+
 def test_rules_that_may_have_nothing_to_compare_with():
     structural = schema({"rule": "oldSelf.hasValue() || self.min == 0", "optionalOldSelf": True, "message": "from 0"})
     assert complaints(structural, {"min": 1}) == ['spec: Invalid value: "object": from 0']

@@ -10,6 +10,7 @@ import asyncio
 import base64
 import hashlib
 import json
+import logging
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -19,12 +20,15 @@ from weakref import WeakValueDictionary
 
 import grpc.aio
 
+from kybern.api.errors import StatusError
 from kybern.api.types import Pod
 from kybern.api.types.pods import Volume
 from kybern.pb.csi import csi_pb2 as pb
 from kybern.pb.csi import csi_pb2_grpc
 from node.volumes.csi_drivers import Driver, Drivers, channel, said
 from node.volumes.interface import Blocking, Sources, VolumeError
+
+log = logging.getLogger(__name__)
 
 _SECONDS = 120.0
 _DATA = "vol_data.json"
@@ -140,6 +144,8 @@ class CsiVolumes:
         self._node = node
         # A volume is staged and unstaged by one pod at a time.
         self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
+        # By pod uid and name, the volumes whose driver has `requiresRepublish`.
+        self._republished: dict[str, dict[str, Wanted]] = {}
 
     async def set_up(self, pod: Pod, wanted: Wanted) -> tuple[Path, bool]:
         """Where the pod finds the volume, and whether its fsGroup is to own the files.
@@ -184,8 +190,18 @@ class CsiVolumes:
                 volume_context=context,
             )
             await self._call(driver, "NodePublishVolume", publish)
+        if settings.get("requiresRepublish"):
+            self._republished.setdefault(pod.uid, {})[wanted.name] = wanted
         owned = not wanted.block and group is None and owns_files(wanted, settings.get("fsGroupPolicy", ""))
         return target, owned
+
+    async def republish(self, pod: Pod) -> None:
+        """Publish the pod's volumes again where the driver asks for it, typically to rotate secrets."""
+        for wanted in list(self._republished.get(pod.uid, {}).values()):
+            try:
+                await self.set_up(pod, wanted)
+            except (VolumeError, StatusError, OSError) as error:
+                log.warning("cannot republish volume %s of pod %s: %s", wanted.name, pod.key, error)
 
     def can_expand(self) -> bool:
         """Whether `expand` can work for any volume."""
@@ -216,6 +232,7 @@ class CsiVolumes:
         Raises:
             VolumeError: when a driver refuses or is gone; nothing is forgotten then.
         """
+        self._republished.pop(uid, None)
         root = self._pod(uid)
         for file in await self._blocking(lambda: sorted(root.glob(f"*/{_DATA}"))):
             await self._take_away(file)

@@ -95,6 +95,7 @@ class VolumeManager:
                 await self._write(pod, volume, path)
             except (VolumeError, StatusError, OSError) as error:
                 log.info("volume %s of pod %s is not brought up to date: %s", volume.name, pod.key, error)
+        await self._csi.republish(pod)
 
     def pin(self, uid: str, container: str, index: int, volume: Path, part: str) -> Path:
         """The host path for a container's mount with a subPath. Blocks.

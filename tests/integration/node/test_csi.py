@@ -148,3 +148,15 @@ async def test_a_pod_has_a_volume_of_its_own_where_the_driver_allows_it(node: No
     assert told["csi.storage.k8s.io/pod.name"] == "a"
     assert (told["csi.storage.k8s.io/ephemeral"], told["size"]) == ("true", "1")
     assert "stage" not in dict(node.driver.calls)
+
+
+@pytest.mark.parametrize("required", [True, False])
+async def test_a_volume_is_republished_while_its_pod_exists_if_the_driver_asks(node: Node, required: bool) -> None:
+    inline = pod("a", {"csi": {"driver": NAME}})
+    spec = {"requiresRepublish": required, "volumeLifecycleModes": ["Ephemeral"]}
+    node.client.put(CSI_DRIVERS, {"metadata": {"name": NAME}, "spec": spec})
+    await node.set_up(inline)
+    await node.csi.republish(inline)
+    await node.csi.tear_down(inline.uid)
+    await node.csi.republish(inline)
+    assert [call for call, _ in node.driver.calls].count("publish") == 1 + required

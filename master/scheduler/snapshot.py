@@ -13,9 +13,10 @@ from typing import Any, TypeVar
 import numpy as np
 import numpy.typing as npt
 
+from kybern.api.pod_requests import CPU, MEMORY, PODS, TOO_MUCH, amount_of
 from kybern.api.types import Node, Taint
 from master.scheduler.counts import Counts, Tallies, Topology
-from master.scheduler.pods import CPU, MEMORY, PODS, TOO_MUCH, Matcher, PodInfo, Term, amount_of
+from master.scheduler.pods import Matcher, PodInfo, Term
 from master.scheduler.volumes import Volumes
 
 Mask = npt.NDArray[np.bool_]

@@ -17,6 +17,7 @@ from kybern.config import thresholds
 from kybern.config.families import second_family
 from kybern.config.models import NodeConfig
 from node.agent import host
+from node.agent.admission import Admission
 from node.agent.context import NodeContext
 from node.agent.environment import Environment
 from node.agent.eviction import Evictions, Measure
@@ -105,13 +106,15 @@ class Agent:
         )
         csi = CsiVolumes(self._drivers, sources, sources.document, edges.blocking, config.kubelet_dir, config.name)
         starts = asyncio.Semaphore(config.parallel_starts)
+        observer = Observer(runtime, network)
         self._node = NodeContext(
             config=config,
             clock=clock,
             runtime=runtime,
             network=network,
             gate=self._gate,
-            observer=Observer(runtime, network),
+            observer=observer,
+            admission=Admission(self.registration.node, self.pods.all, lambda uid: uid in observer.pods()),
             volumes=VolumeManager(
                 config.data_dir,
                 sources,

@@ -12,6 +12,7 @@ from kybern.client.events import EventRecorder
 from kybern.client.informer import Informer
 from kybern.clock import Clock
 from kybern.config.models import NodeConfig
+from node.agent.admission import Admission
 from node.agent.environment import Environment
 from node.agent.gate import NetworkGate
 from node.agent.images import ImageService
@@ -37,6 +38,7 @@ class NodeContext:
     network: PodNetwork
     gate: NetworkGate
     observer: Observer
+    admission: Admission
     volumes: VolumeManager
     images: ImageService
     environment: Environment

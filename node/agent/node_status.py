@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from kybern.api import quantity
-from kybern.api.types import Condition
+from kybern.api.types import Condition, Node
 from kybern.clock import rfc3339
 from kybern.config.models import NodeConfig
 from kybern.config.thresholds import MEMORY, NODE_DISK, Threshold, parse
@@ -42,6 +42,12 @@ def resources_of(config: NodeConfig, host: Capacity) -> tuple[dict[str, str], di
         "memory": f"{max(0, host.memory_bytes - reserved_memory) // 1024}Ki",
     }
     return capacity, allocatable
+
+
+def extended_resources(node: Node) -> dict[str, Any]:
+    """The patch that makes extended resources allocatable, which administrators advertise in `status.capacity`."""
+    capacity = node.status.capacity
+    return {name: capacity.get(name) for name in (*capacity, *node.status.allocatable) if "/" in name}
 
 
 def _cpu(milli: int) -> str:

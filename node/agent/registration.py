@@ -25,7 +25,7 @@ from kybern.config import thresholds
 from kybern.config.models import NodeConfig
 from kybern.key import Key
 from node.agent import host
-from node.agent.node_status import Health, conditions_of, resources_of, without_heartbeats
+from node.agent.node_status import Health, conditions_of, extended_resources, resources_of, without_heartbeats
 
 log = logging.getLogger(__name__)
 
@@ -66,6 +66,12 @@ class Registration:
     def check(self) -> None:
         """Something about the node's health has changed: do not wait for the next interval."""
         self._wake.set()
+
+    async def node(self) -> Node:
+        """The newest known version of the Node object; waits until there is one."""
+        while self._known is None:
+            await self.registered.wait()
+        return self._known
 
     async def run(self) -> None:
         """Register and report until cancelled."""
@@ -172,12 +178,13 @@ class Registration:
         config = self._config
         found = host.capacity(config.data_dir)
         capacity, allocatable = resources_of(config, found)
+        extended = extended_resources(self._known) if self._known is not None else {}
         before = self._known.status.conditions if self._known is not None else ()
         known = self._known.status.addresses if self._known is not None else ()
         pressure = host.pressure(config.data_dir)
         return {
             "capacity": capacity,
-            "allocatable": allocatable,
+            "allocatable": {**extended, **allocatable},
             "addresses": [
                 {"type": "InternalIP", "address": config.address},
                 {"type": "Hostname", "address": config.name},

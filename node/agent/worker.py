@@ -129,6 +129,8 @@ class PodWorker:
 
     async def run(self) -> None:
         """Work until the pod has ended here."""
+        if not self._gone:
+            await self._admit()
         try:
             await self._operator.recall()
         except (OSError, VolumeError) as error:
@@ -140,6 +142,14 @@ class PodWorker:
                     await self._sleep(wait)
         finally:
             await self._probes.close()
+
+    async def _admit(self) -> None:
+        rejection = await self._node.admission.admit(self._pod)
+        if rejection is not None and not self._gone:
+            # From here on the pod machine sees a pod that has failed, and starts nothing.
+            self._said = rejection.status(self._node.clock.now())
+            self._node.statuses.set(self._pod, self._said)
+            self._operator.report(rejection.reason, rejection.message, warning=True)
 
     async def _sleep(self, seconds: float | None) -> None:
         if self.ended.is_set():

@@ -6,8 +6,9 @@ from collections import Counter
 
 import numpy as np
 
+from kybern.api.pod_requests import PODS
 from master.scheduler.plugins.base import Change, Handle, What
-from master.scheduler.pods import PODS, PodInfo
+from master.scheduler.pods import PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 
 

@@ -16,6 +16,7 @@ from kybern.config.models import CriRuntime, NodeConfig
 from kybern.pb.cri.runtime_pb2 import StatusRequest
 from node.agent import log_links
 from node.network.cleanup import clean_up
+from node.network.cni import cni_wiring
 from node.network.tools import RoutingError
 from node.proxy.ingress.process import FOLDER, Haproxy
 from node.runtime import cri_setup, cri_view
@@ -52,7 +53,8 @@ async def clear(config: NodeConfig, runtime: Runtime, say: Callable[[str], None]
     except RoutingError as error:
         problems.append(f"ingress: {error}")
     if config.network:
-        found = await clean_up()
+        cni = cni_wiring(config)
+        found = (await cni.release_orphans() if cni is not None else []) + await clean_up()
         problems += [f"network: {problem}" for problem in found]
         say("links, routes and rules of the pods' network: " + ("some are left" if found else "removed"))
     return problems

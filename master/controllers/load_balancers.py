@@ -153,6 +153,6 @@ def _facts(node: Node) -> object:
 
 
 def _lacks(service: Service) -> bool:
-    """Whether a Service has no address, or not at all of its ports."""
+    """Whether a Service lacks an address for one of its families, or has a port that is not served."""
     ingress = service.status.load_balancer.ingress
-    return not ingress or any(port.error for port in ingress[0].ports)
+    return not ingress or len(ingress) < len(service.spec.ip_families) or any(port.error for port in ingress[0].ports)

@@ -15,6 +15,7 @@ from node.agent.model import BACKOFF_LABEL, HASH_LABEL, RESOURCES_LABEL
 from node.agent.qos import pod_limits
 from node.agent.resizing import written
 from node.agent.restarts import spec_hash
+from node.network.bandwidth import EGRESS, INGRESS
 from node.runtime.interface import ContainerConfig, Device, Limits, Mount, PodIdentity, SandboxConfig, Security
 from node.volumes import nested
 from node.volumes.interface import VolumeError
@@ -64,6 +65,7 @@ def sandbox_config(
             for c in (*pod.spec.init_containers, *pod.spec.containers)
         ),
         runtime_handler=runtime_handler,
+        annotations={key: value for key, value in pod.metadata.annotations.items() if key in (INGRESS, EGRESS)},
     )
 
 

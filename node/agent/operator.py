@@ -133,7 +133,7 @@ class PodOperator:
             return
         if sandbox.network_namespace is None:
             raise ActionError("FailedCreatePodSandBox", "the sandbox has no network namespace")
-        address = sandbox.address or await self._node.network.attach(sandbox.id, sandbox.network_namespace)
+        address = sandbox.address or await self._node.network.attach(sandbox.id, sandbox.network_namespace, self._pod())
         await self._node.network.admit(self._pod(), address)
         self._node.observer.note_address(sandbox.id, address)
 

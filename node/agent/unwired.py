@@ -32,7 +32,7 @@ class UnwiredPodNetwork(PodNetwork):
         await self._ready.wait()
 
     @override
-    async def attach(self, sandbox: str, namespace: Path) -> str:
+    async def attach(self, sandbox: str, namespace: Path, pod: Pod | None = None) -> str:
         known = self._addresses.get(sandbox)
         if known is not None:
             return str(known)

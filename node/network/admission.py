@@ -13,6 +13,7 @@ from typing_extensions import override
 from kybern.api.types import Pod
 from kybern.key import Key
 from node.network import bandwidth
+from node.network.cni import CniWiring
 from node.network.interface import NetworkError, PodNetwork, Wiring
 from node.network.local_pods import LocalPods
 
@@ -39,9 +40,10 @@ class GuardedPodNetwork(PodNetwork):
         self._attached: dict[str, tuple[str, Path]] = {}
 
     @override
-    async def attach(self, sandbox: str, namespace: Path) -> str:
-        address = await self._wiring.attach(sandbox, namespace)
-        self._attached[address] = (sandbox, namespace)
+    async def attach(self, sandbox: str, namespace: Path, pod: Pod | None = None) -> str:
+        address = await self._wiring.attach(sandbox, namespace, pod)
+        if not isinstance(self._wiring, CniWiring):
+            self._attached[address] = (sandbox, namespace)
         return address
 
     @override

@@ -10,7 +10,6 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Collection, Iterable, Mapping
-from ipaddress import IPv4Address
 from typing import Protocol
 
 from kybern.api import resources
@@ -18,7 +17,7 @@ from kybern.api.errors import StatusError
 from kybern.api.types import EndpointSlice, Node, Service
 from kybern.client.interface import Client
 from kybern.clock import Clock
-from node.network.addresses import parse_address
+from node.network.addresses import Address, parse_any
 from node.network.informers import NetworkInformers
 from node.network.settings import NetworkSettings
 
@@ -38,14 +37,14 @@ _ANSWER_TIME = 2.0
 class Holder(Protocol):
     """The part of the pod network that this needs (see `LinuxPodNetwork.hold`)."""
 
-    async def hold(self, addresses: frozenset[IPv4Address]) -> frozenset[IPv4Address]:
+    async def hold(self, addresses: frozenset[Address]) -> frozenset[Address]:
         """Answer for these addresses alone; returns those that are new."""
         ...
 
 
 def holders(
     services: Iterable[Service], slices: Mapping[str, Collection[EndpointSlice]], nodes: Iterable[Node]
-) -> Mapping[IPv4Address, str]:
+) -> Mapping[Address, str]:
     """The node that answers for each load balancer's address.
 
     Each pair of address and node has a weight of its own and the heaviest healthy node wins, so that only the addresses
@@ -57,7 +56,7 @@ def holders(
         nodes: all nodes.
     """
     healthy = [node.name for node in nodes if node.ready and not node.deleting and EXCLUDED not in node.metadata.labels]
-    found: dict[IPv4Address, str] = {}
+    found: dict[Address, str] = {}
     for service in services:
         if service.spec.type != "LoadBalancer":
             continue
@@ -67,13 +66,13 @@ def holders(
             with_endpoint = {e.node_name for e in endpoints if e.conditions.ready is not False}
             chosen = [name for name in healthy if name in with_endpoint] or healthy
         for text in (ingress.ip for ingress in service.status.load_balancer.ingress):
-            address = parse_address(text)
+            address = parse_any(text)
             if address is not None and chosen:
                 found[address] = max(chosen, key=lambda name: _weight(address, name))
     return found
 
 
-def _weight(address: IPv4Address, node: str) -> bytes:
+def _weight(address: Address, node: str) -> bytes:
     return hashlib.sha256(f"{address} {node}".encode()).digest()
 
 
@@ -91,6 +90,7 @@ class Announcer:
     ) -> None:
         self._settings = settings
         self._informers = informers
+        self._pool = (*settings.balancers, *settings.balancers_v6)
         self._holder = holder
         self._client = client
         self._clock = clock
@@ -101,7 +101,7 @@ class Announcer:
 
     async def run(self) -> None:
         """Take and give up addresses until cancelled. Leaves those that it has."""
-        if not self._settings.balancers:
+        if not self._pool:
             return await asyncio.Event().wait()  # type: ignore[return-value]
         await self._informers.synced()
         heard = self._clock.monotonic()
@@ -128,8 +128,8 @@ class Announcer:
                 continue
             await asyncio.sleep(BATCH)
 
-    def _mine(self) -> frozenset[IPv4Address]:
-        shared, networks = self._informers, self._settings.balancers
+    def _mine(self) -> frozenset[Address]:
+        shared, networks = self._informers, self._pool
         balanced = [s for s in shared.services.all() if s.spec.type == "LoadBalancer"]
         slices = {str(s.key): shared.slices_of(s.key) for s in balanced}
         found = holders(balanced, slices, shared.nodes.all())

@@ -1,15 +1,16 @@
-"""Tells the neighbours on a link who has an address by now (gratuitous ARP, RFC 5227)."""
+"""Tells the neighbours on a link that an address has moved here: gratuitous ARP, and its counterpart for IPv6."""
 
 from __future__ import annotations
 
 import socket
 import struct
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 
 _ETHERTYPE = 0x0806
 _ETHERNET, _IPV4 = 1, 0x0800
 _REQUEST, _REPLY = 1, 2
 _BROADCAST = b"\xff" * 6
+_NEIGHBOUR_ADVERTISEMENT, _OVERRIDE, _TARGET_HARDWARE = 136, 0x20, 2
 
 
 def announce(interface: str, address: IPv4Address) -> None:
@@ -23,6 +24,26 @@ def announce(interface: str, address: IPv4Address) -> None:
         hardware = sender.getsockname()[4]
         for operation in (_REQUEST, _REPLY):
             sender.send(frame(operation, hardware, address))
+
+
+def advertise(interface: str, address: IPv6Address) -> None:
+    """Send an unsolicited neighbour advertisement to all hosts on the link.
+
+    Raises:
+        OSError: when the interface does not exist or is down.
+    """
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as link:
+        link.bind((interface, 0))
+        hardware = link.getsockname()[4]
+    # The kernel fills in the checksum.
+    packet = struct.pack(
+        "!B3xB3x16sBB6s", _NEIGHBOUR_ADVERTISEMENT, _OVERRIDE, address.packed, _TARGET_HARDWARE, 1, hardware
+    )
+    with socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6) as sender:
+        # Receivers drop it with any other hop limit, and our own kernel would log it as a duplicate address.
+        sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+        sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
+        sender.sendto(packet, ("ff02::1", 0, 0, socket.if_nametoindex(interface)))
 
 
 def frame(operation: int, hardware: bytes, address: IPv4Address) -> bytes:

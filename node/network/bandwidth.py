@@ -29,12 +29,33 @@ async def limit(annotations: Mapping[str, str], sandbox: str, namespace: Path) -
             continue
         try:
             rate = bits_per_second(annotations[name])
-            # In bytes: 50 ms of traffic, and at least a jumbo frame.
-            burst = min(max(rate // 8 // 20, 16 * 1024), 2**28)
+            burst = _burst(rate)
             bucket = f"root tbf rate {rate}bit burst {burst} limit {max(2 * burst, 128 * 1024)}".split()
             await run_tool("", *entering, "tc", "qdisc", "replace", "dev", interface, *bucket, package="iproute2")
         except (ValueError, RoutingError) as error:
             raise NetworkError(f"annotation {name}: {error}") from error
+
+
+def for_plugin(annotations: Mapping[str, str]) -> dict[str, int]:
+    """The limits as the argument of a CNI plugin's `bandwidth` capability, in bits.
+
+    Raises:
+        ValueError: when an annotation is invalid.
+    """
+    limits = {}
+    for name, direction in ((INGRESS, "ingress"), (EGRESS, "egress")):
+        if name in annotations:
+            try:
+                rate = bits_per_second(annotations[name])
+            except ValueError as error:
+                raise ValueError(f"annotation {name}: {error}") from error
+            limits |= {f"{direction}Rate": rate, f"{direction}Burst": 8 * _burst(rate)}
+    return limits
+
+
+def _burst(rate: int) -> int:
+    """In bytes: 50 ms of traffic, and at least a jumbo frame."""
+    return min(max(rate // 8 // 20, 16 * 1024), 2**28)
 
 
 def bits_per_second(text: str) -> int:

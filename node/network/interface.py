@@ -23,8 +23,10 @@ class Wiring(Protocol):
     `addresses` tells what is wired.
     """
 
-    async def attach(self, sandbox: str, namespace: Path) -> str:
+    async def attach(self, sandbox: str, namespace: Path, pod: Pod | None = None) -> str:
         """Wire the network namespace at that path (`/proc/PID/ns/net`) and return the pod's IPv4 address.
+
+        `pod` is for CNI plugins, which look it up in the API.
 
         Raises:
             NetworkError: when there is no address left, the node has no range yet, or the kernel refused.
@@ -63,7 +65,7 @@ class FakePodNetwork(PodNetwork):
         self._addresses: dict[str, str] = {}
 
     @override
-    async def attach(self, sandbox: str, namespace: Path) -> str:
+    async def attach(self, sandbox: str, namespace: Path, pod: Pod | None = None) -> str:
         if sandbox not in self._addresses:
             self._addresses[sandbox] = str(next(self._free))
         return self._addresses[sandbox]

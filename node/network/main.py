@@ -22,6 +22,7 @@ from node.dns.upstream import Forwarder, Upstreams
 from node.dns.zone import Zone
 from node.network.admission import GuardedPodNetwork
 from node.network.announcer import Announcer
+from node.network.cni import cni_wiring
 from node.network.informers import NetworkInformers
 from node.network.interface import PodNetwork
 from node.network.keys import KeyPublisher
@@ -91,7 +92,8 @@ class NetworkStack:
             self._informers, self.pods, Table("inet", POLICY_TABLE, HOOKS), clock, settings.second
         )
         proxiers = filter(None, (self.proxier, self._proxier6))
-        self._guarded = GuardedPodNetwork(self._network, self.pods, [*proxiers, self.policies])
+        self._cni = cni_wiring(config)
+        self._guarded = GuardedPodNetwork(self._cni or self._network, self.pods, [*proxiers, self.policies])
         try:
             upstreams = Upstreams(config.upstream_dns, settings.dns, clock)
         except ValueError as error:
@@ -142,6 +144,8 @@ class NetworkStack:
             "network policies": self.policies.run,
             "cluster DNS": self._dns.run,
         }
+        if self._cni is not None:
+            parts["CNI cleanup"] = self._cni.run
         if self._proxier6 is not None:
             if shutil.which("nft") is None:
                 raise StartupError("cluster.service_cidr_v6 needs nft: install nftables")

@@ -12,14 +12,15 @@ import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address
 from pathlib import Path
 from typing import TypeVar
 
 from typing_extensions import override
 
+from kybern.api.types import Pod
 from node.network import arp, resizing, sysctl
-from node.network.addresses import gateway_of, next_free
+from node.network.addresses import Address, gateway_of, next_free
 from node.network.interface import NetworkError, Wiring
 from node.network.links import BRIDGE, Links
 from node.network.peers import Peer
@@ -62,7 +63,7 @@ class LinuxPodNetwork(Wiring):
     # --- PodNetwork
 
     @override
-    async def attach(self, sandbox: str, namespace: Path) -> str:
+    async def attach(self, sandbox: str, namespace: Path, pod: Pod | None = None) -> str:
         return await self._run(lambda: self._attach(sandbox, namespace))
 
     @override
@@ -94,7 +95,7 @@ class LinuxPodNetwork(Wiring):
         # (The sockets are opened in the thread.)
         return await self._run(lambda: self._open().transport.tunnelled())  # noqa: PLW0108
 
-    async def hold(self, addresses: frozenset[IPv4Address]) -> frozenset[IPv4Address]:
+    async def hold(self, addresses: frozenset[Address]) -> frozenset[Address]:
         """Answer for these addresses of load balancers, and for no others; returns those that are new here.
 
         The neighbours are told of all of them.
@@ -102,7 +103,9 @@ class LinuxPodNetwork(Wiring):
         Raises:
             OSError: when the kernel refuses.
         """
-        return await self._run(lambda: self._hold(addresses))
+        first = frozenset(address for address in addresses if isinstance(address, IPv4Address))
+        second = frozenset(address for address in addresses if isinstance(address, IPv6Address))
+        return await self._run(lambda: self._hold(first) | self._hold_second(second))
 
     async def close(self) -> None:
         """End the thread; what is wired stays."""
@@ -164,6 +167,12 @@ class LinuxPodNetwork(Wiring):
             if interface is not None:
                 arp.announce(interface, address)
         return addresses - before
+
+    def _hold_second(self, addresses: frozenset[IPv6Address]) -> frozenset[IPv6Address]:
+        kernel, pool = self._open(), self._settings.balancers_v6
+        if kernel.second is None or not pool:
+            return frozenset()
+        return kernel.second.hold(addresses, pool, kernel.links.uplink(self._settings.address))
 
     def _attach(self, sandbox: str, namespace: Path) -> str:
         if self._settings.by_cni:

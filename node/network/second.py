@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import Iterable
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from pathlib import Path
+from typing import Any
 
-from pyroute2.netlink.rtnl import RTM_NEWADDR, RTM_NEWROUTE
+from pyroute2.netlink.rtnl import RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR, RTM_NEWROUTE
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from kybern.config.families import SecondFamily
+from node.network import arp
 from node.network.addresses import gateway_of
 from node.network.links import BRIDGE, POD_INTERFACE, Uplink
-from node.network.netlink import REPLACE, Netlink, Request, in_namespace, message
+from node.network.netlink import REPLACE, Netlink, Request, in_namespace, message, read
 from node.network.routes import Route, RouteTable
 
 log = logging.getLogger(__name__)
@@ -29,6 +31,8 @@ _SETTINGS = Path("/proc/sys/net/ipv6/conf")
 _NEIGHBOURS = int(IPv6Address("fe80::4b:0:0"))
 # IFA_F_NODAD: nobody else can have the address, and it can be used at once.
 _NO_DETECTION = 0x02
+# A load balancer's address is never preferred as a source, and expires unless the agent keeps renewing it.
+_LIFETIMES = ("IFA_CACHEINFO", {"ifa_preferred": 0, "ifa_valid": 120, "cstamp": 0, "tstamp": 0})
 
 
 def neighbour(node: IPv4Address) -> IPv6Address:
@@ -96,6 +100,33 @@ class SecondNetwork:
                 self._netlink.run(_address(tunnel, gateway, 128))
         self._routes.sync([found for route in routes if (found := translated(route, self._family)) is not None])
 
+    def hold(
+        self, addresses: frozenset[IPv6Address], pool: Sequence[IPv6Network], uplink: Uplink | None
+    ) -> frozenset[IPv6Address]:
+        """Answer for exactly these addresses of the load balancers' pool; returns those that are new here.
+
+        Unlike ARP, neighbour discovery answers only on the interface that has the address. So each goes on the
+        interface of its network, or else on the uplink.
+
+        Raises:
+            OSError: when the kernel refuses.
+        """
+        request = Request("listing addresses", RTM_GETADDR, message(ifaddrmsg, {"family": socket.AF_INET6}))
+        entries = [read(ifaddrmsg, data) for data in self._netlink.dump(request)]
+        present = {IPv6Interface((e.get_attr("IFA_ADDRESS"), e["prefixlen"])): e["index"] for e in entries}
+        held = {
+            a.ip: i for a, i in present.items() if a.network.prefixlen == 128 and any(a.ip in part for part in pool)
+        }
+        for address in held.keys() - addresses:
+            fields = {"family": socket.AF_INET6, "prefixlen": 128, "index": held[address]}
+            removal = message(ifaddrmsg, fields, [("IFA_LOCAL", str(address))])
+            self._netlink.run(Request(f"removing the address {address}", RTM_DELADDR, removal))
+        for address in addresses:
+            index = next((i for own, i in present.items() if address in own.network), uplink.index if uplink else 0)
+            self._netlink.run(_address(index, address, 128, _LIFETIMES))
+            arp.advertise(socket.if_indextoname(index), address)
+        return addresses.difference(held)
+
     def wire(self, pods: IPv4Network, address: IPv4Address, namespace: int) -> None:
         """Give the pod with that address its second one.
 
@@ -128,9 +159,9 @@ def _set(interface: str, **settings: int) -> None:
             path.write_text(str(value), encoding="ascii")
 
 
-def _address(index: int, address: IPv6Address, length: int) -> Request:
+def _address(index: int, address: IPv6Address, length: int, *more: tuple[str, Any]) -> Request:
     fields = {"family": socket.AF_INET6, "prefixlen": length, "index": index, "scope": 0, "flags": _NO_DETECTION}
-    attributes = [("IFA_LOCAL", str(address)), ("IFA_ADDRESS", str(address))]
+    attributes = [("IFA_LOCAL", str(address)), ("IFA_ADDRESS", str(address)), *more]
     return Request(f"adding the address {address}", RTM_NEWADDR, message(ifaddrmsg, fields, attributes), REPLACE)
 
 

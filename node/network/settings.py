@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from pathlib import Path
 
 from kybern.config import checking
 from kybern.config.families import SecondFamily, second_family
-from kybern.config.models import DockerRuntime, NodeConfig
+from kybern.config.models import NodeConfig
 from kybern.daemon import StartupError
 
 
@@ -25,6 +25,7 @@ class NetworkSettings:
     domain: str
     # Addresses of load balancers, which a node takes when it is to answer for them.
     balancers: tuple[IPv4Network, ...] = ()
+    balancers_v6: tuple[IPv6Network, ...] = ()
     # The ranges of IPv6, where the cluster has both families.
     second: SecondFamily | None = None
     # How packets get to other nodes' pods (see node.network.transport).
@@ -50,14 +51,12 @@ def settings_of(config: NodeConfig) -> NetworkSettings:
         found = checking.ranges(config.cluster)
         address = checking.check_host("address", config.address, found)
         balancers = checking.balancer_ranges(config.cluster)
+        balancers_v6 = checking.balancer_ranges_v6(config.cluster)
         second = second_family(config.cluster)
     except ValueError as error:
         raise StartupError(str(error)) from error
-    if config.cluster.pod_transport == "cni":
-        if second is not None:
-            raise StartupError("cluster.pod_transport: cni supports only IPv4: remove pod_cidr_v6 and service_cidr_v6")
-        if isinstance(config.runtime, DockerRuntime):
-            raise StartupError("cluster.pod_transport: cni needs containerd or CRI-O: Docker calls no CNI plugins")
+    if config.cluster.pod_transport == "cni" and second is not None:
+        raise StartupError("cluster.pod_transport: cni supports only IPv4: remove pod_cidr_v6 and service_cidr_v6")
     return NetworkSettings(
         node=config.name,
         address=address,
@@ -66,6 +65,7 @@ def settings_of(config: NodeConfig) -> NetworkSettings:
         dns=found.dns,
         domain=found.domain,
         balancers=balancers,
+        balancers_v6=balancers_v6,
         second=second,
         transport=config.cluster.pod_transport,
         vxlan_port=config.cluster.vxlan_port,

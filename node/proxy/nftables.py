@@ -262,8 +262,13 @@ def ipv6_routing(settings: NetworkSettings) -> NftablesRouting | None:
         return None
     # Rules are compiled from what addresses look like, whatever their family. Nobody answers DNS on IPv6: its place in
     # the rules has an address that no Service gets.
-    ranges: Any = {"pods": second.pods, "services": second.services, "dns": second.services[-1]}
-    own = replace(settings, balancers=(), **ranges)
+    ranges: Any = {
+        "pods": second.pods,
+        "services": second.services,
+        "dns": second.services[-1],
+        "balancers": settings.balancers_v6,
+    }
+    own = replace(settings, **ranges)
     admission = None
     if shutil.which("ip6tables-save") is not None:
         commands = IptablesCommands("ip6tables")

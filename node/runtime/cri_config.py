@@ -69,6 +69,7 @@ def sandbox_config(config: SandboxConfig, cgroup_parent: str, logs: Path) -> pb.
     message.linux.security_context.privileged = config.privileged
     # The host's own name is used with its network.
     message.hostname = "" if config.host_network else config.hostname
+    message.annotations.update(config.annotations)
     message.linux.sysctls.update(config.sysctls)
     return message
 

@@ -83,6 +83,8 @@ class SandboxConfig:
     privileged: bool = False
     # What runs the pod: the handler of its RuntimeClass; empty for the runtime's default.
     runtime_handler: str = ""
+    # The pod's bandwidth annotations, which a CRI runtime passes on to its CNI plugins.
+    annotations: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

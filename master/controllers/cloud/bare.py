@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import NamedTuple
 
 from kybern.api.types import EndpointSlice, Node, Service, ServicePort
@@ -12,6 +12,9 @@ from kybern.api.types.network import PORT_ERRORS
 from kybern.client.informer import Informer
 from kybern.config import checking
 from kybern.config.models import NODES_OWN, Cluster
+
+Address = IPv4Address | IPv6Address
+Pool = Sequence[IPv4Network | IPv6Network]
 
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 
@@ -28,7 +31,7 @@ class NoAddressError(Exception):
 class Given(NamedTuple):
     """The addresses of a Service, and why ports of it are not served there, by protocol and number."""
 
-    addresses: Sequence[IPv4Address]
+    addresses: Sequence[Address]
     refused: Mapping[tuple[str, int], str]
 
 
@@ -38,7 +41,10 @@ class BareMachines:
     def __init__(
         self, cluster: Cluster, services: Informer[Service], nodes: Informer[Node], slices: Informer[EndpointSlice]
     ) -> None:
-        self._pool = checking.balancer_ranges(cluster)
+        self._pools: dict[str, Pool] = {
+            "IPv4": checking.balancer_ranges(cluster),
+            "IPv6": checking.balancer_ranges_v6(cluster),
+        }
         self.uses_nodes = NODES_OWN in cluster.load_balancer_addresses
         self._services = services
         self._nodes = nodes
@@ -47,7 +53,7 @@ class BareMachines:
     @property
     def balances(self) -> bool:
         """Whether there are addresses to give; if not, another program gives them."""
-        return self.uses_nodes or bool(self._pool)
+        return self.uses_nodes or any(self._pools.values())
 
     def addresses(self, service: Service) -> Given:
         """The addresses of a Service.
@@ -55,20 +61,29 @@ class BareMachines:
         Raises:
             NoAddressError: when there is none for it.
         """
-        return self._of_nodes(service) if self.uses_nodes else Given([self._of_pool(service)], {})
+        families = service.spec.ip_families or ("IPv4",)
+        if self.uses_nodes and "IPv4" in families:
+            return self._of_nodes(service)
+        pools = [pool for family in families if (pool := self._pools.get(family))]
+        if not pools:
+            raise NoAddressError(f"the cluster's load_balancer_addresses has no {families[0]} range")
+        return Given(self._of_pools(service, pools), {})
 
-    def _of_pool(self, service: Service) -> IPv4Address:
+    def _of_pools(self, service: Service, pools: Sequence[Pool]) -> list[Address]:
         others = [s for s in self._services.all() if s.key != service.key]
         used = {ingress.ip for other in others for ingress in other.status.load_balancer.ingress}
-        asked = service.spec.load_balancer_ip
-        if asked:
-            if not any(IPv4Address(asked) in network for network in self._pool if ":" not in asked):
-                raise NoAddressError(f"spec.loadBalancerIP {asked} is not in the cluster's load_balancer_addresses")
-            if asked in used:
-                raise NoAddressError(f"spec.loadBalancerIP {asked} is another Service's")
-            return IPv4Address(asked)
         kept = [i.ip for i in service.status.load_balancer.ingress if i.ip and i.ip not in used]
-        return next_address(self._pool, used, kept)
+        if asked := service.spec.load_balancer_ip:
+            if not any(_within(asked, pool) for pool in pools):
+                raise NoAddressError(f"spec.loadBalancerIP {asked} is not in the cluster's load_balancer_addresses")
+            if str(ip_address(asked)) in used:
+                raise NoAddressError(f"spec.loadBalancerIP {asked} is another Service's")
+            kept.insert(0, asked)
+        # One exhausted pool must not cost the Service its address in the other.
+        found = [address for pool in pools if (address := next_address(pool, used, kept)) is not None]
+        if not found:
+            raise NoAddressError("every address of load_balancer_addresses is taken")
+        return found
 
     def _of_nodes(self, service: Service) -> Given:
         # Nodes whose proxy has one of the ports are left out; if that leaves none, the port is refused instead.
@@ -111,21 +126,24 @@ def takes_part(node: Node) -> bool:
     return node.ready and not node.deleting and bool(node.internal_ip) and EXCLUDED not in node.metadata.labels
 
 
-def next_address(pool: Sequence[IPv4Network], used: set[str], kept: Sequence[str]) -> IPv4Address:
-    """The address that a Service has, if it is still the pool's, or the lowest free one.
-
-    Raises:
-        NoAddressError: when there is none.
-    """
+def next_address(pool: Pool, used: set[str], kept: Sequence[str]) -> Address | None:
+    """The first of `kept` that is in the pool, or else the lowest free address; None when the pool is exhausted."""
     for text in kept:
-        if ":" not in text and any(IPv4Address(text) in network for network in pool):
-            return IPv4Address(text)
+        if _within(text, pool):
+            return ip_address(text)
     for network in pool:
         for address in network:
             # Some clients take these for a network's or a broadcast address, whatever the range.
-            if address.packed[3] not in (0, 255) and str(address) not in used:
+            if address.packed[-1] not in (0, 255) and str(address) not in used:
                 return address
-    raise NoAddressError("every address of load_balancer_addresses is taken")
+    return None
+
+
+def _within(text: str, pool: Pool) -> bool:
+    try:
+        return any(ip_address(text) in network for network in pool)
+    except ValueError:
+        return False
 
 
 def is_ours(service: Service) -> bool:

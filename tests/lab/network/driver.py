@@ -20,7 +20,7 @@ from kybern.client import kinds
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer, Informers
 from kybern.clock import SystemClock
-from kybern.config.models import Cluster, CriRuntime, IngressProxy, NodeConfig, Tls
+from kybern.config.models import Cluster, DockerRuntime, IngressProxy, NodeConfig, Tls
 from node.network.interface import NetworkError
 from node.network.main import NetworkStack
 from node.network.policies.pods import PEER_PODS
@@ -117,12 +117,12 @@ def main() -> None:
         agent_address=f"{address}:10250",
         masters=[],
         tls=tls,
-        runtime=CriRuntime(),
+        runtime=DockerRuntime(cni_conf_dir=Path(objects).parent / "net.d"),
         data_dir=Path(path).with_suffix(""),
         upstream_dns=[upstream],
         service_routing=backend,  # type: ignore[arg-type]
         ingress=IngressProxy() if options else None,
-        cluster=Cluster(load_balancer_addresses=["192.168.77.240/28"], **json.loads(cluster)),
+        cluster=Cluster(**{"load_balancer_addresses": ["192.168.77.240/28"], **json.loads(cluster)}),
     )
 
     first = json.loads(Path(objects).read_text())

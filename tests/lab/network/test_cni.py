@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually, lab
+from tests.lab.network.hosts import ECHO_PORT, eventually, lab
 from tests.lab.network.test_host_ports import OUTSIDE, pod_document
 from tests.unit.proxy.objects import endpoint, service_document, slice_document
 
@@ -16,16 +15,11 @@ pytestmark = pytest.mark.lab
 WEB = "10.96.7.7"
 
 
-def wired(network: Lab, name: str, folder: Path) -> tuple[Namespace, str]:
-    """As a runtime calls the plugin, with the node's own range."""
-    pod = network.namespace(name)
+def configure(folder: Path, *chained: dict[str, object]) -> None:
     ipam = {"type": "host-local", "subnet": "10.244.1.0/24", "routes": [{"dst": "0.0.0.0/0"}], "dataDir": str(folder)}
-    config = json.dumps({"cniVersion": "0.4.0", "name": "theirs", "type": "ptp", "ipam": ipam})
-    given = {"COMMAND": "ADD", "CONTAINERID": name, "NETNS": pod.path, "IFNAME": "eth0", "PATH": "/usr/lib/cni"}
-    command = ["nsenter", f"--net={network.nodes[0].ns.path}", "env", *(f"CNI_{k}={v}" for k, v in given.items())]
-    answer = json.loads(subprocess.check_output([*command, "/usr/lib/cni/ptp"], input=config, text=True))
-    pod.serve(name)
-    return pod, answer["ips"][0]["address"].partition("/")[0]
+    config = {"cniVersion": "0.4.0", "name": "theirs", "plugins": [{"type": "ptp", "ipam": ipam}, *chained]}
+    (folder / "net.d").mkdir(exist_ok=True)
+    (folder / "net.d/10-theirs.conflist").write_text(json.dumps(config), encoding="utf-8-sig")
 
 
 @pytest.mark.parametrize("routing", ["iptables", "nftables"])
@@ -33,7 +27,8 @@ def test_pods_of_a_plugin_have_services_dns_and_policies(routing: str, tmp_path:
     with lab(tmp_path, routing, {"pod_transport": "cni"}) as network:
         n1 = network.nodes[0]
         assert "10.244." not in n1.ns.run("ip", "route")
-        (a, a_ip), (b, b_ip) = wired(network, "a", tmp_path), wired(network, "b", tmp_path)
+        configure(tmp_path)
+        (a, a_ip), (b, b_ip) = network.pod("a", n1), network.pod("b", n1)
         ports = [{"name": "http", "port": ECHO_PORT}]
         network.put("endpointslices", slice_document([endpoint(a_ip, "n1")], service="web", ports=ports))
         network.put("services", service_document("web", WEB))
@@ -48,3 +43,37 @@ def test_pods_of_a_plugin_have_services_dns_and_policies(routing: str, tmp_path:
         network.in_force()
         with pytest.raises(TimeoutError):
             b.ask(WEB, 80, timeout=0.5)
+
+
+def test_addresses_are_released_after_failures_restarts_and_lost_sandboxes(tmp_path: Path) -> None:
+    def leased() -> set[str]:
+        return {file.name for file in tmp_path.glob("theirs/10.*")}
+
+    with lab(tmp_path, "iptables", {"pod_transport": "cni"}) as network:
+        n1, a, b = network.nodes[0], network.namespace("a"), network.namespace("b")
+        with pytest.raises(RuntimeError, match="has no network configuration"):
+            n1.attach("a", a)
+        broken: list[tuple[dict[str, object], str]] = [
+            ({}, "needs a `type`"),
+            ({"type": "missing"}, "plugin missing is not installed"),
+            ({"type": "tuning", "mtu": "large"}, r"plugin tuning failed \(ADD\): .*mtu"),
+        ]
+        for plugin, problem in broken:
+            configure(tmp_path, plugin)
+            with pytest.raises(RuntimeError, match=problem):
+                n1.attach("a", a)
+            assert not leased()
+        configure(tmp_path, {"type": "tuning", "mtu": 1300, "dataDir": str(tmp_path)})
+        a_ip, b_ip = n1.attach("a", a)[0], n1.attach("b", b)[0]
+        assert "mtu 1300" in a.run("ip", "link", "show", "eth0")
+        assert leased() == {a_ip, b_ip}
+        n1.kill()
+        b.delete()
+        (tmp_path / "net.d/10-theirs.conflist").unlink()
+        n1.start()
+        assert n1.addresses() == {"a": a_ip}
+        assert n1.attach("a", a)[0] == a_ip
+        eventually(lambda: leased() == {a_ip}, 60)
+        n1.detach("a")
+        assert not leased()
+        assert "eth0" not in a.run("ip", "link")

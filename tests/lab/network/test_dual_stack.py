@@ -10,13 +10,18 @@ import pytest
 
 from kybern.config.families import second_family
 from kybern.config.models import Cluster
-from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually, lab
+from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, Node, eventually, lab, node_document
 from tests.lab.network.test_host_ports import pod_document
 from tests.unit.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
-CLUSTER = {"pod_cidr_v6": "fd00:10:244::/112", "service_cidr_v6": "fd00:10:96::/112"}
+BALANCER = "fd00:78::f1"
+CLUSTER: dict[str, Any] = {
+    "pod_cidr_v6": "fd00:10:244::/112",
+    "service_cidr_v6": "fd00:10:96::/112",
+    "load_balancer_addresses": ["fd00:78::f0/124"],
+}
 WEB = "fd00:10:96::77"
 
 
@@ -104,6 +109,36 @@ def test_host_ports_are_served_on_both_families(network: Lab) -> None:
     for address, port in (("fd00:77::1", 82), (n1.address, 81)):
         with pytest.raises(ConnectionRefusedError):
             ask(network.outside, address, port)
+
+
+def test_a_load_balancers_ipv6_address_moves_to_a_healthy_node(network: Lab) -> None:
+    for number, host in enumerate((*(node.ns for node in network.nodes), network.outside), start=1):
+        host.run("ip", "address", "add", f"fd00:78::{number}/64", "dev", "eth0", "nodad")
+    _, own = network.pod("a", network.nodes[0])
+    network.put("endpointslices", {**slice_document([endpoint(second(own), "n1")]), "addressType": "IPv6"})
+    network.put("services", service_document("web", WEB, type="LoadBalancer", ingress=[{"ip": BALANCER}]))
+
+    def holders() -> list[str]:
+        return [node.name for node in network.nodes if BALANCER in node.ns.run("ip", "address")]
+
+    def only(healthy: Node) -> None:
+        for number, node in enumerate(network.nodes, start=1):
+            network.put("nodes", node_document(node.name, node.address, f"10.244.{number}.0/24", ready=node is healthy))
+        eventually(lambda: holders() == [healthy.name], 60)
+
+    n1, n2 = network.nodes
+    only(n1)
+    assert eventually(partial(ask, network.outside, BALANCER, 80), 60).startswith("a ")
+    n1.ns.serve("host", 9000)
+    with pytest.raises(ConnectionRefusedError):
+        ask(network.outside, BALANCER, 9000)
+    only(n2)
+    # The client sends nothing meanwhile, so only an advertisement can update its cache.
+    hardware = n2.ns.run("ip", "-brief", "link", "show", "eth0").split()[2]
+    eventually(lambda: hardware in network.outside.run("ip", "neighbour", "show", BALANCER), 60)
+    assert eventually(partial(ask, network.outside, BALANCER, 80), 60).startswith("a ")
+    network.remove("services", "web", "default")
+    eventually(lambda: not holders(), 60)
 
 
 def test_both_families_travel_through_a_tunnel(tmp_path_factory: pytest.TempPathFactory) -> None:

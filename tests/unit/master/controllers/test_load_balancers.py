@@ -11,7 +11,7 @@ from kybern.api import resources
 from kybern.api.types.ingresses import PORT_LABELS, SERVING
 from kybern.api.types.network import PORT_ERRORS
 from kybern.clock import run_virtual
-from kybern.config.checking import balancer_ranges
+from kybern.config.checking import balancer_ranges, balancer_ranges_v6
 from kybern.config.models import Cluster
 from tests.unit.master.cluster import NAMESPACE, World
 
@@ -175,3 +175,43 @@ def test_the_ports_of_ingress_proxies_are_not_given_to_services() -> None:
             assert addresses(world, "web") == ["192.168.7.1"]
 
     run_virtual(main())
+
+
+def dual_stack(*pool: str) -> Cluster:
+    return Cluster(load_balancer_addresses=list(pool), pod_cidr_v6="fd00:1::/112", service_cidr_v6="fd00:2::/112")
+
+
+def test_a_service_gets_an_address_for_each_of_its_families() -> None:
+    async def main() -> None:
+        world = World()
+        world.cluster = dual_stack("192.168.7.1-192.168.7.9", "2001:db8::a-2001:db8::b")
+        cases: list[tuple[str, dict[str, Any], list[str]]] = [
+            ("four", {}, ["192.168.7.1"]),
+            ("six", {"ipFamilies": ["IPv6"], "loadBalancerIP": "2001:db8::b"}, ["2001:db8::b"]),
+            ("same", {"ipFamilies": ["IPv6"], "loadBalancerIP": "2001:DB8:0::B"}, []),
+            ("both", {"ipFamilies": ["IPv6", "IPv4"]}, ["2001:db8::a", "192.168.7.2"]),
+            ("late", {"ipFamilies": ["IPv4", "IPv6"]}, ["192.168.7.3"]),
+        ]
+        async with world.running():
+            for name, spec, expected in cases:
+                await world.client.create(resources.SERVICES, service(name, **spec), NAMESPACE)
+                await asyncio.sleep(1)
+                assert addresses(world, name) == expected
+            await world.client.delete(resources.SERVICES, "both", NAMESPACE)
+            await world.until(lambda: addresses(world, "late") == ["192.168.7.3", "2001:db8::a"])
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize(
+    ("cluster", "problem"),
+    [
+        (Cluster(load_balancer_addresses=["2001:db8::/124"]), "needs cluster.pod_cidr_v6"),
+        (dual_stack("fd00:2::/124"), "overlaps"),
+        (dual_stack("2001:db8::9-2001:db8::1"), "not an IPv6 range"),
+        (dual_stack("192.168.7.1-2001:db8::1"), "not an IPv6 range"),
+    ],
+)
+def test_an_invalid_ipv6_pool_is_refused(cluster: Cluster, problem: str) -> None:
+    with pytest.raises(ValueError, match=problem):
+        balancer_ranges_v6(cluster)

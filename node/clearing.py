@@ -1,4 +1,4 @@
-"""`kybern-node clear`: takes away all that the agent made on a host, for one that leaves its cluster. Idempotent.
+"""`kybern-node clear`: removes everything that the agent created, when a host leaves its cluster. Idempotent.
 
 Pods with their containers and logs, mounts of volumes, our CNI plugin, links, rules and routes. Images stay. The agent
 must be stopped.
@@ -25,7 +25,7 @@ from node.runtime.interface import Runtime, RuntimeFailure
 from node.volumes.interface import VolumeError
 from node.volumes.mounts import LinuxMounter, mount_points
 
-# Pods that are removed at once: an engine that has many takes no more than a few well.
+# Pods removed concurrently; engines cope badly with more.
 _AT_ONCE = 8
 
 

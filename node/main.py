@@ -64,7 +64,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 async def clear_host(config: NodeConfig) -> int:
-    """Take away what the agent made on this host; returns the exit code.
+    """Remove everything that the agent created on this host; returns the exit code.
 
     Raises:
         StartupError: when an agent runs.
@@ -112,7 +112,7 @@ def only_agent(data_dir: Path) -> Iterator[None]:
 
 
 async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
-    """Run the node until the process is asked to stop; containers go on running."""
+    """Run the node until the process is asked to stop; containers keep running."""
     clock = SystemClock()
     runtime = runtime_of(config, clock)
     client = GrpcClient(config.masters, config.tls)
@@ -157,7 +157,7 @@ def runtime_of(config: NodeConfig, clock: Clock) -> Runtime:
 
 
 class Network:
-    """The pod network with all that belongs to it, or the one that wires nothing; opens the gate when it is ready."""
+    """The real network stack or its unwired stand-in; opens the gate when it is ready."""
 
     def __init__(
         self, pods: PodNetwork, ready: Callable[[], Awaitable[None]], stack: NetworkStack | None = None

@@ -1,10 +1,9 @@
-"""Which masters there are by now: those of the configuration, and those that live, as the API itself says.
+"""Discovers the cluster's current masters through the API.
 
-A host's configuration names the masters of the time when it joined. Were all of these gone, a node would know nobody,
-though others serve. So it reads the Endpoints `kubernetes`, which living masters keep, and remembers in
-`data_dir/masters.json` whom it found there, for its next start. They hold the addresses of the REST API; all masters of
-a cluster serve gRPC on one port (`ports` of cluster.yaml), which is that of the configured ones. Whoever answers there
-must show a certificate of the cluster's authority for the address, so that a wrong address costs an attempt.
+A node's configuration lists the masters that existed when it joined, and all of them may since have been replaced. So
+the node reads the Endpoints `kubernetes` and saves the hosts in `data_dir/masters.json` for its next start. The
+Endpoints list the REST port; the gRPC port is taken from the configured masters. A server must present a cluster
+certificate for its address, so a wrong address only costs an attempt.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ class _Endpoints(msgspec.Struct):
 def further(configured: Sequence[str], hosts: Iterable[str]) -> list[str]:
     """Where masters on `hosts` serve gRPC that are none of the configured ones, in order.
 
-    Nothing when the configured ones do not serve on one port: then nobody knows the others'.
+    Empty when the configured masters use different ports, because the port of the others is then unknown.
     """
     known = [split(address) for address in configured]
     ports = {port for _, port in known}
@@ -78,7 +77,7 @@ class Masters:
         self._seen: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Look again and again until cancelled; begins with those that an earlier process knew."""
+        """Poll until cancelled, starting with the masters that an earlier process saved."""
         self._seen = dict.fromkeys(self._load(), self._clock.monotonic())
         await self._learn(list(self._seen))
         while True:
@@ -115,7 +114,7 @@ class Masters:
         except FileNotFoundError:
             return []
         except (OSError, ValueError, msgspec.MsgspecError) as error:
-            log.warning("%s cannot be read and will be written anew: %s", self._file, error)
+            log.warning("%s cannot be read and will be rewritten: %s", self._file, error)
             return []
         return [address for address in found if address not in self._configured]
 

@@ -67,10 +67,9 @@ class Edges:
 
 
 class Agent:
-    """Runs this node's pods. `run` goes on until cancelled, and leaves what runs running.
+    """Runs this node's pods until `run` is cancelled, and leaves their containers running.
 
-    Informers are the caller's: it runs them, after this was made. `gate` tells whether pods
-    can be wired by now.
+    The caller starts the informers after constructing the agent. `gate` says whether the pod network is ready.
     """
 
     def __init__(
@@ -155,7 +154,7 @@ class Agent:
         self._evictions = Evictions(
             thresholds.parse("eviction", config.eviction),
             edges.measure or measure,
-            # Those of the node's own files run as long as their file is there.
+            # Static pods are never evicted.
             lambda: (p for p in self.pods.all() if not p.finished and not p.deleting and not is_mirror(p)),
             self.workers.evict,
             lambda: self._garbage.collect(everything=True),

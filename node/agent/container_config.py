@@ -1,4 +1,4 @@
-"""From a container of a pod to what the runtime is told."""
+"""Translates a pod's container spec into the runtime's configuration."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Prepared:
     security: Security
     # Gives the host path for a subPath: number of the mount, volume, subPath.
     pin: Callable[[int, Path, str], Path]
-    # Whether the runtime can make mounts read-only with all that is mounted below them.
+    # Whether the runtime supports recursive read-only mounts.
     recursive_read_only: bool = False
 
 
@@ -136,7 +136,7 @@ def _mounts(pod: Pod, spec: ContainerSpec, variables: Mapping[str, str], made: P
             )
         )
     taken = {mount.container_path for mount in mounts}
-    # What the pod mounts itself comes before what every pod gets.
+    # The pod's own mounts take precedence over the default ones.
     mounts += [Mount(path, target) for target, path in made.files.items() if target not in taken]
     if made.message_file is not None and spec.termination_message_path not in taken:
         mounts.append(Mount(made.message_file, spec.termination_message_path))

@@ -22,7 +22,7 @@ from node.agent.restarts import restart_at, succeeded, wait_after, wanted_again
 from node.agent.stages import started
 from node.runtime.interface import Container, ContainerState
 
-# After so many seconds a failed pull is shown as waiting for the next one.
+# Seconds after which a failed pull is shown as ImagePullBackOff.
 PULL_SHOWN = 1.0
 _PULL_REASONS = frozenset({"ErrImagePull", "RegistryUnavailable", "SignatureValidationFailed"})
 
@@ -36,7 +36,7 @@ def container_status(
     initializing: bool,
     ending: bool,
 ) -> dict[str, Any]:
-    """What became of one container. `known` is what the API has about it."""
+    """The status of one container. `known` is its current status in the API."""
     latest = facts.latest(spec.name)
     failure = None if ending else facts.failures.get(container_key(spec.name))
     state = _state(facts, spec, latest, failure, init=init, initializing=initializing, ending=ending)
@@ -65,7 +65,7 @@ def container_status(
 
 
 def _amounts(facts: PodFacts, spec: ContainerSpec) -> dict[str, Any]:
-    """What it has of processor and memory, and what it is to have."""
+    """The container's current and allocated resources."""
     has, gets = given(facts, spec), allocated(facts, spec)
     told: dict[str, Any] = {"resources": {k: v for k, v in (("limits", has.limits), ("requests", has.requests)) if v}}
     return told | ({"allocatedResources": gets.requests} if gets.requests else {})

@@ -49,7 +49,7 @@ class NodeContext:
     hooks: NetworkProber
     host: HostFacts
     blocking: Blocking
-    # At most so many pods are started at once.
+    # Limits how many sandboxes and containers start concurrently.
     starts: asyncio.Semaphore
     # Sandboxes queue here before they queue for `starts`, so that containers do not wait behind all of them.
     sandbox_turns: asyncio.Semaphore

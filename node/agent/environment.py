@@ -39,7 +39,7 @@ def service_variables(services: Iterable[Service], namespace: str, *, links: boo
         own = links and service.namespace == namespace
         api = service.namespace == "default" and service.name == "kubernetes"
         has_address = bool(service.spec.cluster_ip) and not service.spec.headless and bool(service.spec.ports)
-        # One of the namespace comes before the API's.
+        # A Service in the pod's namespace takes precedence over the API's Service.
         if has_address and (own or (api and service.name not in chosen)):
             chosen[service.name] = service
     variables: dict[str, str] = {}

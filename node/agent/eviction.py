@@ -1,8 +1,7 @@
-"""Ends pods when the node runs out of memory or disk, or a pod of the disk space that it may use.
+"""Evicts pods when the node runs out of memory or disk, or when a pod exceeds its storage limit.
 
-The order and the words are the kubelet's: first those that use more than they asked for, then the less important ones,
-then those that are furthest above their request. One pod at a time: its end may be enough.
-Critical pods are spared: the node or the cluster depends on them.
+Order and messages follow the kubelet: first pods that use more than they requested, then by priority, then by how far
+they exceed their request. Only one pod is evicted at a time, since that may be enough. Critical pods are spared.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ def short_of(available: Mapping[str, Available], thresholds: Mapping[str, Thresh
 
 
 def ranked(uses: Iterable[Use], resource: str) -> list[Use]:
-    """Who has to go first."""
+    """The pods in eviction order."""
 
     def rank(use: Use) -> tuple[bool, int, int]:
         above = use.total - requested(use.pod, resource)
@@ -162,9 +161,9 @@ class Evictions:
                 if await self.check():
                     wait = PATIENCE
             except RuntimeFailure as failure:
-                log.info("what pods use cannot be read: %s", failure)
+                log.info("cannot measure the pods' usage: %s", failure)
             except OSError as error:
-                log.warning("what is left on this node cannot be read: %s", error)
+                log.warning("cannot measure the node's free resources: %s", error)
             await asyncio.sleep(wait)
 
     async def check(self) -> bool:

@@ -11,7 +11,7 @@ from node.volumes.interface import VolumeError
 
 
 class ActionError(Exception):
-    """A step could not be done. `reason` is the word for the container's status."""
+    """An action failed. `reason` goes into the container's status."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -26,7 +26,7 @@ _CONFIG = (2.0, 60.0)
 
 
 def reason_of(error: Exception) -> str:
-    """The word for the status."""
+    """The reason to show in the status."""
     if isinstance(error, ActionError):
         return error.reason
     if isinstance(error, RuntimeFailure):

@@ -6,12 +6,12 @@ import asyncio
 
 from node.network.interface import NetworkError
 
-# How long a pod waits before it is told that it cannot be started now.
+# Seconds that a pod waits for the network before its start fails.
 PATIENCE = 20.0
 
 
 class NetworkGate:
-    """Opened once by whoever runs the network."""
+    """Opens once the pod network is ready."""
 
     def __init__(self, *, ready: bool = True) -> None:
         self._ready = asyncio.Event()

@@ -24,7 +24,7 @@ class Capacity:
 
 @dataclass(frozen=True, slots=True)
 class Pressure:
-    """What is left of what the host has."""
+    """The host's available and total resources."""
 
     memory_available: int
     disk_available: int
@@ -91,7 +91,7 @@ def apparmor() -> bool:
 
 
 def architecture() -> str:
-    """The processor's kind in Go's words, as Kubernetes has them."""
+    """The CPU architecture under its Go name, which Kubernetes uses."""
     machine = platform.machine()
     return _ARCHITECTURES.get(machine, machine)
 

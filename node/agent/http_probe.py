@@ -1,7 +1,7 @@
 """HTTP requests of probes and hooks: does it answer, and with which status?
 
-An HTTP client for everyday use refuses answers that applications give and that kubelets take for healthy: long headers,
-a length beside chunks. What counts here is the status alone, so the rest is read with patience and hardly looked at.
+Ordinary HTTP clients reject responses that kubelets accept as healthy, such as long headers or a Content-Length on a
+chunked body. Only the status code matters here, so the rest is parsed leniently.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ async def _up_to(reader: asyncio.StreamReader, most: int) -> bytes:
 
 @functools.cache
 def _unverified() -> ssl.SSLContext:
-    """As the kubelet does: a probe asks whether it answers, not who it is."""
+    """Like the kubelet, probes do not verify certificates."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

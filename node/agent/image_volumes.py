@@ -24,7 +24,7 @@ class ImageVolumes:
         self._blocking = blocking
 
     async def set_up(self, pod: Pod, source: ImageSource, path: Path) -> Path:
-        """The directory, once all files are there.
+        """Unpack the image and return its directory.
 
         Raises:
             VolumeError: when there is no such image, or the runtime cannot give its files.
@@ -39,7 +39,7 @@ class ImageVolumes:
             await self._images.ensure(pod, wanted, _SILENT)
         except ActionError as error:
             raise VolumeError(f"{error.reason}: {error}") from error
-        # Whole or not there: an agent that dies in between begins anew.
+        # All or nothing: if the agent dies halfway, the next one starts over.
         partial = path.with_name(f"{path.name}.partial")
         await self._blocking(lambda: _empty(partial))
         await self._runtime.export_image(source.reference, partial)
@@ -48,7 +48,7 @@ class ImageVolumes:
 
 
 def _silent(reason: str, message: str, warning: bool) -> None:
-    """Events are about containers; what fails is told of the volume."""
+    """Pull events are about containers; failures here are reported for the volume."""
 
 
 _SILENT: Report = _silent

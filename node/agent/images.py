@@ -1,7 +1,6 @@
 """Gets images onto the node as the pull policies say.
 
-An image that is pulled for one container is not pulled for another at the same time. Whoever fails is told the reason
-that belongs into the pod's status.
+Containers that need the same image share one pull. A failure carries the reason for the pod's status.
 """
 
 from __future__ import annotations
@@ -86,7 +85,7 @@ class ImageService:
     def _forget(self, key: tuple[str, str], done: asyncio.Task[Image]) -> None:
         self._pulls.pop(key, None)
         if not done.cancelled():
-            # Read once, so that a failure nobody waits for any more is not reported as lost.
+            # Retrieve the exception, or asyncio logs it when all waiters have left.
             done.exception()
 
     async def _logins(self, pod: Pod, registry: str, report: Report) -> Sequence[Login | None]:
@@ -102,7 +101,7 @@ class ImageService:
         return logins or [None]
 
     async def close(self) -> None:
-        """End the pulls that are at work."""
+        """Cancel the pulls in progress."""
         tasks = list(self._pulls.values())
         for task in tasks:
             task.cancel()

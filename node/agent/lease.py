@@ -22,7 +22,7 @@ _RESTART, _TELLING = 60.0, 2.0
 
 
 class NodeLease:
-    """Renews the Lease every `cluster.node_lease_interval`; `uid` gives the Node's, once it is known."""
+    """Renews the Lease every `cluster.node_lease_interval`; `uid` returns the Node's uid once it is known."""
 
     def __init__(self, config: NodeConfig, client: Client, clock: Clock, uid: Callable[[], str]) -> None:
         self._config = config

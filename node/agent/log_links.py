@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 # Changes wake it; this finds what others have removed.
 INTERVAL = 60.0
-# Changes within so many seconds share one pass over the folders.
+# Seconds over which changes are batched into one pass over the folders.
 _GATHER = 1.0
 _LONGEST_NAME = 255
 
@@ -51,7 +51,7 @@ class LogLinks:
                 self._changed.set()
             except OSError as error:
                 if str(error) != self._problem:
-                    log.warning("links to containers' logs cannot be made: %s", error)
+                    log.warning("cannot link the containers' logs: %s", error)
                 self._problem = str(error)
             await asyncio.sleep(_GATHER)
             try:

@@ -1,7 +1,7 @@
-"""The pod machine: from what is wanted and what there is to what is to be done and what is to be said.
+"""The pod state machine: derives actions and status from the desired and the observed state.
 
-Pure: no await, no clock, no memory. It is asked again after every change, so it names only the next steps. An action
-that is at work already is simply asked for again; `PodFacts.busy` tells what must be waited for.
+It is pure and runs again after every change, so it returns only the next steps. It may repeat an action that is in
+progress; `PodFacts.busy` lists those.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from node.agent.status import Ending, build_status
 from node.agent.views import replaced
 from node.runtime.interface import Container, ContainerState, Sandbox
 
-# For pods whose object no longer exists: nobody waits for them, and their replacement may run already.
+# Short, because the pod's object is gone and its replacement may already be running.
 ORPHAN_GRACE = 2.0
 # What those get that end last, when the others have used up the pod's grace period.
 LEAST_GRACE = 2.0
@@ -52,7 +52,7 @@ _ROOM_SOUGHT = 10.0
 
 
 def decide(facts: PodFacts) -> Decision:
-    """The next steps for a pod, its status now, and when to look again."""
+    """The pod's next actions, its status, and when to decide again."""
     facts = with_restart_of_all(remember(facts))
     ending = why_end(facts)
     if ending is not None:
@@ -106,7 +106,7 @@ def _end(facts: PodFacts, ending: Ending) -> Iterator[Action]:
         yield from _stop(facts, live, ending)
         return
     if any(key != VOLUMES for key in facts.busy):
-        # A start may be at work: what comes of it is seen next time.
+        # A start may be in progress; the next decision sees its result.
         return
     if ending.removes:
         yield from _remove(facts)
@@ -148,7 +148,7 @@ def _remove(facts: PodFacts) -> Iterator[Action]:
 
 
 def _nothing_known(facts: PodFacts) -> bool:
-    """A pod that is gone from here, or whose end has been told: its status says more than can be seen here."""
+    """Whether the reported status of a finished or removed pod says more than the runtime still knows."""
     status = facts.pod.status
     if not facts.containers and (facts.pod.deleting or facts.pod.finished):
         return bool(status.phase)
@@ -166,7 +166,7 @@ def _run(facts: PodFacts) -> Iterator[Action]:
     if sandbox is None:
         yield from _new_sandbox(facts)
         return
-    # Containers of an earlier sandbox hold on to namespaces that nobody reaches any more.
+    # Containers of an earlier sandbox keep unreachable namespaces alive.
     yield from _stop_strays(facts, sandbox)
     yield from _clean(facts, sandbox)
     if not facts.pod.spec.host_network and not facts.address:
@@ -251,9 +251,9 @@ def _keep(facts: PodFacts, sandbox: Sandbox, spec: ContainerSpec, *, init: bool)
         if facts.volumes_ready:
             yield _start(facts, sandbox, spec)
     elif container.state is ContainerState.CREATED:
-        # An agent that died between making and starting it left it so; one that would not start is made anew.
-        anew = key in facts.failures or has_changed(spec, container)
-        yield RemoveContainer(container) if anew else ResumeContainer(container, spec)
+        # The agent died between creating and starting it. If it failed to start, recreate it.
+        recreate = key in facts.failures or has_changed(spec, container)
+        yield RemoveContainer(container) if recreate else ResumeContainer(container, spec)
     elif (
         wanted_again(spec, container, facts.pod.spec.restart_policy, init=init)
         and facts.now >= restart_at(container)
@@ -283,14 +283,14 @@ def _start(facts: PodFacts, sandbox: Sandbox, spec: ContainerSpec) -> StartConta
     latest = facts.latest(spec.name)
     spec = replaced(spec, resources=allocated(facts, spec))
     if latest is not None:
-        # In a new sandbox everything starts at once; what the container did in the last one is not its fault.
+        # A new sandbox resets the back-off: losing the old one was not the container's fault.
         wait = next_wait(latest) if latest.sandbox_id == sandbox.id else 0.0
         return StartContainer(sandbox, spec, latest.attempt + 1, wait)
     return StartContainer(sandbox, spec, 0, 0.0)
 
 
 def _due(facts: PodFacts, actions: Iterable[Action]) -> tuple[Action, ...]:
-    """Those that have not failed, or are to be tried again by now."""
+    """The actions that are not in back-off."""
     return tuple(action for action in actions if _may_try(facts, failure_key(action)))
 
 
@@ -299,7 +299,7 @@ def _may_try(facts: PodFacts, key: str) -> bool:
     return failure is None or facts.now >= failure.retry_at
 
 
-# --- when to look again
+# --- timers
 
 
 def _retry(facts: PodFacts) -> datetime | None:
@@ -323,7 +323,7 @@ def _wake(facts: PodFacts) -> datetime | None:
     if facts.restarted_by is not None:
         moments.add(restart_at(facts.restarted_by))
     if resize_of(facts).deferred:
-        # Nobody tells when other pods leave room.
+        # Poll, because no event says that other pods have freed resources.
         moments.add(facts.now + timedelta(seconds=_ROOM_SOUGHT))
     for failure in facts.failures.values():
         # From then on it is shown as waiting for its back-off.

@@ -1,4 +1,4 @@
-"""What is left on the node, and what each pod uses of its memory and disks."""
+"""Measures the node's free memory and disk, and each pod's usage."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class NodeMeasure(Measure):
 
     @override
     async def available(self) -> Mapping[str, Available]:
-        """As `Measure.available`; images that lie on the node's own disk have no threshold of their own."""
+        """The free resources by eviction signal; imagefs is left out when it is the node's own disk."""
         memory = host.meminfo()
         found = {
             MEMORY: Available(memory["MemAvailable"], memory["MemTotal"]),

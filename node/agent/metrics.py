@@ -26,7 +26,7 @@ _SIZES = ("capacity", "used", "available")
 
 
 class AgentMetrics:
-    """Claims are measured by `run`, and only when somebody asks: it takes a walk through their files."""
+    """`run` measures claims only on demand, because that walks all their files."""
 
     def __init__(self, node: NodeContext, workers: Workers) -> None:
         self._node = node

@@ -1,6 +1,6 @@
 """Shows the pods of this node's files in the API: one mirror pod each, which follows them and moves nothing.
 
-A mirror that somebody deletes comes back; one whose file is gone, or says something else by now, is deleted.
+A deleted mirror is recreated. A mirror whose file has changed or is gone is deleted.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ _INTERVAL = 60.0
 
 
 def is_mirror(pod: Pod | None) -> bool:
-    """Whether an object only shows a pod out of a file."""
+    """Whether the object is the mirror of a static pod."""
     return pod is not None and MIRROR in pod.metadata.annotations
 
 
 def mirror_of(document: Mapping[str, Any], node: str, node_uid: str) -> dict[str, Any]:
-    """What the API is told of a pod out of a file. Pure."""
+    """The mirror of a static pod. Pure."""
     metadata = {key: value for key, value in document["metadata"].items() if key != "uid"}
     metadata["annotations"] = {**metadata["annotations"], MIRROR: document["metadata"]["uid"]}
     owner = {"apiVersion": "v1", "kind": "Node", "name": node, "uid": node_uid, "controller": True}

@@ -1,4 +1,4 @@
-"""What the pod machine sees of a pod, and what it can ask for."""
+"""The inputs and outputs of the pod state machine."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ CRITICAL = 2_000_000_000
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Something that could not be done, and when it is tried again. `reason` is the word for the pod's status."""
+    """A failed action and when to retry it. `reason` goes into the pod's status."""
 
     reason: str
     message: str
@@ -55,7 +55,7 @@ class ProbeState:
 
 @dataclass(frozen=True, slots=True)
 class Eviction:
-    """Why a pod has to go for the node's sake, in words for its status, and how long it gets."""
+    """Why the node evicts a pod, and the grace period that it gets."""
 
     reason: str
     message: str
@@ -64,7 +64,7 @@ class Eviction:
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """What this node has for pods, and what its other pods use of it: thousandths of a processor, bytes of memory."""
+    """The node's allocatable resources and what the other pods use, in millicores and bytes."""
 
     whole: Mapping[str, int]
     used: Mapping[str, int]
@@ -78,20 +78,20 @@ class PodFacts:
     now: datetime
     sandboxes: tuple[Sandbox, ...] = ()
     containers: tuple[Container, ...] = ()
-    # Ended ones that the runtime no longer has, as the pod's status tells of them (`node.agent.remembered`).
+    # Exited containers that only the pod's status still records (`node.agent.remembered`).
     forgotten: tuple[Container, ...] = ()
     # The container whose end last restarted all containers (the rule `RestartAllContainers`).
     restarted_by: Container | None = None
     # The pod's address; empty while its network is not attached.
     address: str = ""
-    # All addresses of the pod, that one first; none while it has that one alone.
+    # All addresses of a dual-stack pod, the primary one first.
     addresses: tuple[str, ...] = ()
     host_ip: str = ""
     runtime_name: str = "docker"
     # Whether the object no longer exists in the API.
     gone: bool = False
     volumes_ready: bool = False
-    # Keys of the actions that are at work.
+    # Keys of the actions in progress.
     busy: frozenset[str] = frozenset()
     probes: Mapping[str, ProbeState] = field(default_factory=dict)
     # Failures by the key of the action.
@@ -106,7 +106,7 @@ class PodFacts:
     torn_down: bool = False
     # Set when the pod has to go for the node's sake.
     eviction: Eviction | None = None
-    # Set when the host goes down: the pod's containers have at most so many seconds, and start again after it.
+    # During host shutdown, the seconds that containers get to stop. They restart after the reboot.
     closing: float | None = None
     # Since when the pod ends with this grace period; None while it does not.
     ending_since: datetime | None = None
@@ -156,7 +156,7 @@ class RunSandbox:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return SANDBOX
 
 
@@ -168,7 +168,7 @@ class AttachNetwork:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return SANDBOX
 
 
@@ -178,7 +178,7 @@ class SetUpVolumes:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return VOLUMES
 
 
@@ -193,7 +193,7 @@ class StartContainer:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return container_key(self.spec.name)
 
 
@@ -206,7 +206,7 @@ class ResumeContainer:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return container_key(self.container.name)
 
 
@@ -218,25 +218,25 @@ class StopContainer:
     spec: ContainerSpec | None
     grace_seconds: float
     message: str
-    # `CHANGED` or `TROUBLE` when it is to start again; empty when this is its end.
+    # `CHANGED` or `TROUBLE` if it will be restarted; empty otherwise.
     again: str = ""
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return f"stop/{self.container.id}"
 
 
 @dataclass(frozen=True, slots=True)
 class ResizeContainer:
-    """Give a container that runs the processor and memory that it is to have."""
+    """Apply new CPU and memory limits to a running container."""
 
     container: Container
     spec: ContainerSpec
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return f"resize/{self.container.id}"
 
 
@@ -248,7 +248,7 @@ class StopSandbox:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return f"sandbox/{self.sandbox.id}"
 
 
@@ -260,7 +260,7 @@ class RemoveSandbox:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return f"sandbox/{self.sandbox.id}"
 
 
@@ -272,7 +272,7 @@ class RemoveContainer:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return f"remove/{self.container.id}"
 
 
@@ -282,7 +282,7 @@ class TearDown:
 
     @property
     def key(self) -> str:
-        """What must not be done twice at once."""
+        """Actions with the same key never run concurrently."""
         return VOLUMES
 
 
@@ -302,20 +302,20 @@ Action: TypeAlias = (
 
 SANDBOX = "sandbox"
 VOLUMES = "volumes"
-# Failures to take volumes away are remembered apart: that they could not be set up delays no end.
+# Teardown has its own back-off, so that failed mounts do not delay termination.
 TEAR_DOWN = "volumes/down"
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """What to do now; all actions may run at once. Asking for an action that is at work changes nothing."""
+    """What to do now. The actions may run concurrently; repeating one that is in progress has no effect."""
 
     actions: tuple[Action, ...]
     # Pod.status as it should be now, or None when there is nothing better to say than what was said.
     status: dict[str, Any] | None
     # When to decide again though nothing has changed.
     wake_at: datetime | None = None
-    # Whether the pod is to end: work on starting it may be given up.
+    # Whether the pod is terminating, so that starts may be cancelled.
     ending: bool = False
     # And in how many seconds, from when that was decided.
     grace_seconds: float = 0.0
@@ -344,7 +344,7 @@ def is_live(container: Container) -> bool:
 
 
 def is_sidecar(spec: ContainerSpec) -> bool:
-    """Whether an init container goes on beside the others."""
+    """Whether an init container keeps running alongside the others."""
     return spec.restart_policy == "Always"
 
 

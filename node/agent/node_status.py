@@ -109,5 +109,5 @@ def _condition(kind: str, holds: bool, reason: str, message: str) -> dict[str, A
 
 def _pressure(kind: str, what: str, low: bool) -> dict[str, Any]:
     if low:
-        return _condition(f"{kind}Pressure", True, f"NodeHasInsufficient{kind}", f"the node runs out of {what}")
+        return _condition(f"{kind}Pressure", True, f"NodeHasInsufficient{kind}", f"the node is running out of {what}")
     return _condition(f"{kind}Pressure", False, f"NodeHasSufficient{kind}", f"the node has enough {what}")

@@ -1,6 +1,6 @@
 """Knows what runs: reads a pod again whenever something happened to it, and all pods twice a minute.
 
-One reading at a time serves all who wait. Workers are woken when what concerns their pod has changed.
+All waiters share one read. A worker is woken when its pod has changed.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Observer:
             self._addresses.pop(sandbox_id, None)
 
     async def fresh(self, uid: str = _ALL) -> None:
-        """Wait for a reading, of one pod or all, that begins after this call; for as long as the runtime is away."""
+        """Wait for a successful read, of one pod or all, that starts after this call."""
         number = self._begun + 1
         self._want(uid)
         async with self._progress:
@@ -129,7 +129,7 @@ class Observer:
                 if not self.problem:
                     log.warning("the container runtime does not answer: %s", failure)
                 self.problem = str(failure)
-                # Who waits for this reading waits for the next one that succeeds.
+                # The waiters stay until a read succeeds.
                 self._want(_ALL)
                 await asyncio.sleep(backoff.next())
                 continue

@@ -1,6 +1,6 @@
 """Does what the pod machine asks for, one action at a time; knows nothing of why.
 
-Every step may fail with an exception that `node.agent.failures` knows; whoever calls tries again later.
+Any step may raise an exception that `node.agent.failures` knows; the caller retries later.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from node.agent.security import check_apparmor, security_of
 from node.agent.static_pods import is_static
 from node.runtime.interface import Container, LogOptions, RuntimeFailure, Sandbox
 
-# A container gets at least so long between its stop signal and SIGKILL, whatever its hook took.
+# Minimum seconds between the stop signal and SIGKILL, however long the hook took.
 _LEAST_GRACE = 2.0
 
 
@@ -58,10 +58,10 @@ class PodOperator:
         self._pod = pod
         self.volumes: dict[str, Path] | None = None
         self.torn_down = False
-        # Keys of actions that are in a part that may be given up when the pod is to end.
+        # Keys of the actions that can safely be cancelled right now.
         self.interruptible: set[str] = set()
         self._hooked: set[str] = set()
-        # By container id, why it was stopped though it is to go on: `CHANGED` or `TROUBLE`.
+        # By container id, why it was stopped for a restart: `CHANGED` or `TROUBLE`.
         self.stopped: dict[str, str] = {}
 
     async def recall(self) -> None:
@@ -178,7 +178,7 @@ class PodOperator:
             self.report("Failed", f"Error: {error}", warning=True, container=spec.name)
             raise
         except RuntimeFailure as failure:
-            # One that would not start has been told of.
+            # A failed start has already been reported.
             if not failure.unavailable and failure.reason != "RunContainerError":
                 self.report("Failed", f"Error: {failure}", warning=True, container=spec.name)
             raise
@@ -265,7 +265,7 @@ class PodOperator:
     # --- what a container needs
 
     def _target(self, spec: ContainerSpec) -> str:
-        """The container whose processes an ephemeral one is to see; empty for none."""
+        """The id of the container whose process namespace an ephemeral container joins, or empty."""
         name = spec.target_container_name if isinstance(spec, EphemeralContainer) else ""
         if not name:
             return ""

@@ -1,6 +1,6 @@
 """The small files of a pod on the node: hosts, resolv.conf, termination messages, and what the agent stopped.
 
-They lie beside the pod's volumes and go with them.
+They are stored next to the pod's volumes and removed with them.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class NetworkProber(Prober):
         address: str,
         seconds: float = _LONGEST_HOOK,
     ) -> Answer:
-        """Run a lifecycle hook, for at most so many seconds. Never raises."""
+        """Run a lifecycle hook with a timeout. Never raises."""
         try:
             async with asyncio.timeout(seconds):
                 if hook.exec is not None:

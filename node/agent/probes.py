@@ -36,7 +36,7 @@ class Answer:
     message: str = ""
     # Good, with something that people should know.
     warning: bool = False
-    # The container could not be asked because the runtime is away: that says nothing about its health.
+    # The runtime is unavailable, which says nothing about the container's health.
     unknown: bool = False
 
 
@@ -97,7 +97,7 @@ class PodProbes:
         self._watched: dict[str, _Watched] = {}
         self._pod: Pod | None = None
         self._address = ""
-        # By container, kind of probe and result, in the words of the kubelet's metrics.
+        # By container, probe type and result, named as in the kubelet's metrics.
         self.results: collections.Counter[tuple[str, str, str]] = collections.Counter()
 
     def states(self) -> Mapping[str, ProbeState]:
@@ -212,7 +212,7 @@ class PodProbes:
 
 
 def _known(pod: Pod, container: Container) -> tuple[bool, bool] | None:
-    """What the API knows of this very attempt: after a restart of the agent a pod that serves goes on serving."""
+    """The API's status of this attempt, so that a ready pod stays ready when the agent restarts."""
     for status in (*pod.status.init_container_statuses, *pod.status.container_statuses):
         if status.name == container.name and status.container_id.endswith(f"//{container.id}"):
             return bool(status.started), status.ready

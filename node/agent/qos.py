@@ -63,7 +63,7 @@ def _limits(wanted: ResourceRequirements, score: int) -> Limits:
 
 
 def effective(spec: PodSpec, container: ContainerSpec) -> ResourceRequirements:
-    """Requests and limits of a container; where it has none, the amounts of the pod itself bound it.
+    """A container's requests and limits, falling back to the pod-level resources.
 
     A pod's request is shared by the containers that do not have one; each of them may use all of the pod's limit.
     """

@@ -1,4 +1,4 @@
-"""Keeps this node's object: made when it is missing, its labels and status kept as they are to be.
+"""Creates this node's object and keeps its labels and status up to date.
 
 The Lease is renewed by a task of its own (`node.agent.lease`), so that nothing here can delay the sign of life.
 """
@@ -30,7 +30,7 @@ from node.agent.node_status import Health, conditions_of, extended_resources, re
 log = logging.getLogger(__name__)
 
 KUBELET_VERSION = f"v1.37.0+kybern{__version__}"
-# Status is compared so often, and written at least so often.
+# Seconds between checks for changes, and between writes when nothing has changed.
 CHECK_INTERVAL = 10.0
 WRITE_INTERVAL = 60.0
 _OPTIONS = WriteOptions(field_manager="kybern-node")
@@ -131,12 +131,12 @@ class Registration:
                 raise
             document = await self._create(name)
         self._know(decode(document, Node))
-        # Whatever an earlier agent wrote is written anew.
+        # Overwrite the status that an earlier agent wrote.
         self._written = {}
         self.registered.set()
 
     async def _create(self, name: str) -> bytes:
-        # With a cloud, pods come when it has told about the machine.
+        # The taint keeps pods off until the cloud provider has initialized the node.
         cloud = bool(self._config.cluster.cloud_provider)
         taints = [{"key": CLOUD_UNINITIALIZED, "value": "true", "effect": "NoSchedule"}] if cloud else []
         node = {
@@ -188,7 +188,7 @@ class Registration:
             "addresses": [
                 {"type": "InternalIP", "address": config.address},
                 {"type": "Hostname", "address": config.name},
-                # Those that a cloud has told.
+                # Added by the cloud provider.
                 *({"type": a.type, "address": a.address} for a in known if a.type not in ("InternalIP", "Hostname")),
             ],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": int(config.agent_address.rpartition(":")[2] or 0)}},

@@ -1,7 +1,6 @@
-"""Containers that the runtime has forgotten and the API's status has not: cleaned away, and done all the same.
+"""Reconstructs exited containers from the pod's status when the runtime no longer has them.
 
-What a nightly `docker container prune` removes must neither run again nor be told otherwise than before. So an end that
-was reported stands in for the container, as an ended one. Pure.
+A container that `docker container prune` removed must neither run again nor change its status. Pure.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from node.runtime.interface import Container, ContainerState, PodIdentity, Sandb
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
-# What is not known of an end that nobody saw.
+# Defaults for a termination that was never observed.
 _UNSEEN = StateTerminated(
     exit_code=137,
     reason="ContainerStatusUnknown",
@@ -63,7 +62,7 @@ def _container(pod: Pod, status: ContainerStatus, sandbox: Sandbox | None) -> Co
         exit_code=ended.exit_code,
         reason=ended.reason,
         message=ended.message,
-        # What waits for its next start is to have one, whatever code it ended with.
+        # A container that was waiting to restart still restarts, whatever its exit code.
         labels={BACKOFF_LABEL: f"{wait_of_attempt(status.restart_count):g}", STOPPED_LABEL: TROUBLE}
         if crashing
         else {},

@@ -1,6 +1,6 @@
-"""Other amounts of processor and memory for containers that run: what they have, what follows, and why not yet.
+"""In-place resize of the CPU and memory of running containers.
 
-Pure. What a container was given is told by the label that it was made with, and from then on by the pod's status.
+Pure. A container's resources come from a label set at its creation, and later from the pod's status.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ _RESOURCES = ("cpu", "memory")
 
 @dataclass(frozen=True, slots=True)
 class Resize:
-    """What becomes of the amounts that a pod wants. Without a reason they are, or are being, given."""
+    """The state of a requested resize. Without a reason it is done or in progress."""
 
     # `Infeasible` or `Deferred`, with a sentence.
     reason: str = ""
     message: str = ""
-    # Containers that run with other amounts than they are to have.
+    # Running containers whose resources differ from the spec.
     waiting: tuple[ContainerSpec, ...] = field(default=())
 
     @property
@@ -48,7 +48,7 @@ class Resize:
 
 
 def given(facts: PodFacts, spec: ContainerSpec) -> ResourceRequirements:
-    """What the newest attempt of a container was given; what it wants when there was none yet."""
+    """The resources of the container's newest attempt, or those of the spec if there is none."""
     latest = facts.latest(spec.name)
     if latest is None:
         return spec.resources
@@ -75,7 +75,7 @@ def _read(label: str) -> ResourceRequirements | None:
 
 
 def resize_of(facts: PodFacts) -> Resize:
-    """Whether the pod may have what it wants by now."""
+    """Whether the requested resize can go ahead."""
     changed = [spec for spec in _resizable(facts.pod) if _changed(given(facts, spec), spec.resources)]
     if not changed:
         return Resize()
@@ -102,17 +102,17 @@ def resize_of(facts: PodFacts) -> Resize:
 
 
 def asks(facts: PodFacts) -> bool:
-    """Whether the pod wants other amounts than it has, so that it must be known how much room there is."""
+    """Whether the pod asks for a resize."""
     return any(_changed(given(facts, spec), spec.resources) for spec in _resizable(facts.pod))
 
 
 def allocated(facts: PodFacts, spec: ContainerSpec) -> ResourceRequirements:
-    """What a container has, or gets with its next start: not what was asked for and refused."""
+    """The resources allocated to a container: its old ones while a resize is refused."""
     return given(facts, spec) if resize_of(facts).reason else spec.resources
 
 
 def next_step(facts: PodFacts, spec: ContainerSpec, container: Container) -> ResizeContainer | StopContainer | None:
-    """Gives a container that runs what it is to have."""
+    """The action that resizes a running container, if one is due."""
     resize = resize_of(facts)
     if resize.reason or spec not in resize.waiting or not is_live(container):
         return None
@@ -127,7 +127,7 @@ def next_step(facts: PodFacts, spec: ContainerSpec, container: Container) -> Res
 
 
 def conditions(facts: PodFacts) -> dict[str, dict[str, Any]]:
-    """The conditions that tell of a resize, while there is one."""
+    """The pod conditions for a pending or ongoing resize."""
     resize = resize_of(facts)
     if facts.pod.finished or not (resize.waiting or resize.reason):
         return {}
@@ -139,7 +139,7 @@ def conditions(facts: PodFacts) -> dict[str, dict[str, Any]]:
 
 
 def requests_of(pod: Pod) -> Mapping[str, int]:
-    """What a pod on this node counts for: the larger of what it has and what it wants, unless that is refused."""
+    """The larger of a pod's allocated and requested resources; a refused resize does not count."""
     pending = pod.condition(PENDING)
     refused = pending is not None and pending.true
     had = {s.name: s for s in (*pod.status.container_statuses, *pod.status.init_container_statuses)}
@@ -154,7 +154,7 @@ def requests_of(pod: Pod) -> Mapping[str, int]:
 
 
 def room_beside(pod: Pod, pods: Iterable[Pod], allocatable: Mapping[str, str]) -> Room:
-    """What a node has for pods, and what all but this one use of it."""
+    """The node's allocatable resources and what all other pods use."""
     others = [requests_of(other) for other in pods if other.uid != pod.uid and not other.finished]
     whole = {name: _amount(name, allocatable[name]) for name in _RESOURCES}
     return Room(whole, {name: sum(other[name] for other in others) for name in _RESOURCES})

@@ -1,4 +1,4 @@
-"""What pods find in /etc/resolv.conf and /etc/hosts, and their host name. Pure but for reading the host's files."""
+"""A pod's /etc/resolv.conf, /etc/hosts and host name. Pure, except for reading the host's files."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
 """When a container that has ended is started again.
 
-The first restart is immediate; the next waits 10 s, and each further one twice as long, up to five minutes. A container
-that ran for ten minutes begins anew. Each attempt carries the wait that follows it in a label, so that nothing of this
-is lost with the agent.
+The first restart is immediate; the back-off then starts at 10 s and doubles up to five minutes. Ten minutes of running
+reset it. Each attempt carries its back-off in a label, so it survives a restart of the agent.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from node.runtime.interface import Container, ContainerState
 
 FIRST = 10.0
 LONGEST = 300.0
-# A container that ran for so long is no longer taken for one that crashes in a loop.
+# Running for this long resets the back-off.
 FORGIVEN_AFTER = 600.0
 
 
@@ -31,12 +30,12 @@ def with_stops(seen: Iterable[Container], stopped: Mapping[str, str]) -> tuple[C
 
 
 def succeeded(ended: Container) -> bool:
-    """Whether a container did what it was there for. One that was stopped did not, even if it ended with 0."""
+    """Whether a container completed successfully. One that we stopped did not, even if it exited with 0."""
     return ended.exit_code == 0 and not ended.labels.get(STOPPED_LABEL)
 
 
 def wanted_again(spec: ContainerSpec, ended: Container, policy: str, *, init: bool) -> bool:
-    """Whether a container that ended is to be started again; its own policy and rules come before the pod's."""
+    """Whether an exited container should restart; its own policy and rules override the pod's."""
     if init and is_sidecar(spec):
         return True
     if ended.labels.get(STOPPED_LABEL) == CHANGED:
@@ -101,7 +100,7 @@ def next_wait(ended: Container | None) -> float:
 
 
 def wait_of_attempt(attempt: int) -> float:
-    """What an attempt carries when all before it crashed at once: for one whose own label is lost."""
+    """The back-off of an attempt whose label is lost, assuming that all earlier ones crashed immediately."""
     return 0.0 if attempt <= 0 else min(LONGEST, FIRST * 2.0 ** min(attempt - 1, 16))
 
 

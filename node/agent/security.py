@@ -1,4 +1,4 @@
-"""Who a container's processes are: the container's securityContext over the pod's. Pure."""
+"""Merges the securityContext of a container with that of its pod. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LOCALHOST = "Localhost"
 
 
 def security_of(pod: Pod, spec: ContainerSpec, image: Image, profiles: Path = Path("/seccomp")) -> Security:
-    """What the runtime is told; `profiles` is where seccomp profiles of this node lie.
+    """The security settings for the runtime; `profiles` is the node's folder of seccomp profiles.
 
     Raises:
         ActionError: when the container must not run as root and would, or may; when a profile has no usable name.

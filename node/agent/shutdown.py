@@ -38,7 +38,7 @@ async def stop_pods(workers: Workers, observer: Observer, seconds: float, alive:
         period = seconds * (_CRITICAL_SHARE if critical else 1 - _CRITICAL_SHARE)
         # Those that are killed at last have ended before the next ones begin to.
         uids = workers.close(critical=critical, seconds=max(1.0, period - 1.0))
-        log.info("the host goes down: %d pods have %.0f s to end", len(uids), period)
+        log.info("the host is shutting down: %d pods have %.0f s to stop", len(uids), period)
         try:
             async with asyncio.timeout(period):
                 while any(is_live(c) for uid in uids for c in observer.seen(uid).containers):

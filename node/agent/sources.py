@@ -101,7 +101,7 @@ class _DockerConfig(msgspec.Struct):
 
 
 def registry_logins(secret: Secret) -> dict[str, Mapping[str, str]]:
-    """User names and passwords by registry, out of an image pull secret; nothing when it is not one."""
+    """The credentials in an image pull secret, by registry; empty for other Secrets."""
     try:
         if secret.type == "kubernetes.io/dockerconfigjson":
             data = base64.b64decode(secret.data.get(".dockerconfigjson", ""))

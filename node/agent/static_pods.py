@@ -1,7 +1,7 @@
 """Pods from files on this node: they run whether or not there is an API.
 
-Each file of the folder holds one Pod in YAML or JSON; the node's name is added to the pod's. The uid is a hash of the
-file, so a changed file is another pod, and an agent that restarts finds what it started.
+Each file holds one Pod in YAML or JSON, and the node's name is appended to its name. The uid is a hash of the file, so
+a changed file is a new pod, and a restarted agent recognizes the pods that it started.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SOURCE = "kubernetes.io/config.source"
 
 
 class StaticPods:
-    """`read` gives the pods of the folder by uid; files that hold none are told of once."""
+    """Reads the folder of static pods; an invalid file is logged once."""
 
     def __init__(self, folder: Path, node: str) -> None:
         self._folder = folder
@@ -40,7 +40,7 @@ class StaticPods:
         self.documents: Mapping[str, dict[str, Any]] | None = None
 
     def read(self) -> Mapping[str, Pod]:
-        """The pods that are to run now."""
+        """The pods that should be running, by uid."""
         pods, documents, problems = {}, {}, {}
         for path in sorted(self._folder.glob("*")):
             if path.suffix not in _ENDINGS or path.name.startswith(".") or not path.is_file():

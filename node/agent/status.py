@@ -23,7 +23,7 @@ OWN = (*_ALWAYS, resizing.PENDING, resizing.IN_PROGRESS)
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """All containers of a pod are to end. `removes`: and then nothing of it must be left on the node."""
+    """Why all containers of a pod must stop. With `removes`, the pod is then removed from the node."""
 
     grace_seconds: float
     removes: bool = False
@@ -75,7 +75,7 @@ def build_status(facts: PodFacts, ending: Ending | None) -> dict[str, Any]:
             )
             for spec in pod.spec.ephemeral_containers
         ]
-        # Nobody waits for them: they are never ready.
+        # Ephemeral containers are never ready.
         status["ephemeralContainerStatuses"] = [{**entry, "ready": False} for entry in shown]
     status["conditions"] = _conditions(facts, status)
     if facts.eviction is not None and ending is not None:
@@ -94,7 +94,7 @@ def _phase(facts: PodFacts, ending: Ending | None) -> str:
     if facts.pod.finished:
         return facts.pod.status.phase
     if any(is_live(c) for c in facts.containers) or any(k.startswith("container/") for k in facts.busy):
-        # Whoever waits for the end must not believe in it before the last process has gone.
+        # Do not report a terminal phase before the last process has exited.
         return _running_phase(facts)
     if not facts.torn_down and any(v.persistent_volume_claim or v.ephemeral for v in facts.pod.spec.volumes):
         # With the end of its last pod a volume is taken from the node, which must not have it mounted any more.

@@ -37,7 +37,7 @@ class _Entry:
     pod: Pod
     status: dict[str, Any] | None
     written: dict[str, Any] | None = None
-    # The revision that the write made; whoever changed the status later contradicts us.
+    # The revision of our last write; a later change of the status came from someone else.
     written_at: int = 0
     delete: bool = False
 
@@ -167,7 +167,7 @@ class StatusWriter:
 
 
 def _is_being_created(status: dict[str, Any]) -> bool:
-    """Whether all that a status says is that the pod's containers are on their way."""
+    """Whether a status says nothing but ContainerCreating."""
     plain = {"waiting": {"reason": "ContainerCreating"}}
     return status["phase"] == "Pending" and all(entry["state"] == plain for entry in status["containerStatuses"])
 
@@ -186,6 +186,6 @@ def _must_write(entry: _Entry) -> bool:
 
 
 def _cleared(written: dict[str, Any] | None) -> dict[str, None]:
-    """A merge patch removes a field only when told so."""
+    """A merge patch removes a field only if it is set to null."""
     optional = ("reason", "message", "podIP", "podIPs")
     return dict.fromkeys(optional) if written is None else {name: None for name in optional if name in written}

@@ -1,4 +1,4 @@
-"""A pod network that gives addresses and wires nothing, for nodes whose containers exist in memory alone."""
+"""A pod network that only assigns addresses, for nodes with the fake runtime."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class UnwiredPodNetwork(PodNetwork):
 
     @override
     async def admit(self, pod: Pod, address: str) -> None:
-        """As `PodNetwork.admit`: there is nothing to wait for."""
+        """There is nothing to wait for."""
 
     @override
     async def detach(self, sandbox: str) -> None:

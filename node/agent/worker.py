@@ -1,8 +1,7 @@
 """One pod's worker: looks, decides, lets work be done, looks again.
 
-Level-triggered: whatever happens only wakes it. Decisions are made one at a time; the actions that they ask for run
-beside each other, each under a key that keeps it from being done twice at once. A key is given back only after the
-runtime has been read again, so that no decision rests on what was there before.
+Level-triggered: events only wake it. Decisions are serial, and their actions run concurrently, each under a key that
+prevents duplicates. A key is released only after the runtime has been read again, so no decision uses stale state.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ from node.volumes.interface import VolumeError
 
 log = logging.getLogger(__name__)
 
-# ConfigMaps, Secrets and tokens in volumes are compared with the API so often.
+# Seconds between refreshes of the ConfigMaps, Secrets and tokens in volumes.
 REFRESH_INTERVAL = 45.0
 # A shorter grace period than the one that is running takes its place.
 _SHORTER = 0.5
@@ -124,7 +123,7 @@ class PodWorker:
         self.wake()
 
     def wake(self) -> None:
-        """Look again."""
+        """Trigger a new decision."""
         self._woken.set()
 
     async def run(self) -> None:
@@ -134,7 +133,7 @@ class PodWorker:
         try:
             await self._operator.recall()
         except (OSError, VolumeError) as error:
-            log.warning("pod %s: what an earlier agent stopped of it is not known: %s", self._pod.key, error)
+            log.warning("pod %s: cannot read why its containers were stopped: %s", self._pod.key, error)
         try:
             async with asyncio.TaskGroup() as group:
                 while not self.ended.is_set():
@@ -204,7 +203,7 @@ class PodWorker:
             self._node.statuses.finish(self._pod)
         self.ended.set()
 
-    # --- what there is
+    # --- observing
 
     def _facts(self) -> PodFacts:
         seen = self._node.observer.seen(self._pod.uid)
@@ -240,7 +239,7 @@ class PodWorker:
     def _view(self) -> Pod:
         """The pod with what this agent said last as its status: the API may not have it yet.
 
-        Conditions of others, and an end that somebody else has declared, are the API's.
+        Other controllers' conditions, and a terminal phase that someone else set, come from the API.
         """
         if self._said is None or self._pod.finished:
             return self._pod
@@ -260,7 +259,7 @@ class PodWorker:
     def _probe_failed(self, container: str, reason: str, message: str) -> None:
         self._operator.report(reason, message, warning=True, container=container)
 
-    # --- what is done
+    # --- acting
 
     def _begin(self, group: asyncio.TaskGroup, action: Action) -> None:
         if action.key in self._tasks:
@@ -338,7 +337,7 @@ class PodWorker:
     # --- volumes
 
     def _refresh_due(self) -> bool:
-        """Whether the volumes' files are to be compared with the API again, or the pod's own fields have changed."""
+        """Whether the refresh interval has passed, or the pod's labels or annotations have changed."""
         if self._operator.volumes is None or VOLUMES in self._tasks:
             return False
         return self._node.clock.monotonic() >= self._refresh_at or self._refreshed_for != _fields(self._pod)
@@ -349,7 +348,7 @@ class PodWorker:
         try:
             await self._node.volumes.refresh(self._pod)
         except Exception:
-            log.exception("pod %s: its volumes could not be brought up to date", self._pod.key)
+            log.exception("pod %s: cannot refresh its volumes", self._pod.key)
         finally:
             self._tasks.pop(VOLUMES, None)
             self.wake()

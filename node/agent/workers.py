@@ -65,12 +65,12 @@ class Workers:
         return (member.worker for member in self._members.values())
 
     async def run(self) -> None:
-        """Work until cancelled; what runs goes on running."""
+        """Work until cancelled; containers keep running."""
         self._node.observer.on_change(self._runtime_changed)
         async with asyncio.TaskGroup() as group:
             self._group = group
             if self._static is not None:
-                # Before all that waits for the API, but not before it is known what runs.
+                # Static pods do not wait for the API, only for the runtime's state.
                 await self._node.observer.fresh()
                 await self._sync_static(self._static)
                 group.create_task(self._follow_static(self._static), name="static-pods")
@@ -95,7 +95,7 @@ class Workers:
             if worker.pod.spec.restart_policy == "Always":
                 worker.close(seconds)
             else:
-                # Its work was cut off: whoever made it has to see that it did not end by itself.
+                # Its controller must see that it was interrupted.
                 text = "Pod was terminated in response to imminent node shutdown."
                 worker.evict(Eviction("Terminated", text, seconds))
         return set(chosen)
@@ -179,7 +179,7 @@ class Workers:
                 member.gone = True
                 member.worker.update(_deleted(member.worker.pod, self._node.clock.now()))
 
-    # --- what is left over
+    # --- orphans
 
     async def _sweep_for_ever(self) -> None:
         while True:
@@ -199,10 +199,10 @@ class Workers:
             member = self._members.get(uid)
             if member is None and uid not in known:
                 identity = seen.sandboxes[0].pod if seen.sandboxes else seen.containers[0].pod
-                log.info("pod %s (%s) does not exist any more; what is left of it is removed", identity.name, uid)
+                log.info("pod %s (%s) no longer exists; removing its containers", identity.name, uid)
                 self._add(_stand_in(identity), gone=True)
             elif member is not None and member.worker.ended.is_set():
-                # Something was made late by a call that had been given up.
+                # A cancelled call still created something.
                 self._add(member.worker.pod, gone=member.gone)
 
     async def _remove_left_directories(self) -> None:
@@ -212,7 +212,7 @@ class Workers:
                 if uid not in self._members:
                     await self._node.volumes.tear_down(uid)
         except (OSError, VolumeError) as error:
-            log.warning("what pods left on the disk cannot be removed: %s", error)
+            log.warning("cannot remove the directories of deleted pods: %s", error)
 
 
 def _deleted(pod: Pod, now: datetime) -> Pod:

@@ -55,7 +55,7 @@ class InformerDirectory(Directory):
 
     @property
     def is_complete(self) -> bool:
-        """Whether all that exists is known; until then a missing name means nothing."""
+        """Whether the informers have synced; until then a missing name may still exist."""
         return self._informers.has_synced
 
     @override
@@ -72,7 +72,7 @@ class InformerDirectory(Directory):
 
     @override
     def service_at(self, address: Address) -> Service | None:
-        """As `Directory.service_at`; of several the first by name (the API gives an address to one)."""
+        """If several have the address, the first by name."""
         found = self._informers.services.indexed(_ADDRESS, str(address))
         return min(found, key=lambda s: s.key, default=None)
 
@@ -127,7 +127,7 @@ def namespace_tag(name: str) -> str:
 
 
 def address_tag(address: str) -> str:
-    """The tag of answers that depend on who has an address."""
+    """The tag of answers that depend on an address's owner."""
     return f"address {address}"
 
 

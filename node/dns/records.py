@@ -69,8 +69,8 @@ class Record(NamedTuple):
 class Answer:
     """What the zone says to a question.
 
-    `alias` is the name outside of the zone's Service that the question continues with (ExternalName). `tags` name what
-    the answer was made from; when one of them changes the answer is to be forgotten.
+    `alias` is the target of an ExternalName Service. `tags` name the objects that the answer was built from; a change
+    to one of them invalidates it.
     """
 
     rcode: Rcode = Rcode.NOERROR

@@ -1,4 +1,4 @@
-"""From a packet to its answer: the zone's own names at once, everything else by asking upstream."""
+"""Answers a query: cluster names directly, everything else through an upstream server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _MAX_ALIASES = 8
 
 
 class Asker(Protocol):
-    """Who is asked about names that are not the cluster's (see `node.dns.upstream.Forwarder`)."""
+    """Resolves names outside the cluster (see `node.dns.upstream.Forwarder`)."""
 
     def cached(self, query: bytes, *, tcp: bool) -> bytes | None:
         """The answer, if it is known."""
@@ -46,7 +46,7 @@ class Responder:
         directory.on_change(self._forget)
 
     def answer_now(self, data: bytes, *, tcp: bool) -> bytes | wire.Query | None:
-        """The answer; the question itself when somebody else must be asked; None when nothing is to be said."""
+        """The answer, or the question if it must be forwarded, or None to drop the packet."""
         entry = self._caches[tcp].get(data[2:])
         if entry is not None:
             return data[:2] + entry.next()
@@ -58,7 +58,7 @@ class Responder:
             return refusal.packet
         name = query.name
         if self._zone.owns(name) and not self._directory.is_complete:
-            # A name that is missing now may be there in a second; "no such name" would be believed for longer.
+            # The name may appear in a second, and clients would cache NXDOMAIN for longer.
             return wire.refuse(query, Rcode.SERVFAIL)
         answer = self._zone.lookup(name, query.kind)
         if answer is None:

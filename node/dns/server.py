@@ -16,10 +16,10 @@ from node.dns.responder import Responder
 
 log = logging.getLogger(__name__)
 
-# Connections at once, and seconds that one may be idle; a client that needs more connects again.
+# Concurrent connections, and their idle timeout in seconds.
 MAX_CONNECTIONS = 256
 IDLE = 10.0
-# Questions over UDP that wait for somebody else's answer; more are refused rather than kept in memory.
+# Maximum UDP queries waiting for an upstream server; more are refused.
 MAX_WAITING = 4000
 
 # linux/in.h: bind before the address is on an interface (the bridge may be made later than this server).

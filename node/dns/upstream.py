@@ -1,4 +1,4 @@
-"""Questions that are not the cluster's: handed to the name servers that this host uses.
+"""Forwards queries for names outside the cluster to the host's name servers.
 
 A question that is under way is asked once, however many clients wait for it; so a server that forwards to us in turn
 waits for itself until the time is up, and no packet goes round.
@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 TOTAL_TIMEOUT = 4.5
 UDP_TIMEOUT = 1.5
 TCP_TIMEOUT = 3.0
-# Questions to upstreams under way at once; more are refused at once rather than queued until nobody waits for them.
+# Maximum upstream queries in flight. More are refused, since clients would time out in a queue.
 MAX_PENDING = 1000
 # For how long a server that did not answer is asked last.
 PENALTY = 10.0
@@ -184,7 +184,7 @@ class Forwarder:
 
 
 class _UdpQuestion(asyncio.DatagramProtocol):
-    """Waits for the answer to one packet; what does not answer it is somebody's guess."""
+    """Waits for the response to one query, and ignores packets that do not match it."""
 
     def __init__(self, packet: bytes) -> None:
         self._packet = packet
@@ -200,7 +200,7 @@ class _UdpQuestion(asyncio.DatagramProtocol):
             self.answer.set_result(data)
 
     def error_received(self, exc: Exception) -> None:
-        """Nobody listens there."""
+        """The server's port is closed."""
         if not self.answer.done():
             self.answer.set_exception(exc)
 

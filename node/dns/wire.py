@@ -1,4 +1,4 @@
-"""Questions out of packets, and answers into packets (RFC 1035, RFC 6891)."""
+"""Parses DNS queries and encodes responses (RFC 1035, RFC 6891)."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ _ZONE_TRANSFERS = (251, 252)
 
 
 class Drop(Exception):  # noqa: N818 - not an error: nothing is to be said
-    """The packet is no question; an answer could start a loop with whoever sent it."""
+    """The packet is not a query; answering it could start a loop with the sender."""
 
 
 class Refusal(Exception):  # noqa: N818 - an answer, in the end
-    """The question cannot be answered; `packet` says so."""
+    """The query cannot be answered; `packet` is the error response."""
 
     def __init__(self, packet: bytes) -> None:
         super().__init__()
@@ -127,7 +127,7 @@ def encode(query: Query, answer: Answer, apex: Labels, limit: int) -> bytes:
 
 
 def encode_alias(query: Query, alias: Sequence[Record], reply: bytes, limit: int) -> bytes:
-    """CNAME records of the zone, followed by what somebody else (`reply`) says about where they lead.
+    """The zone's CNAME records, followed by the upstream `reply` for their target.
 
     Raises:
         dnslib.DNSError: when the reply cannot be read.
@@ -280,6 +280,6 @@ def _spelled(query: Query, name: Labels) -> dnslib.DNSLabel:
 def _soa(query: Query, name: Labels, apex: Labels) -> dnslib.RR:
     server = _spelled(query, ("ns", "dns", *apex))
     mailbox = _spelled(query, ("hostmaster", *apex))
-    # Serial, refresh, retry, expire (nobody transfers this zone), and for how long "no" may be believed.
+    # Serial, refresh, retry, expire (the zone is never transferred), and the negative TTL.
     data = dnslib.SOA(server, mailbox, (1, 7200, 1800, 86400, TTL))
     return dnslib.RR(_spelled(query, name), int(Type.SOA), _IN, TTL, data)

@@ -40,7 +40,7 @@ _NO_NAME = Answer(Rcode.NXDOMAIN)
 
 
 class Zone:
-    """Answers questions about the cluster; `None` for those that are somebody else's."""
+    """Answers queries for cluster names; `None` for all others."""
 
     def __init__(self, settings: NetworkSettings, directory: Directory) -> None:
         self.apex = labels_of(settings.domain)
@@ -53,7 +53,7 @@ class Zone:
         return ("ns", "dns", *self.apex)
 
     def owns(self, name: Labels) -> bool:
-        """Whether nobody but this zone can know the name."""
+        """Whether this zone is authoritative for the name."""
         if name[-len(self.apex) :] == self.apex:
             return True
         address = reverse_address(name)
@@ -133,7 +133,7 @@ class Zone:
             return _of_type(kind, *records, *self._all_ports(service, kind))
         ready = {address for address, _ in self._ready(service)}
         if not ready:
-            # So says the specification, and clients go on with the next name of their search path.
+            # Required by the specification; clients then try the next name in their search path.
             return _NO_NAME
         return _of_type(
             kind, *(address_record(name, a) for a in sorted(ready, key=_order)), *self._all_ports(service, kind)

@@ -28,8 +28,8 @@ def mac_of(address: IPv4Address) -> str:
 def next_free(network: IPv4Network, used: Collection[IPv4Address], last: IPv4Address | None) -> IPv4Address | None:
     """The lowest free address after `last`, from the start of the range again after its end; None when all are taken.
 
-    Going round keeps an address out of use for as long as possible after its pod: clients and caches forget it
-    meanwhile. The network's, the gateway's (the first) and the broadcast address are never given.
+    Round robin delays the reuse of an address, which gives clients and caches time to forget it. The network, gateway
+    and broadcast addresses are never assigned.
     """
     first, final = int(network.network_address) + 2, int(network.broadcast_address) - 1
     count = final - first + 1

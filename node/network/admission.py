@@ -17,7 +17,7 @@ from node.network.cni import CniWiring
 from node.network.interface import NetworkError, PodNetwork, Wiring
 from node.network.local_pods import LocalPods
 
-# A packet filter that takes no rules for so long keeps the pod from starting; the agent tries again.
+# Seconds to wait for the packet filter before the pod's start fails and is retried.
 _LIMIT = 15.0
 
 
@@ -25,7 +25,7 @@ class Enforcer(Protocol):
     """A part that writes rules about pods."""
 
     async def enforced(self, pod: Key) -> None:
-        """Wait until what is known of the pod by now is in force."""
+        """Wait until the pod's current rules are in force."""
         ...
 
 

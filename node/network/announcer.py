@@ -38,7 +38,7 @@ class Holder(Protocol):
     """The part of the pod network that this needs (see `LinuxPodNetwork.hold`)."""
 
     async def hold(self, addresses: frozenset[Address]) -> frozenset[Address]:
-        """Answer for these addresses alone; returns those that are new."""
+        """Answer for exactly these addresses; returns the new ones."""
         ...
 
 
@@ -100,7 +100,7 @@ class Announcer:
         informers.nodes.on_change(lambda old, new: self._wake.set())
 
     async def run(self) -> None:
-        """Take and give up addresses until cancelled. Leaves those that it has."""
+        """Claim and release addresses until cancelled; those held at that point stay."""
         if not self._pool:
             return await asyncio.Event().wait()  # type: ignore[return-value]
         await self._informers.synced()
@@ -112,7 +112,7 @@ class Announcer:
             if not mine or (silence >= INTERVAL / 2 and await self._api_answers()):
                 heard = self._clock.monotonic()
             if self._clock.monotonic() - heard > self._patience:
-                log.warning("this node hears nothing from the API, and answers for no load balancer until it does")
+                log.warning("the API is unreachable; releasing this node's load balancer addresses until it is back")
                 mine = frozenset()
             try:
                 taken = await self._holder.hold(mine)

@@ -47,7 +47,7 @@ def advertise(interface: str, address: IPv6Address) -> None:
 
 
 def frame(operation: int, hardware: bytes, address: IPv4Address) -> bytes:
-    """An Ethernet frame that says who has the address."""
+    """An ARP frame that announces the address."""
     target = _BROADCAST if operation == _REPLY else bytes(6)
     head = struct.pack("!6s6sH", _BROADCAST, hardware, _ETHERTYPE)
     body = struct.pack(

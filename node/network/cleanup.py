@@ -1,7 +1,7 @@
-"""Takes away everything that the node's network made: rules, links, routes. Idempotent.
+"""Removes the node's network rules, links and routes. Idempotent.
 
-For uninstalling, and for hosts that leave a cluster; an agent that merely stops leaves its network in force. Kernel
-settings stay as they are: nobody can know by now who else relies on them.
+Used when a host leaves its cluster; an agent that merely stops leaves its network in place. Kernel settings stay,
+because other programs may have come to rely on them.
 
     python -m node.network.cleanup
 """
@@ -27,7 +27,7 @@ from node.proxy.nftables import SERVICE_TABLE
 
 
 async def clean_up(commands: Iptables | None = None) -> list[str]:
-    """Remove what is ours in this process's network namespace; returns what could not be removed, and why."""
+    """Clean up this process's network namespace; returns the failures."""
     problems = []
     tools = [commands] if commands is not None else [IptablesCommands()]
     if commands is None and shutil.which("ip6tables-save") is not None:

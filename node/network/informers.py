@@ -43,7 +43,7 @@ class NetworkInformers:
 
     @property
     def has_synced(self) -> bool:
-        """Whether all that is known by now is all that there is."""
+        """Whether all informers have completed their first list."""
         return self.services.has_synced and self.slices.has_synced and self.nodes.has_synced
 
     async def synced(self) -> None:

@@ -19,8 +19,7 @@ class NetworkError(Exception):
 class Wiring(Protocol):
     """Gives sandboxes an address and takes it back. A sandbox is known by the runtime's id for it.
 
-    Everything is idempotent, and nothing is remembered that the kernel cannot give back: after a restart of the agent
-    `addresses` tells what is wired.
+    All calls are idempotent, and `addresses` survives a restart of the agent.
     """
 
     async def attach(self, sandbox: str, namespace: Path, pod: Pod | None = None) -> str:
@@ -34,7 +33,7 @@ class Wiring(Protocol):
         ...
 
     async def detach(self, sandbox: str) -> None:
-        """Take the sandbox's interface and address away; nothing happens when it has none."""
+        """Remove the sandbox's interface and address, if it has any."""
         ...
 
     async def addresses(self) -> Mapping[str, str]:

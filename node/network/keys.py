@@ -52,7 +52,7 @@ def read_or_make(path: Path) -> KeyPair:
     except UnicodeDecodeError:
         text = ""
     if not is_key(text):
-        raise OSError(errno.EINVAL, f"{path} is no WireGuard key: remove it, and another one is made")
+        raise OSError(errno.EINVAL, f"{path} is not a WireGuard key; remove it to have a new one generated")
     private = X25519PrivateKey.from_private_bytes(base64.b64decode(text))
     return KeyPair(text, base64.b64encode(private.public_key().public_bytes_raw()).decode())
 
@@ -77,7 +77,7 @@ class KeyPublisher:
         nodes.on_change(lambda old, new: self._wake.set())
 
     async def run(self) -> None:
-        """Write it whenever it is not there, until cancelled."""
+        """Publish the key whenever it is missing, until cancelled."""
         await self._nodes.synced()
         backoff = Backoff(base=0.5, cap=30.0)
         while True:

@@ -1,4 +1,4 @@
-"""The node's bridge and the veth pairs of its pods: what is asked of the kernel, and what is read back from it.
+"""Creates and reads the node's bridge and the veth pairs of its pods.
 
 A pod's host-side interface carries the sandbox and the address in its alias, so the kernel's list of interfaces is all
 the memory that the pod network has. Pods have a /32 and reach everything, their neighbours on the bridge included,
@@ -60,7 +60,7 @@ _UNICAST = 1
 _STATIC = 4
 # A dump of links without the statistics (RTEXT_FILTER_SKIP_STATS).
 _SKIP_STATISTICS = ("IFLA_EXT_MASK", 8)
-# linux/if_link.h, and the size of struct ifinfomsg; its flags lie 24 bytes into a message.
+# From linux/if_link.h; the size of struct ifinfomsg, and the offset of its flags in a message.
 _IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_MASTER, _IFLA_IFALIAS = 1, 3, 4, 10, 20
 _IFINFO_SIZE, _FLAGS = 16, struct.Struct("=24xI")
 _HAIRPIN = (
@@ -125,7 +125,7 @@ def alias_of(sandbox: str, address: IPv4Address) -> str:
 
 
 def parse_alias(alias: str) -> tuple[str, IPv4Address] | None:
-    """Sandbox and address out of an alias; None when it is not one of ours."""
+    """The sandbox and address in an alias; None if it is not ours."""
     mark, _, rest = alias.partition(":")
     address, _, sandbox = rest.partition(":")
     if mark != _ALIAS or not sandbox:
@@ -151,11 +151,11 @@ class Links:
     def ensure_bridge(self, gateway: IPv4Interface, local: Iterable[IPv4Address], mtu: int) -> int:
         """Make the bridge, or make it right; returns its index.
 
-        `local` are further addresses that the node answers on (the cluster DNS); they get the scope of the host, so
-        that nothing sends from them by itself. Addresses of an earlier range are taken away once no pod has one.
+        `local` are extra addresses that the node answers on, such as the cluster DNS. They get host scope, so they are
+        never chosen as a source. An earlier range's address is removed once no pod uses that range.
         """
         mac = mac_of(gateway.ip)
-        # Every change is an event, and events are what makes the node look again.
+        # A needless write would cause an event, which would trigger another reconciliation.
         if not self._bridge_stands(mac, mtu):
             self._netlink.run(
                 Request(
@@ -257,7 +257,7 @@ class Links:
         self._netlink.run(self._change(port.name, [("IFLA_MTU", mtu)]))
 
     def unwire(self, sandbox: str) -> None:
-        """Take the sandbox's interface away, if there is one; its other end goes with it."""
+        """Remove the sandbox's veth pair, if it has one."""
         self.remove(port_name(sandbox))
 
     def ports(self) -> list[Port]:

@@ -48,7 +48,7 @@ class LocalPods:
         self._handlers.append(handler)
 
     def place(self, pod: Pod, address: IPv4Address) -> None:
-        """The pod's sandbox has this address by now."""
+        """Record the address of the pod's sandbox."""
         if self._told.get(pod.key) != (pod.uid, address):
             self._told[pod.key] = (pod.uid, address)
             self._notify(pod.key)

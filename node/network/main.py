@@ -175,7 +175,7 @@ class NetworkStack:
         self.proxier.set_tunnelled(nodes)
 
     async def close(self) -> None:
-        """Give the pod network's thread back; after this `pod_network` must not be used any more."""
+        """Stop the pod network's thread; `pod_network` must not be used afterwards."""
         await self._network.close()
 
 

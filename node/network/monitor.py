@@ -1,7 +1,7 @@
-"""Tells when somebody else changed what the pod network stands on. Reads the kernel's events, changes nothing.
+"""Watches the kernel for outside changes to links, addresses and routes.
 
-A network manager that is started again, or a cable that is pulled, takes routes away; pods of other nodes would be out
-of reach until the next look at everything.
+Restarting a network manager or pulling a cable removes routes. Without this, pods on other nodes would be unreachable
+until the next full resync.
 """
 
 from __future__ import annotations

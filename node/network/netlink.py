@@ -86,7 +86,7 @@ def message(kind: type[M], fields: Mapping[str, int], attributes: Attributes = (
 
 
 def read(kind: type[M], data: bytes) -> M:
-    """A message out of the bytes that `Netlink.dump` and `Netlink.get` return."""
+    """Parse a message returned by `Netlink.dump` or `Netlink.get`."""
     found = kind(data)
     found.decode()
     return found
@@ -139,7 +139,7 @@ class Netlink:
         return [(kind, data) for kind, _, data in self._receive()]
 
     def run(self, *requests: Request) -> None:
-        """Send all requests at once; the kernel takes them in order and goes on after one that it refuses.
+        """Send the requests as one batch; the kernel runs them in order and continues after an error.
 
         Raises:
             NetlinkError: for the first refused request.
@@ -187,7 +187,7 @@ class Netlink:
         yield from self.dump_raw(request.what, lambda sequence: request.encode(sequence, NLM_F_DUMP))
 
     def dump_raw(self, what: str, encode: Callable[[int], bytes]) -> Iterator[bytes]:
-        """As `dump`, of a request that `encode` lays out for a sequence number."""
+        """Like `dump`, for a request that `encode` builds from a sequence number."""
         self._sequence += 1
         self._socket.send(encode(self._sequence))
         while True:
@@ -235,8 +235,8 @@ class Netlink:
 def in_namespace(namespace: int, work: Callable[[], T]) -> T:
     """What `work` returns when it runs in the network namespace of that file descriptor.
 
-    setns(2) moves the calling thread alone. The thread is one of our own that ends there: nothing has to come back, and
-    no process that has other threads is forked.
+    setns(2) moves only the calling thread. A throwaway thread need not switch back, and avoids forking a threaded
+    process.
 
     Raises:
         OSError: when the namespace cannot be entered; whatever `work` raises.

@@ -1,7 +1,7 @@
-"""Tables of nftables that are ours alone: sets, maps and chains, put together from owners and written as they change.
+"""Our nftables tables: assembled from each owner's sets, maps and chains, and written incrementally.
 
-One transaction per change, and packets see the rules before or after it. What is in force survives this process: a
-fingerprint of all that was written is kept in the table itself, so that the next process knows whether it is right.
+Each change is one atomic transaction. The table holds a fingerprint of its contents, so the next process can tell
+whether it is up to date.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class NftCommand(Nft):
 
 @dataclass
 class _Before:
-    """What was in force for everything that changed since; None: it was not there."""
+    """The previous value of everything that changed; None if it did not exist."""
 
     sets: dict[str, str | None] = field(default_factory=dict)
     chains: dict[str, Rules | None] = field(default_factory=dict)
@@ -106,7 +106,7 @@ class _Before:
 
 @dataclass(frozen=True)
 class _Summary:
-    """What tells one content of the table from another: the fingerprint, and what somebody else would have changed."""
+    """Identifies a table's contents: the fingerprint, plus what an outside change would alter."""
 
     fingerprint: str = ""
     # Chains with the number of their rules, sets with the keys of their elements.
@@ -163,7 +163,7 @@ class Table:
         return len(lines)
 
     async def resync(self) -> int:
-        """Compare everything with the kernel's table, and write it anew when it differs; returns 0 when it did not.
+        """Rewrite the kernel's table if it differs; returns 0 if it did not.
 
         Raises:
             RoutingError: as `sync`.
@@ -181,7 +181,7 @@ class Table:
         return len(lines)
 
     async def remove(self) -> None:
-        """Take the table away, if it may be there; `sync` makes it anew.
+        """Delete the table if it might exist; `sync` recreates it.
 
         Raises:
             RoutingError: when that is refused.

@@ -26,7 +26,7 @@ class Peer:
 
 
 def peers_of(nodes: Iterable[Node], own: str) -> tuple[Peer, ...]:
-    """Every other node that has a range and an address. Of two nodes with one range neither is there.
+    """Every other node that has a range and an address. Nodes that share a range are left out.
 
     Of two nodes with one key the older one has it.
     """

@@ -57,7 +57,7 @@ class LinuxPodNetwork(Wiring):
         self._mtu = _DEFAULT_MTU
         self._wired: dict[str, IPv4Address] = {}
         self._last: IPv4Address | None = None
-        # Addresses of load balancers that this node answers for; None until that was decided: what is there stays.
+        # Load balancer addresses held by this node. None until first decided; existing ones are kept meanwhile.
         self._held: frozenset[IPv4Address] | None = None
 
     # --- PodNetwork
@@ -98,7 +98,7 @@ class LinuxPodNetwork(Wiring):
     async def hold(self, addresses: frozenset[Address]) -> frozenset[Address]:
         """Answer for these addresses of load balancers, and for no others; returns those that are new here.
 
-        The neighbours are told of all of them.
+        All of them are announced to the neighbours.
 
         Raises:
             OSError: when the kernel refuses.
@@ -133,7 +133,7 @@ class LinuxPodNetwork(Wiring):
         routes = transport.connect(pods, chosen, self._mtu, [to_services])
         second = self._open().second
         if second is not None:
-            # (A direct route leaves by the uplink; what leaves by neither it nor the bridge is the tunnel's.)
+            # A route that uses neither the uplink nor the bridge belongs to the tunnel.
             tunnel = next((r.interface for r in routes if r.interface != bridge and r not in chosen.direct), 0)
             second.configure(pods, uplink, self._settings.address, routes, tunnel)
         self._resize(links)
@@ -148,7 +148,7 @@ class LinuxPodNetwork(Wiring):
         resized = [port for port in links.ports() if port.address is not None and port.mtu != self._mtu]
         if resized:
             count = resizing.resize(links, resized, self._mtu)
-            log.info("the MTU of %d of %d pods that run is %d by now", count, len(resized), self._mtu)
+            log.info("changed the MTU of %d of %d running pods to %d", count, len(resized), self._mtu)
 
     def _held_now(self, links: Links) -> Collection[IPv4Address]:
         if self._held is not None:
@@ -191,7 +191,7 @@ class LinuxPodNetwork(Wiring):
             if known is not None and known in pods and links.is_wired(sandbox, known, gateway, descriptor):
                 self._wire_second(pods, known, descriptor)
                 return str(known)
-            # Whatever is there belongs to an earlier namespace of the sandbox, or was never finished.
+            # Any existing interface is unfinished or belongs to an earlier namespace of the sandbox.
             self._detach(sandbox)
             address = self._allocate(links, pods, sandbox)
             links.wire(sandbox, address, gateway, descriptor, self._mtu)
@@ -237,7 +237,7 @@ class LinuxPodNetwork(Wiring):
         return {sandbox: str(address) for sandbox, address in self._wired.items()}
 
     def _load(self, links: Links) -> None:
-        """Learn from the kernel what is wired; remove what was begun and never finished."""
+        """Read the wired sandboxes from the kernel, and remove unfinished interfaces."""
         wired = {}
         for port in links.ports():
             if port.address is None:

@@ -33,7 +33,7 @@ class Configurable(Protocol):
 
 
 class NetworkReconciler:
-    """Run it in a task; `ready` is set once pods can be wired. `tunnelled` is told who is behind a tunnel."""
+    """Sets `ready` once pods can be wired, and calls `tunnelled` with the nodes behind a tunnel."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class NetworkReconciler:
         nodes.on_change(lambda old, new: self._wake.set())
 
     def check(self) -> None:
-        """Somebody else may have changed something: look soon."""
+        """Reconcile soon, because something may have changed in the kernel."""
         self._wake.set()
 
     async def run(self) -> None:

@@ -34,9 +34,9 @@ _ONLINK = 4
 
 @dataclass(frozen=True)
 class Route:
-    """One route: out of the interface with that index, to the gateway if it has one, sent from `source` if it says so.
+    """A route through the interface with that index, with an optional gateway and source address.
 
-    `onlink`: the gateway is a neighbour although no address of the interface says so.
+    `onlink`: the gateway is directly reachable although it is in none of the interface's networks.
     """
 
     destination: Network
@@ -107,7 +107,7 @@ class RouteTable:
         self._netlink.run(*(_request(RTM_DELROUTE, Route(destination)) for destination in self.ours()))
 
     def way_to(self, address: Address) -> int | Way:
-        """The index of the interface whose neighbour has the address; a `Way` when it is nobody's neighbour.
+        """The index of the interface on whose link the address is; otherwise a `Way`.
 
         Raises:
             NetlinkError: when the kernel does not say.

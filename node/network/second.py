@@ -1,4 +1,4 @@
-"""IPv6 beside IPv4 on this node: what the pod network makes of the one, said again in the other.
+"""Dual stack: mirrors the pod network's IPv4 addresses and routes in IPv6.
 
 Nodes need no IPv6 addresses of their own for it: each has one on its uplink that only neighbours know, and that follows
 from its IPv4 address. (Through a tunnel packets travel as the others do.)
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 _SETTINGS = Path("/proc/sys/net/ipv6/conf")
 # fe80::4b:0:0 and the node's IPv4 address.
 _NEIGHBOURS = int(IPv6Address("fe80::4b:0:0"))
-# IFA_F_NODAD: nobody else can have the address, and it can be used at once.
+# IFA_F_NODAD: skip duplicate address detection, so that the address is usable immediately.
 _NO_DETECTION = 0x02
 # A load balancer's address is never preferred as a source, and expires unless the agent keeps renewing it.
 _LIFETIMES = ("IFA_CACHEINFO", {"ifa_preferred": 0, "ifa_valid": 120, "cstamp": 0, "tstamp": 0})
@@ -41,7 +41,7 @@ def neighbour(node: IPv4Address) -> IPv6Address:
 
 
 def translated(route: Route, family: SecondFamily) -> Route | None:
-    """The same route for IPv6; None when it is about nothing of the cluster's. Pure."""
+    """The IPv6 counterpart of a route, if it has one. Pure."""
     destination, gateway, source = route.destination, route.gateway, route.source
     if not isinstance(destination, IPv4Network):
         return None
@@ -87,7 +87,7 @@ class SecondNetwork:
         gateway = self._family.address(gateway_of(pods).ip)
         _set(BRIDGE, disable_ipv6=0, accept_dad=0)
         if uplink is not None:
-            # A host that forwards believes no router, unless it is told to.
+            # With forwarding on, router advertisements are ignored unless accept_ra is 2.
             believes = (_SETTINGS / uplink.name / "accept_ra").read_text(encoding="ascii").strip()
             _set(uplink.name, disable_ipv6=0, **({"accept_ra": 2} if believes == "1" else {}))
             self._netlink.run(_address(uplink.index, neighbour(own), 64))

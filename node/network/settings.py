@@ -1,4 +1,4 @@
-"""What the parts of the node's network must agree on, out of the node's configuration."""
+"""The settings that all parts of the node's network share."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kybern.daemon import StartupError
 
 @dataclass(frozen=True)
 class NetworkSettings:
-    """Ranges and addresses of the cluster, and who this node is."""
+    """The cluster's ranges, and this node's name and address."""
 
     node: str
     address: IPv4Address
@@ -23,10 +23,10 @@ class NetworkSettings:
     services: IPv4Network
     dns: IPv4Address
     domain: str
-    # Addresses of load balancers, which a node takes when it is to answer for them.
+    # The address pools for load balancers.
     balancers: tuple[IPv4Network, ...] = ()
     balancers_v6: tuple[IPv6Network, ...] = ()
-    # The ranges of IPv6, where the cluster has both families.
+    # The IPv6 ranges of a dual-stack cluster.
     second: SecondFamily | None = None
     # How packets get to other nodes' pods (see node.network.transport).
     transport: str = "auto"

@@ -20,14 +20,13 @@ SETTINGS = {
     # setting or the one for all is on, so both must be off.
     "net/ipv4/conf/all/send_redirects": "0",
     f"net/ipv4/conf/{BRIDGE}/send_redirects": "0",
-    # Pods send from their own addresses alone: a packet from the bridge whose source is not routed to the bridge is
-    # dropped. (The other interfaces keep their setting: direct routes are symmetrical, so strict mode does no harm.)
+    # Drop packets from the bridge whose source is outside the node's pod range. The kernel uses the higher of this and
+    # conf/all, so hosts that set that to 2 (loose) do not get this check.
     f"net/ipv4/conf/{BRIDGE}/rp_filter": "1",
 }
 
-# Left as it is: net/bridge/bridge-nf-call-iptables. With the bridge's frames handed to iptables or not, routing works
-# (see node.network.links). Left as it is too: net/ipv4/conf/*/route_localnet. NodePorts are not served on 127.0.0.0/8,
-# because a host that routes those addresses lets its neighbours reach what listens on loopback alone.
+# Not changed: bridge-nf-call-iptables, because routing works either way (see node.network.links), and route_localnet,
+# which would let neighbours reach services that listen only on loopback.
 
 
 def apply(root: Path = _ROOT) -> None:

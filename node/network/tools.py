@@ -9,7 +9,7 @@ _TIMEOUT = 120.0
 
 
 class RoutingError(Exception):
-    """Rules could not be read or written; the message has the tool's own words. Trying again may help."""
+    """Rules could not be read or written; the message quotes the tool. A retry may help."""
 
 
 async def run_tool(text: str, *command: str, package: str) -> str:

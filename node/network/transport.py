@@ -42,11 +42,11 @@ class Tunnel(Protocol):
         ...
 
     def reached(self) -> frozenset[IPv4Address]:
-        """The addresses of the nodes that it leads to by now."""
+        """The addresses of the nodes behind the tunnel."""
         ...
 
     def remove(self) -> None:
-        """Take it away, if it is there."""
+        """Remove the tunnel, if it exists."""
         ...
 
     def close(self) -> None:
@@ -56,7 +56,7 @@ class Tunnel(Protocol):
 
 @dataclass(frozen=True)
 class Split:
-    """Who is reached in which way."""
+    """The peers, grouped by how they are reached."""
 
     direct: tuple[Route, ...]
     tunnelled: tuple[Peer, ...]
@@ -102,13 +102,13 @@ class Transport:
         self._warned: set[Peer] = set()
 
     def close(self) -> None:
-        """Close sockets; what is there stays."""
+        """Close the sockets; links and routes stay."""
         self._routes.close()
         self._tunnel.close()
         self._other.close()
 
     def split(self, peers: Iterable[Peer]) -> Split:
-        """Who is reached in which way, by the kernel's word of this moment."""
+        """Group the peers by how the kernel currently reaches them."""
         found = split(self._mode, {peer: self._routes.way_to(peer.address) for peer in peers})
         for peer in set(found.lost) - self._warned:
             log.warning("pods in %s cannot be reached: no link leads to their node %s", peer.pods, peer.address)
@@ -139,7 +139,7 @@ class Transport:
         self._routes.sync(routes)
         self._other.remove()
         if not chosen.tunnelled:
-            # Who needs no tunnel has no port open for it either.
+            # Do not keep a port open for a tunnel that is not needed.
             self._tunnel.remove()
         return routes
 

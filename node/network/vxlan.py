@@ -1,8 +1,7 @@
 """The tunnel to nodes that share no link with this one: VXLAN (RFC 7348), one link for all of them.
 
-Nothing is learnt from packets. A node's end of the tunnel has a hardware address that follows from its range, so the
-Node objects say all that the kernel must know of a peer: its gateway's hardware address (neighbour table), and the host
-behind that (forwarding table).
+Learning is off. A node's tunnel MAC address is derived from its range, so the Node objects are enough to fill the
+neighbour and forwarding tables.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ OVERHEAD = 20 + 8 + 8 + 14
 
 _UP = {"flags": 1, "change": 1}
 
-# Of a neighbour or forwarding entry: family, what is looked up, and what it leads to.
+# A neighbour or forwarding entry: family, key and value.
 _Entry = tuple[int, str, str]
 
 
@@ -91,7 +90,7 @@ class Vxlan:
         return frozenset(IPv4Address(d) for family, _, d in self._entries_of(link["index"]) if family == _FORWARDING)
 
     def remove(self) -> None:
-        """Take the tunnel away, if it is there."""
+        """Remove the tunnel, if it exists."""
         self._netlink.run(
             Request(
                 f"removing {VXLAN}",

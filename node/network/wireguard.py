@@ -1,9 +1,8 @@
 """The encrypted tunnel between nodes: WireGuard, one link for all of them.
 
-The kernel's own where it has it, else wireguard-go, a process that goes on without the agent. Both are told by `wg`.
-A peer is known by the key in its Node's annotation; its key allows it the range of its pods and nothing else. All that
-is for other nodes' pods goes into the tunnel, also when their node has no key yet: then the packets are dropped, and
-never sent in the clear.
+Uses the kernel module if there is one, and otherwise wireguard-go, which outlives the agent. `wg` configures both. A
+peer's key comes from its Node's annotation and is valid only for that node's pod range. Traffic for a node that has no
+key yet is dropped, never sent in the clear.
 """
 
 from __future__ import annotations
@@ -71,7 +70,7 @@ class Wireguard:
         self._netlink.close()
 
     def connect(self, pods: IPv4Network, peers: Collection[Peer], mtu: int) -> list[Route]:
-        """As `Tunnel.connect`. A peer without a key has a route, and its packets are dropped."""
+        """A peer without a key has a route, and its packets are dropped."""
         self._warn({peer for peer in peers if not peer.key})
         if not self._exists():
             self._make()
@@ -89,7 +88,7 @@ class Wireguard:
         return [Route(peer.pods, index, source=gateway) for peer in peers]
 
     def reached(self) -> frozenset[IPv4Address]:
-        """The addresses of the nodes that the tunnel leads to by now."""
+        """The addresses of the nodes behind the tunnel."""
         if not self._exists():
             return frozenset()
         lines = _run("show", WIREGUARD, "endpoints").splitlines()
@@ -97,7 +96,7 @@ class Wireguard:
         return frozenset(IPv4Address(address) for address in ends if address)
 
     def remove(self) -> None:
-        """Take the tunnel away, if it is there; wireguard-go ends with its link."""
+        """Remove the tunnel, if it exists; wireguard-go exits with its link."""
         request = message(ifinfmsg, {}, [("IFLA_IFNAME", WIREGUARD)])
         self._netlink.run(Request(f"removing {WIREGUARD}", RTM_DELLINK, request, ignore=frozenset({errno.ENODEV})))
 
@@ -121,7 +120,7 @@ class Wireguard:
             return
         if shutil.which("wireguard-go") is None:
             raise OSError(errno.EOPNOTSUPP, "this kernel has no WireGuard: install wireguard-go")
-        # It returns when the link is there, and leaves a process of its own, which must not hold a pipe of ours.
+        # It daemonizes once the link exists, and must not inherit a pipe of ours.
         done = subprocess.run(
             ["wireguard-go", WIREGUARD],
             stdin=subprocess.DEVNULL,

@@ -1,4 +1,4 @@
-"""Rules of nftables for IPv6, out of those for IPv4: they are the same but for a few words. Pure."""
+"""Translates nftables rules from IPv4 to IPv6; only a few keywords differ. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _KNOWN = re.compile("|".join(re.escape(word) for word in _WORDS))
 
 
 def in_ipv6(share: Share) -> Share:
-    """The share with its rules in the words for IPv6; addresses in it must be of IPv6 already."""
+    """The share with IPv6 keywords; its addresses must already be IPv6."""
     return Share(
         {name: _translated(text) for name, text in share.sets.items()},
         {name: tuple(map(_translated, rules)) for name, rules in share.chains.items()},

@@ -54,7 +54,7 @@ HOOKS = (
 )
 
 
-# What is left of them beside the nftables backend: another table cannot accept what these chains drop.
+# Still needed with the nftables backend: another table cannot accept what these chains drop.
 ADMITTING_HOOKS = tuple(hook for hook in HOOKS if hook.chain in (Chain(FILTER, "INPUT"), Chain(FILTER, "FORWARD")))
 
 
@@ -90,7 +90,7 @@ def compile_base(settings: NetworkSettings, nodes: Iterable[Address]) -> Compile
     return Compiled(
         {
             SERVICES: (
-                # Somebody who routes the services' range to this node: the answer must come back this way.
+                # An outside client routed the Service range to this node; the reply must return the same way.
                 f"! -s {pods} -d {services} {MARK_OUTSIDE}",
                 f"-d {services} -j {CLUSTER_IPS.name}",
                 # The cluster DNS has an address of this range here: a pod's host port 53 must not get its queries.
@@ -115,7 +115,7 @@ def compile_base(settings: NetworkSettings, nodes: Iterable[Address]) -> Compile
                 # own address instead of the service's would have the connection reset.
                 f"-s {pods} -m conntrack --ctstate INVALID {DROP}",
                 f"{_NEW} -j {REFUSED.name}",
-                # Translated packets have another destination by now: no Service has this address and port.
+                # The packet was not translated, so no Service has this address and port.
                 f"-d {services} {REJECT}",
                 f"-m mark --mark {FROM_OUTSIDE} {ACCEPT}",
                 f"-m conntrack --ctstate RELATED,ESTABLISHED {ACCEPT}",

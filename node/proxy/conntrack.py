@@ -1,7 +1,7 @@
-"""Flows that connection tracking remembers: UDP clients that would go on talking to an endpoint that is gone.
+"""Deletes conntrack entries that would keep UDP clients on an endpoint that is gone.
 
-The kernel translates the packets of a known flow as it did the first one, whatever the rules say by now. TCP ends by
-itself; a UDP client that keeps sending from one port would never reach another endpoint.
+The kernel translates a known flow as it did its first packet, regardless of the current rules. TCP connections end by
+themselves, but a UDP client that keeps its source port would never reach another endpoint.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _ATTRIBUTE = struct.Struct("=HH")
 
 
 class Flow(NamedTuple):
-    """A tracked flow: where its client sends to, and who answers. `original` is what the kernel knows it by."""
+    """A tracked flow: its destination and its endpoint. `original` identifies it in the kernel."""
 
     destination: Target
     answerer: Target
@@ -50,7 +50,7 @@ class Flow(NamedTuple):
 
 @dataclass
 class Expected:
-    """Where the UDP ports of changed Services may lead by now."""
+    """The valid endpoints of the UDP ports of changed Services."""
 
     addresses: dict[Target, set[Target]] = field(default_factory=dict)
     node_ports: dict[int, set[Target]] = field(default_factory=dict)

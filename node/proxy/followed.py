@@ -1,7 +1,7 @@
 """Since when this node follows the endpoints of Services: what `kybern timeline` asks nodes for.
 
-DNS answers by a change as soon as the node knows of it, the packet filter once it was written. Kept in memory, for the
-latest changes alone.
+DNS reflects a change as soon as the node sees it, the packet filter once it is written. Only recent changes are kept,
+in memory.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Following:
         return tuple(self._changes.get(service, ()))
 
     def begin(self) -> None:
-        """Whatever is known by now is being written."""
+        """Mark all changes seen so far as being written."""
         self._at_work += self._waiting
         self._waiting = []
 

@@ -80,7 +80,7 @@ class HealthChecks:
         family = "IPv6" if ":" in service.spec.cluster_ip else "IPv4"
         routes = resolve(service, self._informers.slices_of(key), self._node, family)
         check.service = key
-        # (One that ends may still serve, and is to get no new clients.)
+        # A terminating endpoint may still serve, but should get no new clients.
         check.endpoints = len({t.address for route in routes for t in route.local if t not in route.ending})
 
     async def _listen(self) -> None:

@@ -20,12 +20,12 @@ _PREFIX = "pods/"
 
 
 def owner_of(pod: Key) -> Key:
-    """What a pod's routes are kept by, beside those of Services."""
+    """The key of a pod's routes, distinct from those of Services."""
     return Key(_PREFIX + pod.namespace, pod.name)
 
 
 def pod_of(owner: Key) -> Key | None:
-    """The pod whose routes are kept by that key; None when it is a Service's."""
+    """The pod that a key stands for; None for the key of a Service."""
     if not owner.namespace.startswith(_PREFIX):
         return None
     return Key(owner.namespace.removeprefix(_PREFIX), owner.name)
@@ -37,7 +37,7 @@ def has_host_ports(pod: Pod) -> bool:
 
 
 def host_ports_of(placed: PlacedPod, second: SecondFamily | None = None) -> tuple[PortRoute, ...]:
-    """The routes from ports of this host to the pod; with `second`, those of IPv6."""
+    """The routes from host ports to the pod; with `second`, the IPv6 ones."""
     own: Address | None = placed.address if second is None else second.address(placed.address)
     if own is None:
         return ()

@@ -47,7 +47,7 @@ class RoutingBackend(Protocol):
 
 
 class FakeRouting(RoutingBackend):
-    """Remembers what it was told; `fail` makes the next calls of `sync` and `resync` fail."""
+    """Records its calls; `fail` makes the next calls of `sync` and `resync` fail."""
 
     def __init__(self) -> None:
         self.nodes: frozenset[Address] = frozenset()

@@ -157,9 +157,9 @@ class IptablesRouting(RoutingBackend):
         self._hooks = hooks
         self._commands: Iptables = commands or IptablesCommands()
         self._book = RuleBook()
-        # False until the kernel's rules are known to be those of the book but for its dirty chains.
+        # False until the kernel's rules are known to match the book, apart from its dirty chains.
         self._known = False
-        # Chains that this iptables prints in other words than we write them: what we wrote, and what it printed.
+        # Chains that this iptables prints differently from how we write them, in both forms.
         self._spelling: dict[Chain, tuple[Rules, Rules]] = {}
         # Whether the kernel knows SCTP; asked as soon as a Service needs it. The Services that do, with all routes.
         self._sctp: bool | None = None
@@ -189,8 +189,8 @@ class IptablesRouting(RoutingBackend):
         wanted = {chain: self._book.rules(chain) for chain in delta.changed}
         changes = Changes(
             written={c: rules for c, rules in wanted.items() if rules is not None and c not in delta.added},
-            # The kernel appends within a millisecond or two; before it frees the rules of a chain that is written
-            # anew it waits until nobody can be reading them any more, and that takes ten times as long.
+            # Appending takes a millisecond or two. Rewriting a chain takes ten times as long, because the kernel waits
+            # for all readers before it frees the old rules.
             appended=delta.added,
             removed=[chain for chain, rules in wanted.items() if rules is None],
         )
@@ -236,8 +236,7 @@ class IptablesRouting(RoutingBackend):
         self._book.take_delta()
         saved = await self._saved()
         wanted = {chain: self._book.rules(chain) or () for chain in self._book.chains()}
-        # Others put theirs at the top as well, a Docker engine at each of its starts: what packets meet first must not
-        # depend on who came last.
+        # Docker also inserts its rules at the top, on every start. The order must not depend on who wrote last.
         settled = {hook for hook in self._hooks if hook in saved.first and saved.hooks.count(hook) == 1}
         return Changes(
             written={chain: rules for chain, rules in wanted.items() if not self._is_there(chain, rules, saved)},

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 # Services with this annotation are answered by the node itself (the cluster DNS).
 NODE_LOCAL = "kybern.io/node-local"
-# Services with this label are some other proxy's.
+# Services with this label belong to another proxy.
 OTHER_PROXY = "service.kubernetes.io/service-proxy-name"
 
 PROTOCOLS = ("tcp", "udp", "sctp")
@@ -44,7 +44,7 @@ class PortRoute:
     protocol: str
     port: int
     cluster_ips: tuple[Address, ...]
-    # Addresses from outside: externalIPs, and those of the load balancer (open to `sources` alone; None: to everybody).
+    # externalIPs, and the load balancer's addresses, which only `sources` may use (None: everyone).
     external_ips: tuple[Address, ...]
     ingress_ips: tuple[Address, ...]
     sources: tuple[Network, ...] | None
@@ -52,13 +52,13 @@ class PortRoute:
     node_port: int
     # Seconds for which a client stays with its endpoint; 0 for no affinity.
     affinity: int
-    # The endpoints that serve now: those of the cluster, and those of this node alone.
+    # The serving endpoints in the whole cluster, and on this node.
     endpoints: tuple[Target, ...]
     local: tuple[Target, ...]
-    # Whether clients inside, and those outside, get this node's endpoints alone.
+    # Whether the internal and the external traffic policy are Local.
     internal_local: bool
     external_local: bool
-    # Those of all endpoints that may be pods of this node: they say so, or name no node (slices written by hand).
+    # Endpoints that may be on this node, including those that name no node (hand-written slices).
     here: tuple[Target, ...] = ()
     # Endpoints that end and still serve: new clients get others, flows that they have stay with them.
     ending: tuple[Target, ...] = ()
@@ -107,7 +107,7 @@ def resolve(
         if protocol not in PROTOCOLS or not _is_port(port.port):
             log.warning("service %s: port %s/%s cannot be routed", service.key, port.port, port.protocol)
             continue
-        # At a port that is not served there, somebody else listens: on the nodes' own addresses sshd, for one.
+        # A refused port belongs to something else, such as the node's sshd.
         ingress = [i.ip for i in balanced if i.ip and i.ip_mode != "Proxy" and i.serves(port)]
         offered = _offered(port, present)
         endpoints, local = _serving(offered), _serving([pair for pair in offered if pair[0].node_name == node])
@@ -154,13 +154,13 @@ def _targets(endpoints: Iterable[Endpoint], port: int) -> Iterable[tuple[Endpoin
         for address in endpoint.addresses[:1]:
             parsed = parse_any(address)
             if parsed is None:
-                log.warning("the endpoint address %r is no address", address)
+                log.warning("the endpoint address %r is not an IP address", address)
             else:
                 yield endpoint, Target(parsed, port)
 
 
 def _serving(candidates: Collection[tuple[Endpoint, Target]]) -> tuple[Target, ...]:
-    """The ready ones; when there are none, those that still serve while they end (better than nobody)."""
+    """The ready endpoints or, failing that, the terminating ones that still serve."""
     chosen = {target for endpoint, target in candidates if endpoint.conditions.ready is not False}
     if not chosen:
         chosen = {target for endpoint, target in candidates if _ends(endpoint)}

@@ -4,8 +4,8 @@ A packet's way: its address, protocol and port are looked up in `services` (or `
 the number of endpoints. That draws a number and looks address, port and number up in `endpoints`. A Service with two
 endpoints is three elements, and no chain. Chains of their own have only Services with an affinity or source ranges.
 
-Everything is in the table `ip kybern`. What another table drops, this one cannot accept: beside a Docker engine, which
-drops what it does not know, a few rules of iptables let pods through.
+Everything is in the table `ip kybern`. It cannot accept what another table drops, so a few iptables rules let pod
+traffic past Docker's default drop.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from node.proxy.model import PortRoute, Target
 
 SERVICE_TABLE = "kybern"
 
-# Before those of iptables, so that it does not matter who came last.
+# Ahead of iptables, so that the order of installation does not matter.
 HOOKS = {
     "prerouting": "{ type nat hook prerouting priority -105; policy accept; }",
     "output": "{ type nat hook output priority -105; policy accept; }",
@@ -159,7 +159,7 @@ def _outside(route: PortRoute, door: _Door, settings: NetworkSettings, output: _
     if not route.external:
         output.elements.add(Element(door.refused, door.key, "drop" if route.endpoints else _REFUSE))
     elif limited:
-        # Who is not translated, because of where he comes from.
+        # Clients outside the source ranges.
         output.elements.add(Element(door.refused, door.key, "drop"))
     if not route.endpoints:
         return
@@ -256,12 +256,12 @@ class NftablesRouting(RoutingBackend):
 
 
 def ipv6_routing(settings: NetworkSettings) -> NftablesRouting | None:
-    """What routes Services of IPv6, whatever does it for IPv4; None in a cluster without it."""
+    """The backend for IPv6 Services, which is always nftables; None without dual stack."""
     second = settings.second
     if second is None:
         return None
-    # Rules are compiled from what addresses look like, whatever their family. Nobody answers DNS on IPv6: its place in
-    # the rules has an address that no Service gets.
+    # The compiler works with either family. DNS is not served over IPv6, so its rules get an address that no Service is
+    # given.
     ranges: Any = {
         "pods": second.pods,
         "services": second.services,

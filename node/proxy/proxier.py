@@ -58,7 +58,7 @@ class Proxier:
         self._nodes_changed = True
         self._tunnelled: frozenset[IPv4Address] = frozenset()
         self._wake = asyncio.Event()
-        # Changes that were seen, how many of them are in force, and who waits for that.
+        # Changes seen, changes in force, and the waiters.
         self._seen = 0
         self._in_force = 0
         self._progress = asyncio.Condition()
@@ -103,13 +103,13 @@ class Proxier:
             self._on_node()
 
     async def in_force(self) -> None:
-        """Wait until the rules follow from all that the informers know by now."""
+        """Wait until the rules reflect the informers' current state."""
         seen = self._seen
         async with self._progress:
             await self._progress.wait_for(lambda: self._in_force >= seen)
 
     async def enforced(self, pod: Key) -> None:
-        """As `node.network.admission.Enforcer`: a pod without host ports waits for nothing."""
+        """A pod without host ports waits for nothing."""
         if self._has_routes(pod):
             await self.in_force()
 
@@ -130,7 +130,7 @@ class Proxier:
             self._progress.notify_all()
 
     async def _update(self) -> None:
-        """Hand what changed to the backend. No event is lost: what changes meanwhile is there the next time."""
+        """Pass the changes to the backend. Changes that arrive meanwhile are handled in the next round."""
         if self._nodes_changed:
             self._nodes_changed = False
             self._backend.set_nodes(self._node_addresses())
@@ -175,7 +175,7 @@ class Proxier:
             self._udp.setdefault(key, set()).update(changed)
 
     async def _clear_flows(self) -> None:
-        """After the rules, or a packet in between would make the old flow anew."""
+        """Call this after writing the rules, or a packet in between would recreate the old flow."""
         if not self._udp:
             return
         expected = Expected()

@@ -1,6 +1,6 @@
 """Rules in chains: what all services need together, put together and taken apart one service at a time.
 
-Rules are written exactly as iptables-save prints them, so that what is wanted can be compared with what is there.
+Rules are spelled exactly as iptables-save prints them, so that desired and actual rules can be compared.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ NOTHING = Compiled()
 
 
 def chain_name(kind: str, *identity: object) -> str:
-    """A chain's name out of what it is for; iptables takes 28 characters at most."""
+    """Derive a chain's name from its purpose; iptables allows 28 characters."""
     digest = hashlib.sha256("\0".join(map(str, identity)).encode()).digest()
     return f"{PREFIX}{kind}-{base64.b32encode(digest).decode()[:16]}"
 
@@ -89,7 +89,7 @@ class RuleBook:
             self._remove(entry)
 
     def rules(self, chain: Chain) -> tuple[str, ...] | None:
-        """The rules of a chain; None when nobody needs it."""
+        """The rules of a chain; None if it is unused."""
         own, shared = self._own.get(chain), self._shared.get(chain)
         if own is None and shared is None:
             return None
@@ -100,7 +100,7 @@ class RuleBook:
         return not self._own.get(chain)
 
     def chains(self) -> Iterable[Chain]:
-        """Every chain that somebody needs."""
+        """All chains in use."""
         return self._own.keys() | self._shared.keys()
 
     def take_delta(self) -> Delta:

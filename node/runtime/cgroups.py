@@ -19,7 +19,7 @@ PROC = Path("/proc")
 
 
 def groups(text: str) -> dict[str, str]:
-    """Path of each controller's group, out of a /proc/PID/cgroup; version 2 has the name of none."""
+    """Parse /proc/PID/cgroup into paths by controller; version 2 has the empty name."""
     found = {}
     for line in text.splitlines():
         _, _, rest = line.partition(":")
@@ -32,7 +32,7 @@ def groups(text: str) -> dict[str, str]:
 def usage(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Path = PROC) -> tuple[int, int] | None:
     """CPU time in nanoseconds and working set in bytes of the container whose main process has that PID.
 
-    None when the files tell nothing, or the number is another process's by now.
+    None if the files cannot be read or the pid has been reused.
     """
     try:
         membership = _read(f"{proc}/{pid}/cgroup")
@@ -111,7 +111,7 @@ def _read(path: str) -> str:
 
 
 def _field(text: str, name: str) -> int:
-    """A number in a file whose lines are `name number`; 0 when it is not there."""
+    """A value from a file of `name number` lines; 0 if it is missing."""
     return int(f"\n{text}".partition(f"\n{name} ")[2].partition("\n")[0] or 0)
 
 

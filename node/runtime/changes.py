@@ -1,4 +1,4 @@
-"""Tells subscribers which pods something happened to. Bounded: what nobody has read yet is one entry per pod."""
+"""Notifies subscribers of changed pods. The backlog holds at most one entry per pod."""
 
 from __future__ import annotations
 

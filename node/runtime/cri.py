@@ -100,7 +100,7 @@ class CriRuntime(Runtime, ImageFiles):
 
     @override
     async def prepare(self) -> None:
-        """As `Runtime.prepare`; writes a CNI configuration where the host has none."""
+        """Writes a CNI configuration where the host has none."""
         async with self._preparing:
             await self.version()
             self._settings = await self._read_settings()
@@ -130,7 +130,7 @@ class CriRuntime(Runtime, ImageFiles):
 
     @override
     async def events(self) -> AsyncIterator[RuntimeEvent]:
-        """As `Runtime.events`: differences between lists, which are made when the runtime reports anything."""
+        """Differences between lists, which are made when the runtime reports anything."""
         woken = asyncio.Event()
         following = asyncio.create_task(self._follow(woken), name="cri-events")
         try:
@@ -145,7 +145,7 @@ class CriRuntime(Runtime, ImageFiles):
                 before = now
                 for event in changed:
                     yield event
-                # Many ends at once share a list; the longer it is, the more of them.
+                # Batch exits into one list, the more so the longer the list is.
                 await asyncio.sleep(len(now) / 1000)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause if self._hears else min(pause, _POLL)):
@@ -159,8 +159,8 @@ class CriRuntime(Runtime, ImageFiles):
         with _refused("CreatePodSandboxError"):
             # An older runtime would ignore the field and run the pod as the host's users.
             if config.first_host_id and config.runtime_handler not in (await self._known_settings()).user_namespaces:
-                text = "this runtime cannot give a pod users of its own (hostUsers: false)"
-                raise RuntimeFailure(f"{text}; that takes containerd 2 or CRI-O, with runc 1.2 or crun")
+                text = "this runtime has no per-pod user namespaces (hostUsers: false)"
+                raise RuntimeFailure(f"{text}; they need containerd 2 or CRI-O, with runc 1.2 or crun")
             # Without it the runtime would ask a registry.
             await self._ensure_pause()
             logs = self._config.log_directory
@@ -216,7 +216,7 @@ class CriRuntime(Runtime, ImageFiles):
                 config=words.container_config(sandbox, shared, config),
                 sandbox_config=words.sandbox_again(sandbox, shared, group, logs),
             )
-            # containerd goes by what is said here, not by what the sandbox was made with.
+            # containerd checks this field, not the sandbox's actual configuration.
             request.sandbox_config.linux.security_context.privileged = config.security.privileged
             await asyncio.to_thread(cri_logs.begin, words.pod_logs(logs, sandbox.pod) / request.config.log_path)
             answer = await self._client.call(self._client.runtime.CreateContainer, request, seconds=_START)
@@ -279,17 +279,17 @@ class CriRuntime(Runtime, ImageFiles):
     async def image_directory(self) -> Path:
         answer = await self._client.call(self._client.images.ImageFsInfo, pb.ImageFsInfoRequest(), seconds=QUICK)
         if not answer.image_filesystems:
-            raise RuntimeFailure("the runtime does not tell where it keeps images")
+            raise RuntimeFailure("the runtime does not report where it keeps images")
         return Path(answer.image_filesystems[0].fs_id.mountpoint)
 
     @override
     async def layer_bytes(self) -> Mapping[str, int]:
-        """As `Runtime.layer_bytes`; the runtime counts every few seconds."""
+        """The runtime counts every few seconds."""
         return {each.attributes.id: each.writable_layer.used_bytes.value for each in await self._stats()}
 
     @override
     async def images(self) -> Sequence[Image]:
-        """As `Runtime.images`; the sandboxes' own is left out, so that nobody tidies it away."""
+        """All images except the pause image, which must not be garbage collected."""
         answer = await self._client.call(self._client.images.ListImages, pb.ListImagesRequest(), seconds=QUICK)
         settings = await self._known_settings()
         own = normalise(settings.sandbox_image) if settings.sandbox_image else ""
@@ -297,7 +297,7 @@ class CriRuntime(Runtime, ImageFiles):
 
     @override
     async def pull_image(self, reference: str, auth: Mapping[str, str] | None = None) -> Image:
-        """As `Runtime.pull_image`; the runtime itself gives up on a pull that makes no progress."""
+        """The runtime itself gives up on a pull that makes no progress."""
         name = normalise(reference)
         request = pb.PullImageRequest(image=pb.ImageSpec(image=name))
         if auth:
@@ -307,7 +307,7 @@ class CriRuntime(Runtime, ImageFiles):
             await self._client.call(self._client.images.PullImage, request, seconds=None)
         image = await self.image(name)
         if image is None:
-            raise RuntimeFailure(f"{reference} was pulled, but is not there", reason="ErrImagePull")
+            raise RuntimeFailure(f"{reference} is missing after a successful pull", reason="ErrImagePull")
         return image
 
     @override
@@ -332,7 +332,7 @@ class CriRuntime(Runtime, ImageFiles):
 
     @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        """As `Runtime.exec_sync`; the runtime kills a command that takes too long."""
+        """The runtime kills a command that takes too long."""
         seconds = max(1, words.whole_seconds(timeout))
         request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=seconds)
         try:
@@ -572,7 +572,7 @@ class CriRuntime(Runtime, ImageFiles):
         return found | {each.id: (each.state, RuntimeEvent(cri_view.owner(each.labels))) for each in containers}
 
     async def _follow(self, woken: asyncio.Event) -> None:
-        """Have the next list made as soon as the runtime tells of anything."""
+        """Trigger a new list whenever the runtime sends an event."""
         while True:
             self._hears = True
             # If the runtime is gone, the next list says so. CRI-O ends the stream at once unless events are enabled.
@@ -588,7 +588,7 @@ class CriRuntime(Runtime, ImageFiles):
             await asyncio.sleep(_RELIST)
 
     async def _rotate(self) -> None:
-        """The runtime writes logs for ever, unless somebody begins new ones."""
+        """Rotate the logs; the runtime never does."""
         while True:
             await asyncio.sleep(_ROTATE)
             try:
@@ -613,7 +613,7 @@ def _moved(sandboxes: Sequence[Sandbox]) -> dict[PodIdentity, traffic.Counters]:
 
 @contextlib.contextmanager
 def _refused(reason: str, *, gone: bool | None = None) -> Iterator[None]:
-    """Give the runtime's refusal the word that the pod's status shows."""
+    """Attach the reason for the pod's status to a runtime error."""
     try:
         yield
     except RuntimeFailure as failure:

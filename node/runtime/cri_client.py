@@ -1,4 +1,4 @@
-"""Calls to a CRI runtime's socket: deadlines, and failures in the words of the runtime interface."""
+"""Calls to a CRI socket, with deadlines and with errors translated to RuntimeFailure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the agent asks for, in the words of the CRI. Pure."""
+"""Builds CRI requests. Pure."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ POD_NAME = "io.kubernetes.pod.name"
 POD_NAMESPACE = "io.kubernetes.pod.namespace"
 POD_UID = "io.kubernetes.pod.uid"
 CONTAINER = "io.kubernetes.container.name"
-# Of a container whose input ends with the first one who attaches: the runtime does not tell it.
+# Records stdinOnce, which the runtime does not report.
 STDIN_ONCE = "kybern.io/stdin-once"
-# The signal that ends a container, where the pod names one: runtimes before 2025 know the image's alone.
+# The pod's own stop signal; runtimes from before 2025 know only that of the image.
 STOP_SIGNAL = "kybern.io/stop-signal"
 OWN_LABELS = frozenset({KIND, STDIN_ONCE, STOP_SIGNAL, SHARES, IMAGE, POD_NAME, POD_NAMESPACE, POD_UID, CONTAINER})
 
@@ -185,7 +185,7 @@ def changed_resources(limits: Limits) -> pb.LinuxContainerResources:
 
 
 def security_context(security: Security, namespaces: pb.NamespaceOption) -> pb.LinuxContainerSecurityContext:
-    """Who a container's processes are and what they may do."""
+    """A container's user and privileges."""
     user, _, group = security.user.partition(":")
     context = pb.LinuxContainerSecurityContext(
         capabilities=pb.Capability(
@@ -214,7 +214,7 @@ def security_context(security: Security, namespaces: pb.NamespaceOption) -> pb.L
     return context
 
 
-# What containers do not see of the host's /proc and /sys, and what they may only read: Docker's and Kubernetes' lists.
+# The masked and read-only paths that Docker and Kubernetes use.
 MASKED = (
     "/proc/asound",
     "/proc/acpi",
@@ -235,10 +235,10 @@ READ_ONLY = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-tri
 def _confine(context: pb.LinuxContainerSecurityContext, security: Security) -> None:
     if not security.seccomp_unset:
         context.seccomp.CopyFrom(_profile(security.seccomp))
-    # Asked for by name alone: where the kernel has no AppArmor, runtimes refuse even their own default.
+    # Set only when the pod names a profile: without AppArmor, runtimes refuse even their own default.
     if security.apparmor:
         context.apparmor.CopyFrom(_profile(security.apparmor))
-        # containerd 1.6 and its contemporaries know profiles by this field alone.
+        # containerd 1.6 and runtimes of its age read only this field.
         unconfined = security.apparmor == _UNCONFINED
         context.apparmor_profile = _UNCONFINED if unconfined else f"localhost/{security.apparmor}"
 

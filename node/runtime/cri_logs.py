@@ -14,7 +14,7 @@ MOST_FILES = 3
 
 
 def begin(path: Path) -> None:
-    """Make an empty log. The runtime makes no folders, and a folder that is empty would be tidied away."""
+    """Create an empty log. The runtime creates no folders, and an empty one would be cleaned up."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch(mode=0o640)
 

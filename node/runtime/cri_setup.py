@@ -1,8 +1,7 @@
 """What a CRI runtime needs before it makes sandboxes: a CNI configuration, and an image with a program that waits.
 
-A runtime wants some CNI plugin to answer before a sandbox is there. Where somebody has configured one, it wires the
-pods. Otherwise the node does it itself, as with Docker, and has a plugin that changes nothing and says so; it is a
-script, because a runtime starts it twice for each pod.
+A runtime cannot create a sandbox without a CNI plugin. If the host has one configured, it wires the pods. Otherwise the
+agent does, as with Docker, and installs a no-op plugin. That is a shell script, because it runs twice per pod.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ esac
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What a runtime tells of its configuration; CRI-O tells little, and has these defaults."""
+    """The configuration that a runtime reports. CRI-O reports little, and has these defaults."""
 
     sandbox_image: str
     cni_configurations: Path = Path("/etc/cni/net.d")
@@ -101,7 +100,7 @@ def prepare_network(settings: Settings) -> Path | None:
 
 
 def _configured(folder: Path) -> Path | None:
-    """The configuration that a runtime takes, but for ours."""
+    """The configuration that the runtime would use if ours did not exist."""
     found = folder.iterdir() if folder.is_dir() else ()
     return min((p for p in found if p.suffix in _CONFIGURATIONS and p.name != CONFIGURATION), default=None)
 

@@ -64,7 +64,9 @@ async def connect(
     """
     parts = urlsplit(url)
     if parts.scheme != "http":
-        raise RuntimeFailure(f"the runtime serves streams at {url!r}; TLS is not spoken there (enable_tls_streaming)")
+        raise RuntimeFailure(
+            f"the runtime serves streams at {url!r}; TLS is not supported, so turn off enable_tls_streaming"
+        )
     http = EngineHttp(f"tcp://{parts.hostname}:{parts.port or 80}")
     headers = {"Connection": "Upgrade", "Upgrade": "SPDY/3.1", "X-Stream-Protocol-Version": _PROTOCOL}
     answer = await http.open("POST", parts.path, headers=headers)
@@ -134,7 +136,7 @@ class CriProcess(ProcessStream):
 
     @override
     async def write(self, data: bytes) -> None:
-        """As `ProcessStream.write`; what comes after the process's end is dropped."""
+        """Input after the process has exited is dropped."""
         if stream := self._streams.get("stdin"):
             with contextlib.suppress(ConnectionError):
                 await stream.write(data)
@@ -189,7 +191,7 @@ def exit_code(told: bytes) -> int:
     try:
         status: dict[str, Any] = json.loads(told)
     except ValueError:
-        raise RuntimeFailure(f"the runtime said of the command's end: {told[:200]!r}") from None
+        raise RuntimeFailure(f"unexpected exit status from the runtime: {told[:200]!r}") from None
     if status.get("status") == "Success":
         return 0
     for cause in (status.get("details") or {}).get("causes") or ():

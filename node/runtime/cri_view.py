@@ -1,4 +1,4 @@
-"""What a CRI runtime shows, in the words of the runtime interface. Pure."""
+"""Converts CRI responses to the types of the runtime interface. Pure."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def user_namespaces(status: pb.StatusResponse) -> frozenset[str]:
 
 
 def network_namespace(info: Mapping[str, str]) -> Path | None:
-    """Where a sandbox's network namespace is, out of a verbose PodSandboxStatus."""
+    """The path of the network namespace in a verbose PodSandboxStatus."""
     told = document(info, "info")
     if pid := int(told.get("pid") or 0):
         return Path(f"/proc/{pid}/ns/net")
@@ -93,7 +93,7 @@ def network(shown: pb.PodSandboxStatusResponse) -> tuple[Path, str] | None:
 
 
 def sandbox(listed: pb.PodSandbox, network: tuple[Path, str] | None) -> Sandbox:
-    """A sandbox of a list, with what `network` told of it."""
+    """A listed sandbox, combined with the result of `network`."""
     ready = listed.state == pb.SANDBOX_READY
     namespace, address = network if network is not None and ready else (None, "")
     return Sandbox(
@@ -136,7 +136,7 @@ def container(status: pb.ContainerStatus, sandbox_id: str, image_id: str) -> Con
 
 
 def _reason(status: pb.ContainerStatus) -> str:
-    # The mark alone only says that some process of the container met the limit.
+    # The flag only says that some process in the container hit the limit.
     if status.reason and not (status.reason == "OOMKilled" and status.exit_code == 0):
         return status.reason
     return "Completed" if status.exit_code == 0 else "Error"

@@ -1,8 +1,8 @@
 """Containers run by a Docker engine (20.10 or newer).
 
-docker-py makes the calls that the engine answers at once, in a small pool of threads of its own. What streams or waits
-(logs, exec, attach, events, pulls, stopping, removing) is read on the event loop (`engine_http`). The engine's labels
-are the only memory; the cache here holds what cannot change any more and is rebuilt after a restart.
+docker-py makes the short calls, in a small thread pool. Calls that stream or wait (logs, exec, attach, events, pulls,
+stops, removals) run on the event loop (`engine_http`). All state is in the engine's labels; the cache here holds only
+immutable facts and is rebuilt after a restart.
 """
 
 from __future__ import annotations
@@ -64,14 +64,14 @@ _HEALTH = 5.0
 _PULL_SILENCE = 120.0
 # An event stream is silent for hours when nothing happens; an engine that hangs is silent as well.
 _EVENTS_SILENCE = 5.0
-# What a sandbox's program gets to end by itself; it ends at once.
+# The grace period of the pause process, which exits immediately.
 _SANDBOX_GRACE = 2.0
 # The kernel's report that memory ran out may come after the exit that it caused.
 _SETTLED = timedelta(seconds=5)
 _KILLED = 137
 # docker-py speaks no newer version; the engine may speak no newer one either.
 _NEWEST_API = (1, 45)
-# An engine that keeps images in containerd says so, but not where that has its files.
+# An engine reports that it stores images in containerd, but not containerd's root directory.
 _IN_CONTAINERD, _CONTAINERD_ROOT = ["driver-type", "io.containerd.snapshotter.v1"], Path("/var/lib/containerd")
 _RECURSIVE_API, _RECURSIVE_KERNEL = (1, 44), (5, 12)
 # A command's output that is kept (probes show a line of it); the rest is read and dropped.
@@ -121,7 +121,7 @@ class DockerRuntime(Runtime):
 
     @override
     async def prepare(self) -> None:
-        """As `Runtime.prepare`; also starts one sandbox for trial, to learn whether scores below zero are allowed."""
+        """Also starts one sandbox for trial, to learn whether scores below zero are allowed."""
         async with self._preparing:
             await self.version()
             if await self._call(_inspect_image, pause.PAUSE_IMAGE) is None:
@@ -142,7 +142,7 @@ class DockerRuntime(Runtime):
 
     @override
     def events(self) -> AsyncIterator[RuntimeEvent]:
-        """As `Runtime.events`; nothing is missed that happened since this call, however late the first one is read."""
+        """Nothing is missed that happened since this call, however late the first one is read."""
         return self._events(f"{self._clock.now().timestamp():.9f}")
 
     @override
@@ -153,7 +153,7 @@ class DockerRuntime(Runtime):
                 text = f'no runtime for "{handler}" is configured: the Docker engine has {", ".join(sorted(known))}'
                 raise RuntimeFailure(text, reason="CreatePodSandboxError")
         if config.first_host_id:
-            text = "a Docker engine cannot give a pod users of its own (hostUsers: false); containerd 2 and CRI-O can"
+            text = "Docker has no per-pod user namespaces (hostUsers: false); use a node with containerd 2 or CRI-O"
             raise RuntimeFailure(text, reason="CreatePodSandboxError")
         body = words.sandbox_body(config, self._cgroup_of(config.pod, words.shares(config)), self._lowest_oom_score)
         name = words.sandbox_name(config)
@@ -163,7 +163,7 @@ class DockerRuntime(Runtime):
             except EngineError as error:
                 if error.status != 404 or "image" not in str(error).lower():
                     raise
-                # Somebody tidied the image away.
+                # The pause image was pruned.
                 await self.prepare()
                 made = await self._call(_create_and_start, body, name, seconds=_START)
             inspected = await self._inspect(made)
@@ -232,7 +232,7 @@ class DockerRuntime(Runtime):
 
     @override
     async def images(self) -> Sequence[Image]:
-        """As `Runtime.images`; the sandboxes' own is left out, so that nobody tidies it away."""
+        """All images except the pause image, which must not be garbage collected."""
         listed = await self._call(_list_images)
         shown = [docker_view.image(await self._with_user(each)) for each in listed]
         own = str(parse(pause.PAUSE_IMAGE))
@@ -247,7 +247,7 @@ class DockerRuntime(Runtime):
 
     @override
     async def layer_bytes(self) -> Mapping[str, int]:
-        """As `Runtime.layer_bytes`; the engine walks through the files."""
+        """The engine walks through the files."""
         query = {"all": 1, "size": 1, "filters": json.dumps(dict(words.label_filter(words.KIND_CONTAINER)))}
         listed = await self._http.call("GET", await self._versioned("/containers/json"), query, seconds=_START)
         return {each["Id"]: int(each.get("SizeRw") or 0) for each in listed}
@@ -269,7 +269,7 @@ class DockerRuntime(Runtime):
                 answer.close()
         image = await self.image(reference)
         if image is None:
-            raise RuntimeFailure(f"{reference} was pulled, but is not there", reason="ErrImagePull")
+            raise RuntimeFailure(f"{reference} is missing after a successful pull", reason="ErrImagePull")
         return image
 
     @override
@@ -279,7 +279,7 @@ class DockerRuntime(Runtime):
         self._users.pop(image_id, None)
 
     async def export_image(self, reference: str, directory: Path) -> None:
-        """As `ImageFiles.export_image`: a container that never starts has the files."""
+        """A container that never starts has the files."""
         with _refused("ErrImagePull"):
             body = {"Image": reference, "Entrypoint": ["-"], "Labels": {words.KIND: words.KIND_TRIAL}}
             made = await self._call(_create, body, None, seconds=_START)
@@ -294,7 +294,7 @@ class DockerRuntime(Runtime):
 
     @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        """As `Runtime.exec_sync`; a command that takes too long is killed."""
+        """A command that takes too long is killed."""
         exec_id, answer = await self._start_exec(container_id, command, tty=False, stdin=False)
         kept = bytearray()
         process = self._exec_process(exec_id, answer, tty=False)
@@ -462,7 +462,7 @@ class DockerRuntime(Runtime):
             with contextlib.suppress(_GoneError):
                 await self._long("DELETE", path, {"force": 1, "v": 1}, _START)
         except EngineError as error:
-            # Somebody else is at it; what counts is that it goes.
+            # Another removal is in progress: wait for it.
             if error.status != 409 or "progress" not in str(error):
                 raise
             with contextlib.suppress(_GoneError):
@@ -562,7 +562,7 @@ class DockerRuntime(Runtime):
             answer.close()
 
     async def _ended(self, container_id: str) -> None:
-        """Returns once the container has ended, or is gone; also when the engine is away meanwhile."""
+        """Wait until the container has exited or is gone, even across engine restarts."""
         while True:
             try:
                 path = await self._versioned(f"/containers/{container_id}/wait")
@@ -640,7 +640,7 @@ class _GoneError(EngineError):
 
 @contextlib.contextmanager
 def _refused(reason: str, *, gone: bool | None = None) -> Iterator[None]:
-    """Give the engine's refusal the word that the pod's status shows."""
+    """Attach the reason for the pod's status to an engine error."""
     try:
         yield
     except EngineError as error:
@@ -689,7 +689,7 @@ def _seccomp(profile: str) -> str:
         raise RuntimeFailure(text, reason="CreateContainerError") from error
 
 
-# What the threads run: one engine call each, but for steps that belong together.
+# These run in the thread pool.
 
 
 def _create(client: APIClient, body: dict[str, Any], name: str | None) -> str:

@@ -1,4 +1,4 @@
-"""What the agent asks for, in the words of the Docker Engine API. Pure."""
+"""Builds requests for the Docker Engine API. Pure."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ class Engine:
 
     cgroup_parent: str = ""
     lowest_oom_score: int = -1000
-    # Whether it can make mounts read-only with all that is mounted below them.
+    # Whether it supports recursive read-only mounts.
     recursive_read_only: bool = False
 
 
@@ -221,10 +221,10 @@ def _host_config(
 
 
 def _mount(mount: Mount, recursive: bool) -> dict[str, Any]:
-    # Unsaid, it is rprivate, but for what the engine's own files lie in: there the engine takes no other than rslave.
+    # The default is rprivate, except for paths that contain the engine's root, which require rslave.
     options: dict[str, Any] = {} if mount.propagation == "private" else {"Propagation": mount.propagation}
     if mount.read_only and recursive:
-        # Engines that know the difference make everything below read-only too, which Kubernetes does when asked alone.
+        # Newer engines default to recursive read-only mounts; Kubernetes makes that opt-in.
         options["ReadOnlyForceRecursive" if mount.recursive else "ReadOnlyNonRecursive"] = True
     shown = {
         "Type": "bind",

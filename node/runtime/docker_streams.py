@@ -28,7 +28,7 @@ class Frames:
         self._stderr = False
 
     def feed(self, data: bytes) -> list[Output]:
-        """What is in the bytes; part of a frame comes out at once.
+        """Decode the bytes; partial frames are returned immediately.
 
         Raises:
             RuntimeFailure: when the bytes are not frames.
@@ -78,8 +78,8 @@ async def json_lines(answer: Answer) -> AsyncIterator[Any]:
 class EngineProcess(ProcessStream):
     """`ProcessStream` over an upgraded connection. `result` is the exit code, or None while the process runs.
 
-    `half_closes`: whether the engine goes on with the output when our direction ends. It does not for a main process
-    that keeps its input open for the next one who attaches, so there an end of the input is kept to ourselves.
+    `half_closes`: whether the engine keeps sending output after we close our side. It does not for a main process whose
+    stdin stays open for the next attach, so EOF is not forwarded in that case.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class EngineProcess(ProcessStream):
 
     @override
     async def write(self, data: bytes) -> None:
-        """As `ProcessStream.write`; what comes after the process's end is dropped."""
+        """Input after the process has exited is dropped."""
         if not self._stdin_open:
             return
         try:

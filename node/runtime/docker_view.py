@@ -1,4 +1,4 @@
-"""What the Docker Engine API shows, in the words of the runtime interface. Pure."""
+"""Converts responses of the Docker Engine API to the types of the runtime interface. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from node.runtime.references import normalise
 _STATES = {
     "created": ContainerState.CREATED,
     "running": ContainerState.RUNNING,
-    # Frozen by hand: its processes are there.
+    # Its processes still exist.
     "paused": ContainerState.RUNNING,
     "exited": ContainerState.EXITED,
     "dead": ContainerState.EXITED,
@@ -99,7 +99,7 @@ def container(inspected: Mapping[str, Any]) -> Container | None:
     ended = state is ContainerState.EXITED
     started = moment(shown.get("StartedAt", ""))
     if ended and started and finished:
-        # The engine notes the start of what ends at once after its end.
+        # For a very short process, the engine can record the start after the exit.
         started = min(started, finished)
     code = int(shown.get("ExitCode") or 0)
     return Container(
@@ -125,7 +125,7 @@ def container(inspected: Mapping[str, Any]) -> Container | None:
 def _reason(shown: Mapping[str, Any], code: int, never_ran: bool) -> str:
     if never_ran:
         return "ContainerCannotRun"
-    # The mark alone only says that some process of the container met the limit.
+    # The flag only says that some process in the container hit the limit.
     if shown.get("OOMKilled") and code != 0:
         return "OOMKilled"
     return "Completed" if code == 0 else "Error"

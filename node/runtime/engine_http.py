@@ -16,7 +16,7 @@ from urllib.parse import quote, urlencode
 
 from node.runtime.interface import RuntimeFailure
 
-# An engine that is there takes a connection at once and begins its answer in far less than this.
+# A healthy engine is much faster than these.
 CONNECT_SECONDS = 5.0
 ANSWER_SECONDS = 30.0
 _PIECE = 64 * 1024
@@ -49,7 +49,7 @@ class Answer:
     _closed: bool = field(default=False, init=False)
 
     async def body(self) -> AsyncIterator[bytes]:
-        """The body in pieces as they come; of an upgraded connection, all that the peer sends."""
+        """Stream the body or, on an upgraded connection, everything that the peer sends."""
         try:
             if "chunked" in self.headers.get("transfer-encoding", ""):
                 async for piece in self._chunks():
@@ -78,7 +78,7 @@ class Answer:
         return bytes(data[:limit])
 
     def close(self) -> None:
-        """Give the connection back; the engine sees that nobody reads on."""
+        """Close the connection."""
         if not self._closed:
             self._closed = True
             self.writer.close()

@@ -98,7 +98,7 @@ class FakeRuntime(Runtime):
         self._lost: RuntimeFailure | None = None
         self._changes = Changes()
         self.on_exec = on_exec
-        # What was asked for, in order: (method, what it was about).
+        # The calls so far, as (method, subject).
         self.calls: list[tuple[str, str]] = []
         for reference in images:
             self.add_image(reference)
@@ -145,7 +145,7 @@ class FakeRuntime(Runtime):
         self._sandbox_down(sandbox_id)
 
     def lose(self) -> None:
-        """The engine is gone: every call fails as unavailable, events end. Containers go on."""
+        """Simulate an outage: calls fail as unavailable and events end, but containers keep running."""
         self._lost = RuntimeFailure("the runtime does not answer", unavailable=True)
         self._changes.end(self._lost)
 
@@ -302,7 +302,7 @@ class FakeRuntime(Runtime):
 
     @override
     async def layer_bytes(self) -> Mapping[str, int]:
-        """As `Runtime.layer_bytes`; `set_layer` says how much."""
+        """`set_layer` says how much."""
         self._enter("layer_bytes")
         return {running.seen.id: running.layer_bytes for running in self._containers.values()}
 
@@ -322,7 +322,7 @@ class FakeRuntime(Runtime):
         self._images = {name: image for name, image in self._images.items() if image.id != image_id}
 
     async def export_image(self, reference: str, directory: Path) -> None:
-        """As `ImageFiles.export_image`; there is one file, `reference`, with the name in it."""
+        """There is one file, `reference`, with the name in it."""
         self._enter("export_image", reference)
         (directory / "reference").write_text(reference)
 
@@ -463,7 +463,7 @@ def _text(process: Program) -> bytes:
 
 
 class FakeProcess(ProcessStream):
-    """A process whose streams are connected: writes its lines, gives back its input if it is a `cat`."""
+    """An attached process: writes its lines and, if it is `cat`, echoes its input."""
 
     def __init__(self, process: Program, *, stdin: bool) -> None:
         self._program = process

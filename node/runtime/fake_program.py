@@ -1,8 +1,7 @@
-"""What a command does in the fake runtime: a few words of a shell are understood, everything else runs for ever.
+"""Interprets commands for the fake runtime: a few shell commands are understood, and anything else runs forever.
 
-`echo TEXT` writes a line, `sleep SECONDS` waits, `exit CODE`, `true` and `false` end, `cat` gives back what it reads
-until its input ends, `trap` makes the process deaf to its stop signal. A command that only waits and writes ends with
-0; one that holds any other word is a server and does not end by itself.
+`echo TEXT`, `sleep SECONDS`, `exit CODE`, `true`, `false` and `cat` work as usual; `trap` ignores the stop signal. A
+script of only these exits; any other command is treated as a server.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ class Program:
     seconds: float
     exit_code: int = 0
     output: tuple[str, ...] = ()
-    # Gives back what it reads, and ends with its input.
+    # Echoes its input until EOF.
     echoes: bool = False
     # Only SIGKILL ends it.
     deaf: bool = False

@@ -31,7 +31,7 @@ async def connect(namespace: Path | None, port: int) -> tuple[asyncio.StreamRead
             return await asyncio.open_connection(sock=sock)
         except OSError as error:
             sock.close()
-            # What 127.0.0.1 says is what people look for.
+            # Users expect the error for 127.0.0.1.
             refused = refused or error
         except BaseException:
             sock.close()

@@ -20,7 +20,7 @@ IDS_PER_POD = 65536
 
 
 class RuntimeFailure(Exception):  # noqa: N818
-    """The runtime refused or failed. `reason` is the word for the pod's status (`ErrImagePull`, ...).
+    """The runtime refused or failed. `reason` goes into the pod's status (`ErrImagePull`, ...).
 
     `gone` tells that the thing does not exist (any more); `unavailable` that the runtime itself does not answer.
     """
@@ -98,7 +98,7 @@ class Sandbox:
     created_at: datetime
     # `/proc/PID/ns/net`; None when it is not ready or uses the host's network.
     network_namespace: Path | None = None
-    # Its address, where a CNI plugin of the host has wired it; then nobody else does.
+    # Set if the runtime's CNI plugin has wired it; the agent then does not.
     address: str = ""
 
 
@@ -137,7 +137,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """Who the container's processes are and what they may do."""
+    """The container's user and privileges."""
 
     # `uid`, `uid:gid` or empty for the image's user.
     user: str = ""
@@ -226,7 +226,7 @@ class Image:
 
 @dataclass(frozen=True, slots=True)
 class RuntimeEvent:
-    """Something happened to a container or sandbox of a pod: look again."""
+    """A container or sandbox of the pod has changed."""
 
     pod: PodIdentity
 
@@ -325,13 +325,13 @@ class ProcessStream(Protocol):
         ...
 
     async def close(self) -> None:
-        """Give the connection back; the process of an exec whose client has gone gets no more input."""
+        """Close the connection; an exec'd process gets no more input."""
         ...
 
 
 @runtime_checkable
 class ImageFiles(Protocol):
-    """What a runtime has beside `Runtime` when it can lay out the files of an image, for image volumes."""
+    """Implemented by runtimes that support image volumes."""
 
     async def export_image(self, reference: str, directory: Path) -> None:
         """Write the files of an image on this node into a directory. Raises RuntimeFailure."""
@@ -365,7 +365,7 @@ class Runtime(Protocol):
         ...
 
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
-        """Make a sandbox and start it, without a network of its own unless it uses the host's."""
+        """Create and start a sandbox. Its network namespace is empty, unless a CNI plugin wires it."""
         ...
 
     async def stop_sandbox(self, sandbox_id: str) -> None:
@@ -441,5 +441,5 @@ class Runtime(Protocol):
         ...
 
     async def close(self) -> None:
-        """Close connections; containers go on."""
+        """Close connections; containers keep running."""
         ...

@@ -1,6 +1,6 @@
 """What the node and its containers use, on the pages that kubelets have: for Prometheus, metrics-server, dashboards.
 
-Pure, but for reading the clock and the host's files in `Pages`.
+Pure, except that `Pages` reads the clock and the host's files.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""On which TCP ports somebody listens inside a sandbox."""
+"""Finds the listening TCP ports in a sandbox."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """A container's log, read from the files that the runtime writes on this node, as kubelets do.
 
-An engine's own log stream puts a time into the middle of long lines, and loses its place when files are rotated. Here a
-file is known by its inode: whoever follows reads a rotated file to its end and goes on with the next one.
+Docker's log stream inserts timestamps into long lines and loses its place when files rotate. Here files are tracked by
+inode: a follower reads a rotated file to its end and then moves to the next.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _ROTATED = re.compile(r"\.(\d+|\d{8}-\d{6})")
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """What a runtime wrote at once: a line with its newline, or a part of a long one without."""
+    """One log record: a line with its newline, or part of a long line."""
 
     at: str
     data: bytes
@@ -163,7 +163,7 @@ class LogReader:
             self._file, self._rest = following, b""
 
     def close(self) -> None:
-        """Give the file back."""
+        """Close the file."""
         if self._file is not None:
             self._file.close()
 
@@ -217,7 +217,7 @@ def _open_all(path: Path) -> list[BinaryIO]:
 
 
 def _after(path: Path, current: BinaryIO | None) -> BinaryIO | None:
-    """The file that follows on the current one; the oldest when that one is not there any more."""
+    """The file after the current one, or the oldest if the current one is gone."""
     if current is not None:
         try:
             found = path.stat()

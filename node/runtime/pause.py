@@ -30,7 +30,7 @@ _SIGINT, _SIGTERM, _SIGCHLD = 2, 15, 17
 _SIG_BLOCK = 0
 _SIG_IGN = 1
 _SET_BYTES = 8
-# The signal set, and behind it the kernel's struct sigaction: handler, flags, restorer (x86-64 alone has one; elsewhere
+# The signal set, and behind it the kernel's struct sigaction: handler, flags, restorer (only x86-64 has one; elsewhere
 # the mask begins there and the last word is not read), mask.
 _SIGNALS = struct.pack("<Q", 1 << (_SIGINT - 1) | 1 << (_SIGTERM - 1))
 _DATA = _SIGNALS + struct.pack("<QQQQ", _SIG_IGN, 0, 0, 0)

@@ -1,4 +1,4 @@
-"""Processes of the host, told apart from others that got the same number later."""
+"""Signals a container's processes without being misled by pid reuse."""
 
 from __future__ import annotations
 

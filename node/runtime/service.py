@@ -1,7 +1,7 @@
-"""`kybern.v1.NodeAgent`: logs, shells, forwarded ports and statistics of this node's pods, for masters alone.
+"""`kybern.v1.NodeAgent`: serves logs, exec, port forwarding and statistics to masters.
 
-Containers are found by what the runtime shows, so the service needs nothing of the agent and answers while the agent
-starts. Who may do what in which namespace is the API server's decision; here the certificate must be a master's.
+Containers are looked up in the runtime, so the service works while the agent is still starting. The API server
+authorizes users; this only checks that the caller has a master's certificate.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class FollowedChange(Protocol):
 
 
 class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
-    """The service over a runtime. `identify` tells who calls; it is the certificate's bearer but for tests."""
+    """The service for a runtime. `identify` names the caller, by its certificate except in tests."""
 
     def __init__(
         self, runtime: Runtime, *, clock: Clock | None = None, name: str = "", identify: Identify = peer_identity
@@ -78,7 +78,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         self._readers: set[str] = set()
         self._reads = asyncio.Lock()
         self._identify = identify
-        # What the node knows of a Service's endpoints; nothing until somebody routes Services here.
+        # The endpoint changes that this node has applied; empty without service routing.
         self.routes: Callable[[Key], Sequence[FollowedChange]] = lambda _: ()
 
     async def Logs(self, request: pb.LogsRequest, context: Context) -> AsyncIterator[pb.LogsResponse]:  # noqa: N802
@@ -233,7 +233,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
     def _admit(self, context: Context) -> None:
         identity = self._identify(context)
         if MASTERS not in identity.groups:
-            text = f'"{identity.name or "anonymous"}" may not use the node agent: masters alone may'
+            text = f'"{identity.name or "anonymous"}" may not use the node agent: only masters may'
             raise StatusError(403, Reason.FORBIDDEN, text)
 
     async def _attempts(self, ref: pb.ContainerRef) -> list[Container]:
@@ -373,7 +373,7 @@ async def _abort_runtime(context: Context, failure: RuntimeFailure) -> NoReturn:
 
 @contextlib.asynccontextmanager
 async def _closing(iterator: AsyncIterator[Any]) -> AsyncIterator[None]:
-    """Close an async generator at the end, whoever gave up: that gives its connection back at once."""
+    """Always close the async generator, so that its connection is released immediately."""
     try:
         yield
     finally:

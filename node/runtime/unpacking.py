@@ -1,4 +1,4 @@
-"""Archives from a runtime, unpacked by the host's tar: owners stay, and no member leads out of the directory."""
+"""Unpacks archives with the host's tar, which keeps owners and stays inside the directory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def unpack(archive: AsyncIterator[bytes], directory: Path) -> None:
     assert tar.stderr is not None  # noqa: S101 - asked for
     said = asyncio.create_task(tar.stderr.read())
     try:
-        # When tar ends early, its own words say why.
+        # If tar exits early, its error message says why.
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             async for piece in archive:
                 tar.stdin.write(piece)

@@ -1,7 +1,7 @@
-"""A directory whose files change all at once.
+"""A directory whose files are updated atomically.
 
-The layout is Kubernetes': files lie in a directory named after the time, `..data` points to it, and every name that
-containers see is a link through `..data`. So renaming one link changes everything.
+As in Kubernetes, the files are in a timestamped directory, `..data` points to it, and every visible name is a link
+through `..data`. Renaming that one link swaps them all.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Volumes of storage drivers (CSI): staged on the host once, published for each pod.
 
-Everything lies where drivers expect it, in the folders of a kubelet. `vol_data.json` beside each published volume is
-the memory from which it is taken away again.
+Paths follow the kubelet's layout, which drivers expect. `vol_data.json` next to each published volume records how to
+unpublish it.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ def of_pod(pod: Pod, volume: Volume) -> Wanted:
 
 
 def capability(wanted: Wanted, group: int | None = None) -> pb.VolumeCapability:
-    """How a volume is to be used, in the driver's words. Pure."""
+    """The CSI capability for a volume. Pure."""
     mode = pb.VolumeCapability.AccessMode(mode=_MODES.get(wanted.modes[0], pb.VolumeCapability.AccessMode.UNKNOWN))
     if wanted.block:
         return pb.VolumeCapability(block=pb.VolumeCapability.BlockVolume(), access_mode=mode)
@@ -122,7 +122,7 @@ def attachment_name(handle: str, driver: str, node: str) -> str:
 
 
 def owns_files(wanted: Wanted, policy: str) -> bool:
-    """Whether the pod's fsGroup is to own the files, by the driver's fsGroupPolicy. Pure."""
+    """Whether the driver's fsGroupPolicy gives the files to the pod's fsGroup. Pure."""
     if policy == "File":
         return True
     usual = bool(wanted.fs_type) and set(wanted.modes) <= {"ReadWriteOnce", "ReadWriteOncePod"}
@@ -130,7 +130,7 @@ def owns_files(wanted: Wanted, policy: str) -> bool:
 
 
 class CsiVolumes:
-    """Sets volumes up and takes them away; all of it may be done again."""
+    """Sets up and tears down volumes; all calls are idempotent."""
 
     def __init__(
         self, drivers: Drivers, sources: Sources, read: Any, blocking: Blocking, root: Path, node: str
@@ -148,10 +148,10 @@ class CsiVolumes:
         self._republished: dict[str, dict[str, Wanted]] = {}
 
     async def set_up(self, pod: Pod, wanted: Wanted) -> tuple[Path, bool]:
-        """Where the pod finds the volume, and whether its fsGroup is to own the files.
+        """Publish a volume; returns its path and whether the pod's fsGroup should own the files.
 
         Raises:
-            VolumeError: with the driver's words.
+            VolumeError: with the driver's message.
             StatusError: when the API does not answer.
         """
         driver = self._drivers.get(wanted.driver)
@@ -211,7 +211,7 @@ class CsiVolumes:
         """Grow the file system of a volume that is published for the pod.
 
         Raises:
-            VolumeError: with the driver's words.
+            VolumeError: with the driver's message.
             StatusError: when the API does not answer.
         """
         driver = self._drivers.get(wanted.driver)
@@ -227,7 +227,7 @@ class CsiVolumes:
             await self._call(driver, "NodeExpandVolume", request)
 
     async def tear_down(self, uid: str) -> None:
-        """Take all volumes of a pod away.
+        """Unpublish all volumes of a pod.
 
         Raises:
             VolumeError: when a driver refuses or is gone; nothing is forgotten then.
@@ -252,7 +252,7 @@ class CsiVolumes:
 
             def forget() -> None:
                 _remove_empty(target)
-                # Never what a driver has left mounted: only what is known to be here goes.
+                # Remove only our own files, in case the driver left something mounted.
                 file.unlink()
                 # The volume's folder, and those of the pod above it: `pods/UID/volumes/kubernetes.io~csi`.
                 for folder in file.parents[:4]:
@@ -286,7 +286,7 @@ class CsiVolumes:
         data = {"driverName": wanted.driver, "volumeHandle": wanted.handle, "target": str(target)}
         if staged is not None:
             data["staged"] = str(staged)
-        # Whole or not at all, also after a power cut: without it the volume could never be taken away.
+        # Must survive a power cut: without it the volume could never be unpublished.
         with (folder / f"{_DATA}.new").open("w") as file:
             json.dump(data, file)
             file.flush()
@@ -344,7 +344,7 @@ class CsiVolumes:
 
 
 def _remove_empty(path: Path) -> None:
-    """Drivers leave the folders of their mounts behind; what is not empty is no mount's."""
+    """Remove a mount point that a driver left behind, unless it has contents."""
     try:
         if path.is_dir():
             path.rmdir()

@@ -193,7 +193,7 @@ async def channel(endpoint: str) -> AsyncIterator[grpc.aio.Channel]:
 
 
 def said(error: Exception) -> str:
-    """What a driver answered, as Kubernetes words it."""
+    """A driver's error, formatted as in Kubernetes."""
     if isinstance(error, grpc.aio.AioRpcError):
         return f"rpc error: code = {error.code().name} desc = {error.details()}"
     return str(error)

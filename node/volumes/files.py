@@ -24,7 +24,7 @@ _MAX_TOKEN_AGE = timedelta(hours=24)
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """Who files belong to: `gid` is the pod's fsGroup, `uid` the one user that all its containers run as."""
+    """The owner of files: `gid` is the pod's fsGroup, `uid` the user if all containers share one."""
 
     uid: int | None = None
     gid: int | None = None
@@ -36,7 +36,7 @@ class Owner:
         return FileEntry(data, mode | 0o440, gid=self.gid)
 
     def secret_entry(self, data: bytes, mode: int) -> FileEntry:
-        """A token's file: for the pod's group or its one user alone where there is such."""
+        """A token's file, readable only by the pod's group or user if it has one."""
         if self.gid is not None:
             return FileEntry(data, 0o640, gid=self.gid)
         if self.uid is not None:

@@ -1,4 +1,4 @@
-"""hostPath volumes: what must be there, and what is made."""
+"""Checks and creates hostPath volumes."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _KINDS: Mapping[str, tuple[Callable[[int], bool], str]] = {
 
 
 def prepare(path: Path, kind: str) -> Path:
-    """Check a path of the node against the type that the volume names, and make it where the type says so.
+    """Check a host path against the volume's type, and create it if the type asks for that.
 
     Raises:
-        VolumeError: when something else is there, or nothing.
+        VolumeError: when the path is missing or of another type.
     """
     if not path.is_absolute() or ".." in path.parts:
         raise VolumeError(f"hostPath {str(path)!r} must be absolute and must not contain '..'")

@@ -34,7 +34,7 @@ class Token:
 
 @dataclass(frozen=True, slots=True)
 class HostFacts:
-    """What fields of a pod are filled with that are the node's."""
+    """The node's values for the downward API."""
 
     name: str
     address: str
@@ -42,7 +42,7 @@ class HostFacts:
     cpu_milli: int = 0
     memory_bytes: int = 0
     storage_bytes: int = 0
-    # The ranges of IPv6, where pods have both families.
+    # The IPv6 ranges of a dual-stack cluster.
     second: SecondFamily | None = None
 
     def addresses(self, first: str) -> tuple[str, ...]:
@@ -78,7 +78,7 @@ class Mounter(Protocol):
     """Mounts file systems."""
 
     def mount_tmpfs(self, path: Path, size_bytes: int | None, mode: int) -> None:
-        """Mount an empty memory file system on a directory, unless one is there already."""
+        """Mount a tmpfs on a directory, unless one is already mounted."""
         ...
 
     def mount(self, source: str, path: Path, kind: str, options: Sequence[str]) -> None:
@@ -95,7 +95,7 @@ class Mounter(Protocol):
 
 
 class Blocking(Protocol):
-    """Runs work that waits for disks: in a thread in production, at once where time is virtual."""
+    """Runs blocking work: in a thread in production, inline under virtual time."""
 
     async def __call__(self, work: Callable[[], T]) -> T:
         """Run it and return what it returns."""

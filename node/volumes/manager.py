@@ -1,7 +1,6 @@
-"""A pod's volumes on the node: made, kept up to date, taken away.
+"""Sets up, refreshes and tears down a pod's volumes.
 
-Everything lies under `DATA_DIR/pods/UID`, so that an agent that restarts finds it again and can tell what belongs to
-pods that no longer exist.
+Everything is under `DATA_DIR/pods/UID`, so a restarted agent finds it again and can clean up after deleted pods.
 """
 
 from __future__ import annotations
@@ -55,13 +54,13 @@ class VolumeManager:
         self._blocking = blocking
 
     def pod_dir(self, uid: str) -> Path:
-        """Where everything of a pod lies."""
+        """The pod's directory."""
         if not uid or "/" in uid or uid.startswith("."):
             raise VolumeError(f"{uid!r} cannot be the uid of a pod")
         return self._pods / uid
 
     async def known(self) -> set[str]:
-        """The uids of the pods that something lies here for."""
+        """The uids of the pods that have a directory."""
 
         def read() -> set[str]:
             return {p.name for p in self._pods.iterdir()} if self._pods.is_dir() else set()
@@ -94,7 +93,7 @@ class VolumeManager:
             try:
                 await self._write(pod, volume, path)
             except (VolumeError, StatusError, OSError) as error:
-                log.info("volume %s of pod %s is not brought up to date: %s", volume.name, pod.key, error)
+                log.info("cannot refresh volume %s of pod %s: %s", volume.name, pod.key, error)
         await self._csi.republish(pod)
 
     def pin(self, uid: str, container: str, index: int, volume: Path, part: str) -> Path:
@@ -125,7 +124,7 @@ class VolumeManager:
         def remove() -> None:
             if not root.exists():
                 return
-            # Before anything is removed: what is mounted may be someone else's.
+            # Unmount first, or we could delete someone else's data.
             self._mounter.unmount_below(root)
             try:
                 shutil.rmtree(root)
@@ -160,7 +159,7 @@ class VolumeManager:
         try:
             await self._write(pod, volume, path)
         except StatusError as error:
-            # What was there before an agent's restart is better than nothing while the API is away.
+            # While the API is unavailable, keep the files from before the agent's restart.
             if await self._blocking(lambda: atomic.current(path)) is None:
                 raise
             log.info("volume %s of pod %s stays as it is: %s", volume.name, pod.key, error)
@@ -181,7 +180,7 @@ class VolumeManager:
             self._mounter.mount_tmpfs(path, None, 0o755)
 
     def _empty_dir(self, path: Path, source: EmptyDirSource, group: int | None) -> None:
-        # After a restart of the host the directory is there, and its memory file system is new.
+        # After a reboot the directory exists, but its tmpfs is new.
         made = not (path.is_mount() if source.medium else path.is_dir())
         path.mkdir(parents=True, exist_ok=True)
         if source.medium == "Memory":

@@ -37,7 +37,7 @@ class LinuxMounter(Mounter):
 
     @override
     def mount(self, source: str, path: Path, kind: str, options: Sequence[str]) -> None:
-        """As `Mounter.mount`; the programs for network file systems are the host's (Debian: nfs-common)."""
+        """The programs for network file systems are the host's (Debian: nfs-common)."""
         if _is_mounted(path):
             return
         command = ["mount", "-t", kind, *(["-o", ",".join(options)] if options else []), "--", source, str(path)]
@@ -55,7 +55,7 @@ class LinuxMounter(Mounter):
 
     @override
     def unmount_below(self, root: Path) -> None:
-        """As `Mounter.unmount_below`; the deepest first."""
+        """Unmounts the deepest first."""
         # The kernel lists real paths. Missing a mount here would let the caller delete what is in it.
         prefix = f"{root.resolve()}/"
         below = [Path(point) for point in _points() if f"{point}/".startswith(prefix)]

@@ -1,4 +1,4 @@
-"""Mount points inside read-only volumes. A runtime cannot create them, so they have to be there before."""
+"""Creates mount points inside read-only volumes, which a runtime cannot do."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """Persistent volumes on this node: from a pod's claim to the directory that holds its data.
 
-Controllers bind claims; here they are only followed. Data lies outside of the pod's own directory, or is mounted
-into it, and stays when the pod goes.
+Controllers bind claims; the node only follows them. The data outlives the pod.
 """
 
 from __future__ import annotations
@@ -168,7 +167,7 @@ def _provision(path: Path, group: int | None) -> None:
 
 
 def give(root: Path, group: int, *, always: bool) -> None:
-    """Let a group own a directory with all that is in it, as fsGroup wants it; links are not followed."""
+    """Apply fsGroup to a directory recursively, without following links."""
     top = root.stat()
     if not always and top.st_gid == group and top.st_mode & stat.S_ISGID:
         return

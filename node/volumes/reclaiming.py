@@ -51,11 +51,11 @@ def due(volume: LocalVolume, pods: Iterable[Pod]) -> bool:
 
 
 def directory_of(volume: LocalVolume, others: Collection[LocalVolume]) -> Path | None:
-    """What is to be removed of a volume that goes; None when the data is to stay."""
+    """The directory to remove for a deleted volume; None if its data must stay."""
     path = Path((volume.spec.get("hostPath") or {}).get("path") or "/")
     kept = volume.spec.get("persistentVolumeReclaimPolicy") != "Delete"
     shared = any((v.spec.get("hostPath") or {}).get("path") == str(path) for v in others if v.uid != volume.uid)
-    # The provisioner names directories after their volumes: whatever else somebody wrote there is not ours.
+    # The provisioner names directories after their volumes; any other path is not ours.
     ours = path.is_absolute() and ".." not in path.parts and path.name.startswith(f"{volume.name}_")
     return path if ours and not kept and not shared else None
 

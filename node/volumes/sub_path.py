@@ -1,4 +1,4 @@
-"""subPath: a part of a volume, which must not lead out of it.
+"""subPath: mounts part of a volume without letting links escape it.
 
 Other containers may rename things in the volume at any time. So the part is held open from the check until it is
 mounted in the pod's own directory, and the runtime is given that mount.

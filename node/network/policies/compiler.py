@@ -4,8 +4,8 @@ A pod of this node that a policy selects is an element of the map `ingress` or `
 chain. The chain returns what one of the pod's policies allows, and drops the rest. Pods with the same policies share a
 chain; pods that a rule admits are elements of a set, so that a pod that comes or goes changes elements and no rules.
 
-Every packet of a connection's own direction is looked at, not the first alone: a change also ends what it forbids.
-Answers pass. What comes from the pod's own node or goes there is not forwarded, and passes as Kubernetes wants it.
+Every packet in a connection's original direction is checked, so a new policy also cuts open connections. Replies pass.
+Traffic between a pod and its own node is not forwarded, so it always passes, as Kubernetes requires.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Cluster:
 
     pods: Mapping[str, Collection[PolicyPod]]
     namespaces: Mapping[str, Mapping[str, str]]
-    # Of which addresses: 4 or 6. (The rules are in the words for IPv4 in any case, see node.network.words.)
+    # The IP version, 4 or 6. Rules always use IPv4 keywords; node.network.words translates them.
     version: int = 4
 
 

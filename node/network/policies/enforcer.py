@@ -44,7 +44,7 @@ class PolicyEnforcer:
     def __init__(
         self, informers: Informers, local: LocalPods, table: Table, clock: Clock, second: SecondFamily | None = None
     ) -> None:
-        """`second`: the ranges of IPv6, where pods have both families."""
+        """`second` holds the IPv6 ranges of a dual-stack cluster."""
         self._second = second
         self._table6 = Table("ip6", POLICY_TABLE, HOOKS)
         self._policies: Informer[NetworkPolicy] = informers.of(kinds.NETWORK_POLICIES)
@@ -61,19 +61,19 @@ class PolicyEnforcer:
         local.on_change(lambda pod: self._changed())
 
     async def enforced(self, pod: Key) -> None:
-        """As `node.network.admission.Enforcer`: a pod in a namespace without policies waits for nothing."""
+        """A pod in a namespace without policies waits for nothing."""
         if not self._policies.has_synced:
             try:
                 async with asyncio.timeout(_PATIENCE):
                     await self._policies.synced()
             except TimeoutError:
-                log.warning("pod %s starts without network policies: the API does not tell them", pod)
+                log.warning("pod %s starts without network policies: they cannot be read from the API", pod)
                 return
         if any(policy.metadata.namespace == pod.namespace for policy in self._policies.all()):
             await self.in_force()
 
     async def in_force(self) -> None:
-        """Wait until the rules follow from all that the informers know by now."""
+        """Wait until the rules reflect the informers' current state."""
         seen = self._seen
         async with self._progress:
             await self._progress.wait_for(lambda: self._in_force >= seen)

@@ -47,7 +47,7 @@ PEER_PODS = Kind(resources.PODS, PeerPod)
 
 
 def of_peer(pod: PeerPod) -> PolicyPod | None:
-    """The pod for the compiler; None when no address is its own: it has none, ended, or uses its host's."""
+    """The compiler's view of a pod; None if it has no address, has finished, or uses the host network."""
     address = parse_address(pod.status.pod_ip)
     if address is None or pod.spec.host_network or pod.status.phase in ("Succeeded", "Failed"):
         return None

@@ -1,8 +1,8 @@
 """Ingresses and Gateways as a configuration of HAProxy. Pure.
 
-An Ingress's text is only ever in map files and lists of certificates, one checked word each: nothing of it is read as
-configuration. A request is looked up by host and path: the whole path first, then the longest beginning; the host
-itself first, then its wildcard, then the Gateways' routes, then what holds for all hosts.
+Text from an Ingress goes only into map files and certificate lists, as single validated tokens, and is never parsed as
+configuration. Exact paths win over the longest prefix. Hosts are tried in this order: exact, wildcard, Gateway routes,
+catch-all.
 """
 
 from __future__ import annotations
@@ -169,7 +169,7 @@ backend nobody
   http-request return status 404 content-type text/plain string "no Ingress or HTTPRoute has this host and path\\n"
 
 backend unavailable
-  http-request return status 503 content-type text/plain string "the Service of this Ingress is not there\\n"
+  http-request return status 503 content-type text/plain string "the Service of this Ingress does not exist\\n"
 """
 
 

@@ -172,7 +172,7 @@ def _path(change: PathChange, prefix: str) -> Iterator[str]:
 
 
 def _redirect(url: UrlChange) -> Iterator[str]:
-    """The port is the one that is named, or the named scheme's, or the listener's. A usual one is left out."""
+    """Use the explicit port, else that of the scheme, else that of the listener. Default ports are omitted."""
     for own, condition in (("https", "{ ssl_fc }"), ("http", "!{ ssl_fc }")):
         scheme = url.scheme or own
         start = f"http-request redirect code {url.status_code} location {scheme}://{url.hostname or '%[var(txn.host)]'}"

@@ -1,6 +1,6 @@
 """Serves Ingresses and Gateways with HAProxy. Reads informers and Secrets, writes HAProxy's files, and runs it.
 
-A change is taken by a reload: new connections meet the new configuration, those that are there end as they began.
+Changes trigger a reload; open connections finish on the old configuration.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class IngressServer:
             self._wake.set()
 
     async def run(self) -> None:
-        """Serve until cancelled; HAProxy goes on then."""
+        """Serve until cancelled; HAProxy keeps running."""
         for informer in (self._ingresses, self._classes, self._services):
             await informer.synced()
         self._prepare()

@@ -27,7 +27,7 @@ from kybern.daemon import StartupError
 from kybern.key import Key
 from node.agent.agent import Agent
 from node.agent.gate import NetworkGate
-from node.agent.shutdown import host_goes_down
+from node.agent.shutdown import agent_restarts, host_goes_down
 from node.agent.unwired import UnwiredPodNetwork
 from node.clearing import clear
 from node.masters import Masters
@@ -225,7 +225,7 @@ class _Node:
                 daemon.notify(f"EXTEND_TIMEOUT_USEC={wait}")
                 await self.agent.shut_down(lambda: daemon.notify("WATCHDOG=1"))
             else:
-                await self.agent.step_out()
+                await self.agent.step_out(restarting=await asyncio.to_thread(agent_restarts))
             for part in parts:
                 part.cancel()
 

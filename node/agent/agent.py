@@ -98,7 +98,6 @@ class Agent:
         self.registration = Registration(
             config, client, clock, informers.of(kinds.NODES), self._health, lambda: self._version
         )
-        self._lease = NodeLease(config, client, clock, lambda: self.registration.uid)
         self._images = ImageService(runtime, sources)
         self._drivers = Drivers(
             client, lambda: (config.name, self.registration.uid), config.kubelet_dir, edges.blocking
@@ -148,6 +147,7 @@ class Agent:
             lambda: (config.name, self.registration.uid),
         )
         self.workers = Workers(self._node, self.pods, static, replace(self._node, statuses=self._mirrors))
+        self._lease = NodeLease(config, client, clock, lambda: self.registration.uid, self.workers.started.is_set)
         self.metrics = AgentMetrics(self._node, self.workers)
         measure = NodeMeasure(runtime, self._node.observer, self._node.volumes, config.data_dir, edges.blocking)
         self._garbage = ImageGarbage(runtime, clock, measure.image_usage)
@@ -210,9 +210,9 @@ class Agent:
         await self.registration.registered.wait()
         await self.runtime_ready.wait()
 
-    async def step_out(self) -> None:
+    async def step_out(self, *, restarting: bool) -> None:
         """The agent stops while its pods keep running, as in an upgrade: keep them from being evicted meanwhile."""
-        await self._lease.extend()
+        await self._lease.extend(restarting=restarting)
 
     async def shut_down(self, alive: Callable[[], None]) -> None:
         """The host goes down: end the pods in order; `alive` is called all the while."""

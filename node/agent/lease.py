@@ -17,14 +17,21 @@ log = logging.getLogger(__name__)
 
 NAMESPACE = "kube-node-lease"
 _OPTIONS = WriteOptions(field_manager="kybern-node")
-# Seconds that a restart of the agent may take, and that it spends on telling the masters.
-_RESTART, _TELLING = 60.0, 2.0
+# Seconds that a stopped agent has to come back. During a restart by systemd it is the unit's TimeoutStartSec.
+_STOP, _RESTART = 60.0, 300.0
+# Seconds that a restarting agent keeps trying to extend its Lease.
+_EXTENDING = 10.0
 
 
 class NodeLease:
     """Renews the Lease every `cluster.node_lease_interval`; `uid` returns the Node's uid once it is known."""
 
-    def __init__(self, config: NodeConfig, client: Client, clock: Clock, uid: Callable[[], str]) -> None:
+    def __init__(
+        self, config: NodeConfig, client: Client, clock: Clock, uid: Callable[[], str], started: Callable[[], bool]
+    ) -> None:
+        """Until `started`, the previous agent's extension stays: a starting agent is the most likely to be late."""
+        self._started = started
+        self._extended = False
         self._config = config
         self._client = client
         self._clock = clock
@@ -52,12 +59,20 @@ class NodeLease:
                 wait = min(1.0, interval / 2)
             await asyncio.sleep(max(0.05, wait))
 
-    async def extend(self) -> None:
+    async def extend(self, *, restarting: bool) -> None:
         """Ask for enough time to restart. On a busy machine the grace period is too short, and all pods would move."""
-        self._duration = max(self._duration, _RESTART)
-        with contextlib.suppress(StatusError, TimeoutError):
-            async with asyncio.timeout(_TELLING):
-                await self._renew()
+        self._duration = max(self._duration, _RESTART if restarting else _STOP)
+        self._extended = True
+        deadline = self._clock.monotonic() + _EXTENDING
+        while self._clock.monotonic() < deadline:
+            with contextlib.suppress(StatusError, TimeoutError):
+                async with asyncio.timeout(_EXTENDING / 4):
+                    await self._renew()
+                return
+            if not restarting:
+                # The whole cluster may be stopping, masters first.
+                return
+            await asyncio.sleep(0.5)
 
     async def _renew(self) -> None:
         name = self._config.name
@@ -66,8 +81,11 @@ class NodeLease:
             "leaseDurationSeconds": max(1, round(self._duration)),
             "renewTime": rfc3339_micro(self._clock.now()),
         }
+        patch = dict(spec)
+        if not self._extended and not self._started():
+            del patch["leaseDurationSeconds"]
         try:
-            await self._client.patch(resources.LEASES, name, {"spec": spec}, NAMESPACE, options=_OPTIONS)
+            await self._client.patch(resources.LEASES, name, {"spec": patch}, NAMESPACE, options=_OPTIONS)
         except StatusError as error:
             if error.reason != Reason.NOT_FOUND:
                 raise

@@ -24,12 +24,20 @@ _LOOK = 0.2
 
 def host_goes_down() -> bool:
     """Whether systemd is shutting the host down; without systemd it never is."""
+    return _systemctl("is-system-running") == ["stopping"]
+
+
+def agent_restarts() -> bool:
+    """Whether systemd is stopping the agent in order to start it again."""
+    return "restart" in _systemctl("list-jobs", "--no-legend", "kybern-node.service")
+
+
+def _systemctl(*arguments: str) -> list[str]:
     try:
-        command = ["systemctl", "is-system-running"]
-        asked = subprocess.run(command, capture_output=True, text=True, timeout=5, check=False)
+        asked = subprocess.run(["systemctl", *arguments], capture_output=True, text=True, timeout=5, check=False)
     except (OSError, subprocess.TimeoutExpired):
-        return False
-    return asked.stdout.strip() == "stopping"
+        return []
+    return asked.stdout.split()
 
 
 async def stop_pods(workers: Workers, observer: Observer, seconds: float, alive: Callable[[], None]) -> None:

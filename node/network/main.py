@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import shutil
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -34,7 +35,7 @@ from node.network.policies.compiler import HOOKS, POLICY_TABLE
 from node.network.policies.enforcer import PolicyEnforcer
 from node.network.reconciler import NetworkReconciler
 from node.network.settings import settings_of
-from node.network.tools import RoutingError
+from node.network.tools import RoutingError, run_tool
 from node.proxy.conntrack import KernelFlows, NoFlows
 from node.proxy.health_checks import HealthChecks
 from node.proxy.ingress.process import FOLDER, Haproxy
@@ -124,8 +125,7 @@ class NetworkStack:
         """
         require_root("the pod network")
         if self._uses_nftables:
-            if shutil.which("nft") is None:
-                raise StartupError("service_routing: nftables needs nft: install nftables")
+            await _require_nft("service_routing: nftables")
         elif shutil.which("iptables-restore") is None or shutil.which("iptables-save") is None:
             raise StartupError("service routing needs iptables-save and iptables-restore: install iptables")
         else:
@@ -147,8 +147,7 @@ class NetworkStack:
         if self._cni is not None:
             parts["CNI cleanup"] = self._cni.run
         if self._proxier6 is not None:
-            if shutil.which("nft") is None:
-                raise StartupError("cluster.service_cidr_v6 needs nft: install nftables")
+            await _require_nft("cluster.service_cidr_v6")
             parts["service routing of IPv6"] = self._proxier6.run
         if self._keys is not None:
             if shutil.which("wg") is None:
@@ -177,6 +176,16 @@ class NetworkStack:
     async def close(self) -> None:
         """Stop the pod network's thread; `pod_network` must not be used afterwards."""
         await self._network.close()
+
+
+async def _require_nft(setting: str) -> None:
+    try:
+        said = await run_tool("", "nft", "--version", package="nftables")
+    except RoutingError as error:
+        raise StartupError(f"{setting} needs nft: install nftables") from error
+    # Older versions cannot use a random number in the key of a map.
+    if [int(part) for part in re.findall(r"\d+", said)[:3]] < [1, 0, 6]:
+        raise StartupError(f"{setting} needs nft 1.0.6 or newer, but this host has {said.strip()}")
 
 
 async def _supervise(name: str, run: Callable[[], Awaitable[None]]) -> None:

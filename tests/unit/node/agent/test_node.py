@@ -262,3 +262,23 @@ def test_addresses_without_wires() -> None:
         informer.cancel()
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize(("restarting", "seconds"), [(False, 60), (True, 300)])
+def test_the_lease_is_extended_until_the_next_agent_has_started(tmp_path: Path, restarting: bool, seconds: int) -> None:
+    async def steps(node: Bench) -> None:
+        async def duration() -> int:
+            await asyncio.sleep(15)
+            return int(node.client.all(resources.LEASES)[0]["spec"]["leaseDurationSeconds"])
+
+        agent = node.start()
+        usual = await duration()
+        await agent.step_out(restarting=restarting)
+        await node.stop()
+        node.runtime.lose()
+        node.start()
+        assert await duration() == seconds
+        node.runtime.restore()
+        assert await duration() == usual
+
+    scenario(tmp_path, steps)

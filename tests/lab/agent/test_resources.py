@@ -42,7 +42,7 @@ async def test_a_pod_has_users_of_its_own_or_says_why_not(node: Node) -> None:
         node.pod(name, shell(WAIT, volumeMounts=SCRATCH), hostUsers=False, volumes=volumes)
     version = await runtime.version()
     if version.name == "docker" or version.version.lstrip("v").startswith("1."):
-        await node.until(lambda: "cannot give a pod users of its own" in node.waits("a"))
+        await node.until(lambda: "no per-pod user namespaces" in node.waits("a"))
         assert not await runtime.sandboxes()
         return
     await asyncio.gather(node.running("a"), node.running("b"))

@@ -34,7 +34,7 @@ def test_a_key_is_made_once_and_for_its_owner_alone(tmp_path: Path) -> None:
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert made.private not in repr(made)
     path.write_text("something else")
-    with pytest.raises(OSError, match="is no WireGuard key: remove it"):
+    with pytest.raises(OSError, match="is not a WireGuard key; remove it"):
         read_or_make(path)
 
 

@@ -84,4 +84,4 @@ def test_a_file_that_makes_no_sense_is_none(tmp_path: Path, caplog: pytest.LogCa
 
     run_virtual(scenario())
     assert told == [[], [], []]
-    assert caplog.text.count("cannot be read and will be written anew") == 3
+    assert caplog.text.count("cannot be read and will be rewritten") == 3

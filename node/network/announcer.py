@@ -17,7 +17,7 @@ from kybern.api.errors import StatusError
 from kybern.api.types import EndpointSlice, Node, Service
 from kybern.client.interface import Client
 from kybern.clock import Clock
-from node.network.addresses import Address, parse_any
+from node.network.addresses import Address, Network, parse_any
 from node.network.informers import NetworkInformers
 from node.network.settings import NetworkSettings
 
@@ -90,7 +90,7 @@ class Announcer:
     ) -> None:
         self._settings = settings
         self._informers = informers
-        self._pool = (*settings.balancers, *settings.balancers_v6)
+        self._pool: tuple[Network, ...] = (*settings.balancers, *settings.balancers_v6)
         self._holder = holder
         self._client = client
         self._clock = clock

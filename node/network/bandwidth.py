@@ -42,7 +42,7 @@ def for_plugin(annotations: Mapping[str, str]) -> dict[str, int]:
     Raises:
         ValueError: when an annotation is invalid.
     """
-    limits = {}
+    limits: dict[str, int] = {}
     for name, direction in ((INGRESS, "ingress"), (EGRESS, "egress")):
         if name in annotations:
             try:

@@ -6,7 +6,6 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 from kybern.api import resources
@@ -69,7 +68,7 @@ def test_room_is_given_once_freed_again_and_kept_across_restarts(tmp_path: Path)
         node.pod("d")
         await node.running("b", "d")
         await node.stop()
-        node.config = msgspec.structs.replace(node.config, max_pods=1)
+        node.config = Bench(tmp_path, max_pods=1).config
         node.start()
         await asyncio.sleep(30)
         assert sorted(c.pod.name for c in await node.containers()) == ["b", "d"]

@@ -6,6 +6,7 @@ are interleaved; the figures are medians. The ratio is Swarm's time divided by o
 
 `cpu_per_pod` says where the time goes: to our daemons, or to the rest of the machine (runtime, shims, runc, kernel).
 `runtime_alone` is the floor: the same sandboxes and containers, started with no cluster, network or volumes.
+`containers_alone` is the floor if sandboxes cost nothing, as with a warm pool.
 
     python -m bench.pods [--replicas 1 20 100] [--rounds 5] [--runtime containerd] [--masters 3]
 """
@@ -45,7 +46,7 @@ from lab.progress import Progress
 from lab.state import Claim, Lab, LabFile
 from node.main import runtime_of
 from node.runtime.cgroups import host_usage
-from node.runtime.interface import ContainerConfig, PodIdentity, Runtime, SandboxConfig, Security
+from node.runtime.interface import ContainerConfig, PodIdentity, Runtime, Sandbox, SandboxConfig, Security
 
 IMAGE = "kybern/busybox:1"
 COMMAND = ["/bin/sleep", "3600"]
@@ -149,21 +150,25 @@ async def kybern_round(lab: Lab, client: Client, runtimes: list[Runtime], replic
     return {"running": up, "gone": gone, **cpu}
 
 
-async def runtime_alone(runtimes: list[Runtime], replicas: int, at_once: int) -> float:
-    """Seconds that the nodes' runtimes take for so many pods, `at_once` at a time each, as agents start them."""
+async def runtime_alone(runtimes: list[Runtime], replicas: int, at_once: int) -> dict[str, float]:
+    """Seconds that the nodes' runtimes take for the pods, `at_once` at a time each; and for only their containers."""
     config = ContainerConfig("main", IMAGE, command=tuple(COMMAND), security=Security(seccomp_unset=True))
     numbers = iter(range(replicas))
 
-    async def start(runtime: Runtime) -> None:
-        for number in numbers:
-            sandbox = await runtime.run_sandbox(SandboxConfig(PodIdentity("default", NAME, str(number))))
+    async def sandboxes(runtime: Runtime) -> list[Sandbox]:
+        return [await runtime.run_sandbox(SandboxConfig(PodIdentity("default", NAME, str(n)))) for n in numbers]
+
+    async def containers(runtime: Runtime, made: list[Sandbox]) -> None:
+        for sandbox in made:
             await runtime.start_container(await runtime.create_container(sandbox, config))
 
     for runtime in runtimes:
         await runtime.prepare()
     began = time.perf_counter()
-    await asyncio.gather(*(start(runtime) for runtime in runtimes * at_once))
-    return time.perf_counter() - began
+    made = await asyncio.gather(*map(sandboxes, runtimes * at_once))
+    halfway = time.perf_counter()
+    await asyncio.gather(*map(containers, runtimes * at_once, made))
+    return {"runtime_alone": time.perf_counter() - began, "containers_alone": time.perf_counter() - halfway}
 
 
 # --- Swarm
@@ -299,7 +304,8 @@ async def measure(lab: Lab, swarm: Swarm, sizes: list[int], rounds: int) -> None
         for node in NODES:
             faults.kill(lab, node, "node", signal.SIGKILL)
         alone = await runtime_alone(runtimes, sizes[-1], configs[0].parallel_starts)
-        report(f"pods_{sizes[-1]}_runtime_alone", alone, "s", medians["running_swarm"] / alone)
+        for name, value in alone.items():
+            report(f"pods_{sizes[-1]}_{name}", value, "s", medians["running_swarm"] / value)
     finally:
         for runtime in runtimes:
             await runtime.close()

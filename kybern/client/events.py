@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
@@ -29,7 +29,10 @@ WARNING = "Warning"
 _QUEUED = 1000
 _REMEMBERED = 4096
 # Seconds between two events of a busy component.
-_TRICKLE = 0.5
+_TRICKLE = 1.0
+# The limit for Normal events with the same object and reason, and the period that it applies to. A ReplicaSet would
+# otherwise cost a second write for every pod that it creates.
+_BURST, _BURST_SECONDS = 25, 10.0
 
 
 @dataclass
@@ -54,9 +57,13 @@ class EventRecorder:
         self._clock = clock
         self._queue: asyncio.Queue[dict[str, Any]] = asyncio.Queue(_QUEUED)
         self._seen: OrderedDict[str, _Seen] = OrderedDict()
+        self._recent: Counter[tuple[str, str, str]] = Counter()
+        self._recent_until = 0.0
 
     def record(self, about: Object, reason: str, message: str, *, type: str = NORMAL, field_path: str = "") -> None:  # noqa: A002
         """Queue an event. `reason` is one CamelCase word, `message` a sentence, `type` Normal or Warning."""
+        if type == NORMAL and self._is_excess((about.uid, field_path, reason)):
+            return
         reference = {
             "apiVersion": about.api_version,
             "kind": about.kind,
@@ -76,6 +83,14 @@ class EventRecorder:
         if self._queue.full():
             self._queue.get_nowait()
         self._queue.put_nowait(event)
+
+    def _is_excess(self, key: tuple[str, str, str]) -> bool:
+        now = self._clock.monotonic()
+        if now >= self._recent_until:
+            self._recent.clear()
+            self._recent_until = now + _BURST_SECONDS
+        self._recent[key] += 1
+        return self._recent[key] > _BURST
 
     async def run(self) -> None:
         """Send events until cancelled."""

@@ -24,11 +24,14 @@ from node.agent.status import OWN
 
 log = logging.getLogger(__name__)
 
-_WORKERS = 4
+_WORKERS = 8
 # Seconds for which a status that the next step will replace is held back. Every write is work for all masters.
 _HELD = 1.0
 # The same while pods queue for their start, which those writes would slow down.
-_HELD_WHEN_BUSY = 10.0
+_HELD_WHEN_BUSY = 30.0
+# While pods queue, statuses go out together at this interval: they share disk writes in the store, and their owners
+# update their own status once per batch.
+_BATCH = 1.0
 _OPTIONS = WriteOptions(field_manager="kybern-node")
 
 
@@ -57,6 +60,7 @@ class StatusWriter:
         self._entries: dict[str, _Entry] = {}
         self._queue: WorkQueue[str] = WorkQueue(base=0.2, cap=10.0)
         self._on_gone = on_gone
+        self._batch: set[str] = set()
 
     def set(self, pod: Pod, status: dict[str, Any], *, passing: bool = False) -> None:
         """The pod's status is this now. `pod` is the object as the API has it; `passing`: another follows shortly."""
@@ -67,8 +71,13 @@ class StatusWriter:
             return
         if passing or _is_being_created(status):
             self._queue.add_after(pod.uid, _HELD_WHEN_BUSY if self._busy() else _HELD)
+        elif self._busy():
+            self._batch.add(pod.uid)
+            self._queue.add_after(pod.uid, _BATCH - asyncio.get_running_loop().time() % _BATCH)
         else:
-            self._queue.add(pod.uid)
+            for uid in (*sorted(self._batch), pod.uid):
+                self._queue.add(uid)
+            self._batch.clear()
 
     def finish(self, pod: Pod) -> None:
         """Nothing of the pod is left on the node: send the last status, then delete the object."""
@@ -94,6 +103,7 @@ class StatusWriter:
     async def _work(self) -> None:
         while True:
             uid = await self._queue.get()
+            self._batch.discard(uid)
             try:
                 await self._send(uid)
             except StatusError as error:

@@ -82,7 +82,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         self.routes: Callable[[Key], Sequence[FollowedChange]] = lambda _: ()
 
     async def Logs(self, request: pb.LogsRequest, context: Context) -> AsyncIterator[pb.LogsResponse]:  # noqa: N802
-        """As the contract says."""
+        """See node_agent.proto."""
         async with _failing(context):
             self._admit(context)
             found = await self._attempts(request.container)
@@ -98,7 +98,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
     async def Exec(  # noqa: N802
         self, request_iterator: AsyncIterator[pb.ExecRequest], context: Context
     ) -> AsyncIterator[pb.ExecResponse]:
-        """As the contract says."""
+        """See node_agent.proto."""
         async with _failing(context):
             # Read before anything is refused: a client that is still sending would see a broken stream instead.
             start = (await _first(request_iterator)).start
@@ -115,7 +115,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
     async def Attach(  # noqa: N802
         self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context
     ) -> AsyncIterator[pb.ExecResponse]:
-        """As the contract says."""
+        """See node_agent.proto."""
         async with _failing(context):
             # Read before anything is refused: a client that is still sending would see a broken stream instead.
             start = (await _first(request_iterator)).start
@@ -130,7 +130,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
     async def PortForward(  # noqa: N802
         self, request_iterator: AsyncIterator[pb.PortForwardRequest], context: Context
     ) -> AsyncIterator[pb.PortForwardResponse]:
-        """As the contract says."""
+        """See node_agent.proto."""
         async with _failing(context):
             # Read before anything is refused: a client that is still sending would see a broken stream instead.
             start = (await _first(request_iterator)).start
@@ -154,7 +154,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
                 writer.close()
 
     async def Stats(self, request: pb.StatsRequest, context: Context) -> pb.StatsResponse:  # noqa: N802
-        """As the contract says."""
+        """See node_agent.proto."""
         async with _failing(context):
             self._admit(context)
             reading = await self._reading_for(self._identify(context).name)
@@ -185,7 +185,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
             return response
 
     async def Page(self, request: pb.PageRequest, context: Context) -> AsyncIterator[pb.PageResponse]:  # noqa: N802
-        """As the contract says."""
+        """See node_agent.proto."""
         async with _failing(context):
             self._admit(context)
             page = await self.pages.get(request.path)
@@ -196,7 +196,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
                 yield pb.PageResponse(data=page.data[at : at + _LARGEST])
 
     async def Routes(self, request: pb.RoutesRequest, context: Context) -> pb.RoutesResponse:  # noqa: N802
-        """As the contract says."""
+        """See node_agent.proto."""
         async with _failing(context):
             self._admit(context)
             response = pb.RoutesResponse()
@@ -208,7 +208,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
             return response
 
     async def Listening(self, request: pb.ListeningRequest, context: Context) -> pb.ListeningResponse:  # noqa: N802
-        """As the contract says."""
+        """See node_agent.proto."""
         async with _failing(context):
             self._admit(context)
             sandbox = lookup.sandbox(await self._runtime.sandboxes(), request.namespace, request.pod, request.pod_uid)

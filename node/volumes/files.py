@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -57,6 +58,7 @@ class FileCollector:
         self._sources = sources
         self._host = host
         self._clock = clock
+        self._reading_authority = asyncio.Lock()
         self._authorities: dict[str, tuple[float, ConfigMap]] = {}
         self._tokens: dict[str, dict[tuple[str, str], _Held]] = {}
         self._certificates: dict[str, dict[tuple[str, ...], PodCertificate]] = {}
@@ -126,6 +128,11 @@ class FileCollector:
         return {**{key: value.encode() for key, value in found.data.items()}, **binary}
 
     async def _authority(self, namespace: str) -> ConfigMap | None:
+        # Pods that arrive together must share one read too.
+        async with self._reading_authority:
+            return await self._cached_authority(namespace)
+
+    async def _cached_authority(self, namespace: str) -> ConfigMap | None:
         now = self._clock.monotonic()
         self._authorities = {key: held for key, held in self._authorities.items() if now - held[0] < _SHARED_SECONDS}
         if namespace in self._authorities:

@@ -1,0 +1,46 @@
+"""Many pods that start together cost few writes."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from kybern.client.events import WARNING, EventRecorder
+from node.runtime.fake import FakeRuntime
+from tests.unit.node.agent.bench import Bench, scenario
+from tests.unit.node.agent.facts import pod
+
+
+def test_statuses_go_out_in_batches_and_the_last_one_is_not_delayed(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        node.runtime = FakeRuntime(node.clock, 0.17)
+        names = [f"p{number}" for number in range(20)]
+        for name in names:
+            node.pod(name)
+        node.start()
+        counts = [0]
+        while len(await node.containers()) < len(names):
+            await asyncio.sleep(0.05)
+            counts.append(sum(node.status(name).get("phase") == "Running" for name in names))
+        assert 2 < len(set(counts)) < len(names) / 2
+        await node.until(lambda: all(node.status(name).get("phase") == "Running" for name in names), 0.1)
+
+    scenario(tmp_path, steps, parallel_starts=1)
+
+
+def test_a_flood_of_normal_events_is_cut_off_without_hiding_others(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        events = EventRecorder(node.client, "test", node.clock)
+        sending = asyncio.create_task(events.run())
+        for number in range(40):
+            events.record(pod(), "Made", str(number))
+            events.record(pod(), "Failed", str(number), type=WARNING)
+        events.record(pod(), "Other", "")
+        await asyncio.sleep(11)
+        events.record(pod(), "Made", "later")
+        await asyncio.sleep(1)
+        sending.cancel()
+        await asyncio.wait({sending})
+        assert [node.reasons("p").count(reason) for reason in ("Made", "Failed", "Other")] == [26, 40, 1]
+
+    scenario(tmp_path, steps)

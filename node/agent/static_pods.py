@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 import yaml
 
+from kybern import manifest_yaml
 from kybern.api import resources
 from kybern.api.defaults import apply_defaults
 from kybern.api.types import Pod
@@ -84,7 +85,7 @@ def read(name: str, text: bytes, node: str) -> dict[str, Any]:
         ValueError: when it is none, or breaks a rule; the message says which.
     """
     try:
-        document = yaml.safe_load(text)
+        document = manifest_yaml.load(text)
     except (yaml.YAMLError, UnicodeDecodeError) as error:
         raise ValueError(f"it is not YAML: {' '.join(str(error).split())}") from error
     if not isinstance(document, dict) or (document.get("apiVersion"), document.get("kind")) != ("v1", "Pod"):

@@ -111,6 +111,10 @@ def _failed(pod: Pod, about: Ref, where: Ref, found: tuple[Finding, ...]) -> Ver
     if reason == "Evicted":
         step = edit(where, "Give the node more room, or set requests that match what the pod needs")
         return broken(about, "was evicted", Finding("Evicted", f"Its node evicted it: {message}.", step))
+    if pod.status.message.startswith("Pod was rejected: "):
+        cause = f"Node {pod.spec.node_name} rejected it: {message.partition(': ')[2]}."
+        step = edit(where, "Change what the pod asks for, or leave out nodeName so that the scheduler picks a node")
+        return broken(about, "was rejected by its node", Finding(reason, cause, step))
     if reason == "DeadlineExceeded":
         cause = f"It ran longer than its activeDeadlineSeconds of {pod.spec.active_deadline_seconds} s allow."
         return broken(

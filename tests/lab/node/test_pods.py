@@ -62,3 +62,11 @@ def test_a_debugging_container_and_the_nodes_statistics_see_a_pod(node: OneNode)
     (rss,) = (x for x in lines if x.startswith('container_memory_rss{container="main"') and 'pod="seen"' in x)
     assert 'image="kybern/busybox:1"' in rss
     node.kubectl("delete", "pod/seen")
+
+
+def test_a_pod_that_bypasses_the_scheduler_and_does_not_fit_is_rejected(node: OneNode) -> None:
+    spec = pod_spec(container={"resources": {"requests": {"cpu": "4000"}}}, nodeName="n1")
+    node.apply(document("Pod", "large", spec=spec))
+    node.wait("pod/large", "jsonpath={.status.phase}=Failed")
+    assert "OutOfcpu" in node.kubectl("get", "pod/large")
+    node.kubectl("delete", "pod/large")

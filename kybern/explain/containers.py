@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Sequence
 from datetime import timedelta
 
@@ -83,7 +84,8 @@ def _image(spec: Container, reason: str, message: str, where: Ref) -> Finding:
         return Finding("ImageMissing", f"Image {image} does not exist in its registry: {why}.", change)
     if _AWAY.search(why) or reason == "RegistryUnavailable":
         cause = f"The registry of image {image} cannot be reached from the node: {why}."
-        return Finding("RegistryUnreachable", cause, Next("On the node, try the pull by hand", f"docker pull {image}"))
+        step = "On the node, try the pull by hand (with crictl if it has no Docker)"
+        return Finding("RegistryUnreachable", cause, Next(step, f"docker pull {shlex.quote(image)}"))
     return Finding("ImageNotPulled", f"Image {image} cannot be pulled: {why}.", change)
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from kybern.api import selectors
 from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
 from kybern.api.resources import PODS
@@ -79,6 +81,6 @@ def _budget(world: World, pod: Pod) -> Finding | None:
         cause = (
             f"Pod {pod.name} cannot be evicted: the disruption budget {budget.name} currently allows no disruptions."
         )
-        step = Next("See why it allows none", f"kybern why pdb/{budget.name} -n {pod.namespace}")
+        step = Next("See why it allows none", f"kybern why pdb/{shlex.quote(budget.name)} -n {pod.namespace}")
         return Finding("BudgetHolds", cause, step, ref(budget))
     return None

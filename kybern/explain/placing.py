@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from decimal import Decimal
 
 from kybern.api import quantity
 from kybern.api.node_choice import chosen
+from kybern.api.pod_requests import amount_of, total_requests
 from kybern.api.resources import NODES
 from kybern.api.tolerations import tolerated
 from kybern.api.types import Node, Pod, Taint
@@ -129,27 +129,14 @@ def _tainted(hindering: Mapping[str, Taint], which: str, where: Ref) -> Finding:
     return Finding("TaintNotTolerated", cause, step)
 
 
-def requested(pod: Pod) -> dict[str, Decimal]:
-    """A pod's total request: the sum of its containers, or the largest init container if greater."""
-    total: dict[str, Decimal] = {}
-    for container in pod.spec.containers:
-        for name, amount in container.resources.requests.items():
-            total[name] = total.get(name, Decimal(0)) + quantity.of(amount)
-    for container in pod.spec.init_containers:
-        for name, amount in container.resources.requests.items():
-            total[name] = max(total.get(name, Decimal(0)), quantity.of(amount))
-    return total
-
-
 def _too_large(pod: Pod, left: Sequence[Node], where: Ref) -> Finding | None:
     """A request that no node could meet even if it were empty."""
-    for name, amount in requested(pod).items():
+    for name, amount in total_requests(pod).items():
         largest = max(left, key=lambda n: quantity.of(n.status.allocatable.get(name, 0)))
         most = largest.status.allocatable.get(name, "0")
-        if amount <= quantity.of(most):
+        if name == "pods" or amount <= amount_of(name, most):
             continue
-        shown = quantity.canonical(str(amount)) if name == "cpu" else _written(pod, name)
-        asked = f"{shown} {_unit(name)}"
+        asked = f"{_written(name, amount)} {_unit(name)}"
         cause = f"It asks for {asked}, and the largest node that it may run on, {largest.name}, has {most}."
         step = set_in(where, "Ask for less, or add a larger node", "resources", f"--requests={name}=AMOUNT")
         return Finding("LargerThanAnyNode", cause, step)
@@ -160,9 +147,11 @@ def _unit(resource: str) -> str:
     return {"cpu": "CPUs"}.get(resource, f"of {resource}")
 
 
-def _written(pod: Pod, name: str) -> str:
-    amounts = [str(c.resources.requests[name]) for c in pod.spec.containers if name in c.resources.requests]
-    return " + ".join(amounts)
+def _written(resource: str, amount: int) -> str:
+    if resource == "cpu":
+        return quantity.canonical(f"{amount}m")
+    forms = [str(amount), f"{amount // 1024}Ki"] if amount % 1024 == 0 else [str(amount)]
+    return min(map(quantity.canonical, forms), key=len)
 
 
 def _by_message(message: str, where: Ref) -> Finding:

@@ -97,3 +97,34 @@ async def test_a_port_that_the_load_balancer_does_not_serve_is_named() -> None:
     assert why.finding is not None
     assert (why.state, why.finding.reason) == ("Broken", "PortNotServed")
     assert "port 22 is the nodes' own" in why.finding.cause
+
+
+async def finding_for(spec, status):
+    cluster = Cluster()
+    node = {"allocatable": {"memory": "4Gi"}, "conditions": [{"type": "Ready", "status": "True"}]}
+    cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "uid": "n"}, "status": node})
+    about = {"name": "p", "namespace": "default", "uid": "p"}
+    cluster.add({"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": spec, "status": status})
+    return (await cluster.why("pod", "p")).finding
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"initContainers": [{"name": "i", "restartPolicy": "Always", "resources": {"requests": {"memory": "2Gi"}}}]},
+        {"initContainers": [{"name": "i", "resources": {"requests": {"memory": "5Gi"}}}]},
+        {"overhead": {"memory": "2Gi"}},
+        {"resources": {"requests": {"memory": "5Gi"}}},
+    ],
+)
+async def test_requests_are_counted_as_the_scheduler_counts_them(more) -> None:
+    spec = {"containers": [{"name": "c", "resources": {"requests": {"memory": "3Gi"}}}], **more}
+    refused = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "1 Insufficient memory"}
+    assert "asks for 5Gi of memory" in (await finding_for(spec, {"phase": "Pending", "conditions": [refused]})).cause
+
+
+async def test_an_image_name_stays_one_word_of_the_suggested_command() -> None:
+    waiting = {"name": "c", "state": {"waiting": {"reason": "RegistryUnavailable"}}}
+    spec = {"nodeName": "n", "containers": [{"name": "c", "image": "app; date"}]}
+    found = await finding_for(spec, {"phase": "Pending", "containerStatuses": [waiting]})
+    assert found.next.command == "docker pull 'app; date'"

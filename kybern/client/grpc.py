@@ -146,7 +146,8 @@ class _Masters:
             try:
                 found = await self.pick()
             except StatusError as error:
-                if not self._away:
+                # A timeout may coincide with the connection that has just released the other waiters.
+                if not self._away and all(m.state() is not grpc.ChannelConnectivity.READY for m in self._masters):
                     self._away = True
                     log.warning("%s; watches resume when one is", error)
                 continue

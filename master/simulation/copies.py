@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import yaml
 
+from kybern import manifest_yaml
 from kybern.api import resources
 from kybern.api.metadata import encode
 from kybern.api.resources import Resource
@@ -37,7 +38,7 @@ def read(path: Path) -> list[Document]:
         if content.lstrip()[:1] in (b"{", b"["):
             documents = [msgspec.json.decode(content)]
         else:
-            documents = [d for d in yaml.safe_load_all(content) if d is not None]
+            documents = manifest_yaml.load_all(content)
     except (OSError, ValueError, yaml.YAMLError) as error:
         raise ScenarioError(f"cannot read {path}: {' '.join(str(error).split())}") from error
     found: list[Any] = []

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import msgspec
 import yaml
 
+from kybern import manifest_yaml
 from kybern.api import names, quantity
 from kybern.clock import parse_duration
 from kybern.struct import Frozen
@@ -105,7 +106,7 @@ def read(path: Path) -> Scenario:
         ScenarioError: naming the field and the rule that it breaks.
     """
     try:
-        document = yaml.safe_load(path.read_bytes())
+        document = manifest_yaml.load(path.read_bytes())
     except (OSError, yaml.YAMLError, ValueError) as error:
         raise ScenarioError(f"cannot read {path}: {' '.join(str(error).split())}") from error
     try:

@@ -1,4 +1,4 @@
-"""What runs on each host, how it is started, and how one sees that it serves."""
+"""The daemons of each host: how to start them, and how to tell that they are ready."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ def _store(lab: Lab, host: str) -> list[str]:
 def _containerd(lab: Lab, host: str) -> list[str]:
     folder = lab.run_folder / host
     folder.mkdir(parents=True, exist_ok=True)
-    # One of our own beside each engine: dockerd takes the machine's when there is one, and two engines on one
+    # Each engine gets its own containerd. Otherwise dockerd uses the machine's, and two engines that share a
     # containerd take each other's containers for their own.
     serves_pods = lab.file.runtime == CONTAINERD
     config = f"""\
@@ -186,7 +186,7 @@ def _docker(lab: Lab, host: str) -> list[str]:
         # A plain path, also where systemd runs: `down` finds the containers' cgroups by it.
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
         "cgroup-parent": f"/{lab.names.cgroup(host)}",
-        # Containers go on while the engine is down, as they must on a real node.
+        # Containers keep running while the engine is down, as they must on a real node.
         "live-restore": True,
         "log-driver": "json-file",
         "log-opts": {"max-size": "10m", "max-file": "2"},

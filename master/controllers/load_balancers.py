@@ -29,7 +29,7 @@ FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
 Ingress = list[dict[str, Any]]
 
-# Words of one's own have a domain.
+# Custom values need a domain prefix.
 _TAKEN = "kybern.io/PortTaken"
 _WAY_OUT = "choose another one in spec.ports, or give load balancers addresses of their own (load_balancer_addresses)"
 
@@ -56,11 +56,11 @@ class LoadBalancerController(Controller):
     def _concerned(self, service: Service) -> Iterable[Key]:
         yield service.key
         if service.status.load_balancer.ingress:
-            # What it gives back may be what others wait for.
+            # Other Services may be waiting for the address that it releases.
             yield from (s.key for s in self._services.all() if is_ours(s) and _lacks(s))
 
     async def reconcile(self, key: Key) -> float | None:
-        """Choose addresses, and write them when they are others than before."""
+        """Choose addresses, and write them if they changed."""
         service = self._services.get(key)
         if service is None:
             return None

@@ -47,7 +47,7 @@ def plan(wanted: int, owned: Collection[Pod], neighbours: Mapping[str, int], now
 
 
 def _worth(pod: Pod, neighbours: Mapping[str, int], now: datetime) -> tuple[object, ...]:
-    """Sorts what serves least to the front, as Kubernetes does."""
+    """Sorts the least useful pods first, as Kubernetes does."""
     since = pods.ready_since(pod)
     created = pod.metadata.creation_timestamp
     return (
@@ -64,7 +64,7 @@ def _worth(pod: Pod, neighbours: Mapping[str, int], now: datetime) -> tuple[obje
 
 
 def status(owner: ReplicaSet, owned: Collection[Pod], failure: Condition | None, now: datetime) -> dict[str, Any]:
-    """The status that fits what there is; fields that are zero are absent, hence None in a patch."""
+    """The status for the current pods. Zero fields are omitted, so they are None in a patch."""
     living = [p for p in owned if pods.live(p)]
     ready = [p for p in living if p.ready]
     labels = ((owner.spec.template.get("metadata") or {}).get("labels") or {}).items()
@@ -82,7 +82,7 @@ def status(owner: ReplicaSet, owned: Collection[Pod], failure: Condition | None,
 
 
 def differs(owner: ReplicaSet, new: Mapping[str, Any]) -> bool:
-    """Whether a status would say something else than the stored one."""
+    """Whether a status differs from the stored one."""
     old = owner.status
     return (
         (new["replicas"], new["fullyLabeledReplicas"] or 0, new["readyReplicas"] or 0)
@@ -127,7 +127,7 @@ class ReplicaSetController(Controller):
         return selector is not None and selector.matches(pod.metadata.labels)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Adopt and release pods, then create or delete up to the count, then say what there is."""
+        """Adopt and release pods, create or delete to reach the count, then update the status."""
         owner = self._sets.get(key)
         if owner is None:
             return None

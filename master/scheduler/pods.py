@@ -13,7 +13,7 @@ from kybern.api.types import Pod, Toleration
 from kybern.key import Key
 from kybern.struct import Frozen
 
-# What a container that asks for nothing is taken for when nodes are compared (never when they are ruled out).
+# Assumed requests of a container that states none; used for scoring, never for filtering.
 _USUAL_CPU = 100
 _USUAL_MEMORY = 200 * 2**20
 
@@ -25,7 +25,7 @@ class Matcher(Frozen, cache_hash=True):
     selector: Selector
 
     def matches(self, namespace: str, labels: Mapping[str, str]) -> bool:
-        """Whether it means a pod with these labels in that namespace."""
+        """Whether it selects a pod with these labels in that namespace."""
         return (self.namespaces is None or namespace in self.namespaces) and self.selector.matches(labels)
 
 
@@ -46,7 +46,7 @@ class Spread:
     most: int
     least_domains: int
     required: bool
-    # Whether nodes that the pod's node affinity, or its tolerations, keep it off play no part.
+    # Whether to ignore nodes that the pod's node affinity, or their taints, rule out.
     honor_affinity: bool = True
     honor_taints: bool = False
 
@@ -74,7 +74,7 @@ class NodeChoice(Frozen, cache_hash=True):
 
     @property
     def any(self) -> bool:
-        """Whether every node will do."""
+        """Whether every node matches."""
         return self.selector.empty and self.terms is None
 
     @property
@@ -89,7 +89,7 @@ class NodeChoice(Frozen, cache_hash=True):
         return found or None
 
     def matches(self, labels: Mapping[str, str], name: str) -> bool:
-        """Whether a node will do."""
+        """Whether a node matches."""
         if not self.selector.matches(labels):
             return False
         return self.terms is None or any(t.matches(labels, name) for t in self.terms)
@@ -112,15 +112,15 @@ class PodInfo:
     avoided: tuple[Term, ...]
     spreads: tuple[Spread, ...]
     owner: str
-    # Namespace and labels: pods that are the same to every selector have the same.
+    # Namespace and labels; no selector can tell pods with the same key apart.
     label_key: tuple[str, frozenset[tuple[str, str]]]
     images: tuple[str, ...]
     claims: tuple[str, ...]
     # Name of the PodGroup that it belongs to, in its namespace; empty for none.
     group: str
-    # Pods with the same are equal to all that looks at nodes one by one.
+    # Pods with the same value are equivalent for all per-node plugins.
     sort: Hashable
-    # It was told to go, before its deletion shows.
+    # It was preempted, but the cache does not show its deletion yet.
     ending: bool = False
 
     @property
@@ -137,17 +137,17 @@ class PodInfo:
         return (*required, *self.preferred, *(Term(t.matcher, t.topology, -t.weight) for t in self.avoided))
 
     def leaves(self) -> PodInfo:
-        """The same pod once it was told to go."""
+        """The same pod, marked as preempted."""
         return replace(self, ending=True)
 
     @property
     def leaving(self) -> bool:
-        """Whether its end has begun."""
+        """Whether it is preempted or terminating."""
         return self.ending or self.pod.deleting
 
     @property
     def priority(self) -> int:
-        """How important the pod is; it may take the place of a lesser one."""
+        """The pod's priority."""
         return self.pod.spec.priority
 
     @property
@@ -289,7 +289,7 @@ def _spread(pod: Pod, constraint: Mapping[str, Any]) -> Spread:
 
 
 def facts(pod: Pod) -> Sequence[object]:
-    """All of a pod that a decision depends on: after another change it need not be compiled again."""
+    """The parts of a pod that scheduling depends on; other changes need no recompilation."""
     return (
         pod.uid,
         pod.metadata.labels,

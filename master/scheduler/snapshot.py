@@ -26,7 +26,7 @@ Floats = npt.NDArray[np.float64]
 V = TypeVar("V")
 
 _FIRST_ROWS = 16
-# Changes of nodes that are remembered at least.
+# The minimum number of node changes that are remembered.
 _TOUCHES = 4096
 _NOT_READY = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
 
@@ -40,10 +40,10 @@ class Snapshot:
         self.nodes: list[Node | None] = [None] * _FIRST_ROWS
         self.valid: Mask = np.zeros(_FIRST_ROWS, np.bool_)
         self.unschedulable: Mask = np.zeros(_FIRST_ROWS, np.bool_)
-        # By columns in memory: plugins read one resource of all nodes at a time.
+        # Column-major, because plugins read one resource of all nodes at a time.
         self.allocatable: Ints = np.zeros((_FIRST_ROWS, len(self.columns)), np.int64, order="F")
         self.requested: Ints = np.zeros((_FIRST_ROWS, len(self.columns)), np.int64, order="F")
-        # CPU and memory with what pods that ask for nothing are taken for, and the share of the node that a unit is.
+        # CPU and memory including assumed requests, and the share of the node that one unit takes.
         self.usual: Ints = np.zeros((_FIRST_ROWS, 2), np.int64, order="F")
         self.share: Floats = np.ones((_FIRST_ROWS, 2), np.float64, order="F")
         self.taint_sets: list[tuple[Taint, ...]] = [()]
@@ -55,11 +55,11 @@ class Snapshot:
         # Volume claims in use by row, each as often as pods there use it.
         self.claims: dict[int, Counter[tuple[str, str]]] = {}
         self.volumes = Volumes()
-        # Counts every change: an answer is good for as long as it stands still.
+        # Counts every change; a cached answer is valid while this stays the same.
         self.changes = 0
-        # Counts changes after which nothing that was known of nodes by their rows holds any more.
+        # Counts changes that invalidate everything cached by row.
         self.layout = 0
-        # Rows where something changed, in order; the first of them were forgotten.
+        # The most recently changed rows, in order.
         self._touched: list[int] = []
         self._forgotten = 0
         self._free = list(range(_FIRST_ROWS))
@@ -82,7 +82,7 @@ class Snapshot:
         if old is not None and _facts(old) == _facts(node):
             self.nodes[self.rows[node.name]] = node
             return False
-        # All that can be unreadable comes first, so that nothing is half done.
+        # Parse everything first, so that an error leaves nothing half done.
         amounts = {name: min(amount_of(name, value), TOO_MUCH - 1) for name, value in node.status.allocatable.items()}
         if row is None:
             row = self._new_row(node.name)
@@ -98,12 +98,12 @@ class Snapshot:
         for name, amount in amounts.items():
             column = self.column(name)  # may replace the arrays
             self.allocatable[row, column] = amount
-        # Of nothing any unit is all.
+        # With no capacity, one unit counts as the whole node.
         self.share[row] = 1.0 / np.maximum(self.allocatable[row, :2], 1)
         return True
 
     def remove_node(self, name: str) -> None:
-        """Forget a node. Its pods stay known, for the case that it comes back."""
+        """Forget a node, but keep its pods in case it comes back."""
         row = self.rows.get(name)
         if row is None:
             return
@@ -142,7 +142,7 @@ class Snapshot:
         row = self._free.pop()
         self.rows[name] = row
         self.valid[row] = True
-        # Before the pods are counted: what is counted by domain must not go by the row's last node.
+        # Do this before counting the pods, or they would be counted in the domains of the row's previous node.
         self._renew()
         for info in self._on.get(name, {}).values():
             self._count(info, row, 1)
@@ -158,7 +158,7 @@ class Snapshot:
         self._below = {priority: _twice(sums) for priority, sums in self._below.items()}
 
     def column(self, resource: str) -> int:
-        """The column of a resource; one that nobody has named yet gets its own, and the arrays become others."""
+        """The column of a resource. A new resource gets a new column, which reallocates the arrays."""
         column = self.columns.get(resource)
         if column is None:
             column = self.columns[resource] = len(self.columns)
@@ -190,7 +190,7 @@ class Snapshot:
     # --- pods
 
     def place(self, info: PodInfo, node: str) -> None:
-        """The pod is on a node, or will be; replaces what was known of it."""
+        """Record a bound or assumed pod, replacing any earlier record."""
         self.remove(info.uid)
         self.changes += 1
         self._placed[info.uid] = (info, node)
@@ -201,7 +201,7 @@ class Snapshot:
             self._count(info, row, 1)
 
     def remove(self, uid: str) -> bool:
-        """The pod is on no node any more; whether it was."""
+        """Remove a pod from its node; returns whether it had one."""
         found = self._placed.pop(uid, None)
         if found is None:
             return False
@@ -276,14 +276,14 @@ class Snapshot:
         return sizes
 
     def static(self, key: Hashable, compute: Callable[[], V]) -> V:
-        """What `compute` says, remembered until a node's labels or taints change or nodes come or go."""
+        """The result of `compute`, cached until labels, taints or the set of nodes change."""
         if key not in self._static:
             self._static[key] = compute()
         result: V = self._static[key]
         return result
 
     def where(self, key: Hashable, holds: Callable[[Node], bool]) -> Mask:
-        """The nodes for which something holds that follows from name and labels alone; remembered under `key`."""
+        """The nodes that match a predicate on name and labels; cached under `key`."""
 
         def compute() -> Mask:
             mask = np.zeros(len(self.nodes), np.bool_)
@@ -325,11 +325,11 @@ class Snapshot:
         return self._tallies.owned(owner)
 
     def count(self, matcher: Matcher, *, live: bool = False) -> Counts:
-        """Pods that a matcher means; with `live` without those that are being deleted."""
+        """The pods that a matcher selects; `live` leaves out terminating ones."""
         return self._tallies.count(matcher, live=live)
 
     def repelling(self, info: PodInfo) -> Mapping[Term, Counts]:
-        """Anti-affinity of placed pods that means this pod, with the pods that have it."""
+        """The anti-affinity terms that match this pod, each with the placed pods that have it."""
         return self._tallies.repelling(info)
 
     def pulling(self, info: PodInfo) -> list[tuple[Term, Counts]]:
@@ -337,7 +337,7 @@ class Snapshot:
         return self._tallies.pulling(info)
 
     def below(self, priority: int) -> Ints:
-        """What pods of less than a priority ask for, by row and resource."""
+        """The requests of pods below a priority, by row and resource."""
         sums = self._below.get(priority)
         if sums is None:
             if len(self._below) >= 32:
@@ -352,7 +352,7 @@ class Snapshot:
         return sums
 
     def lesser(self, priority: int) -> list[int]:
-        """The priorities of placed pods that are less than one, the least first."""
+        """The priorities of placed pods below the given one, in ascending order."""
         return sorted(p for p in self._priorities if p < priority)
 
 

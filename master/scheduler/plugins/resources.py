@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections import Counter
 
 import numpy as np
+from typing_extensions import override
 
 from kybern.api.pod_requests import PODS
-from master.scheduler.plugins.base import Change, Handle, What
+from master.scheduler.plugins.base import Change, FilterPlugin, Handle, HintPlugin, ScorePlugin, What
 from master.scheduler.pods import PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 
@@ -35,7 +36,7 @@ class Shares:
         return np.minimum(result, 1.0, out=result)
 
 
-class NodeResourcesFit:
+class NodeResourcesFit(FilterPlugin, HintPlugin, ScorePlugin):
     """Rules out nodes that have too little left of something.
 
     It prefers those that have the most left, or with the argument `strategy: MostAllocated` those that have the least.
@@ -53,12 +54,12 @@ class NodeResourcesFit:
             raise ValueError(f"strategy: {strategy!r} is neither LeastAllocated nor MostAllocated")
         self._fill = strategy == "MostAllocated"
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         return self._fits(pod, snapshot, slice(None))
 
     def at(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Mask:
-        """As `filter`, for some rows."""
+        """Filter only the given rows."""
         if len(rows) != 1:
             return self._fits(pod, snapshot, rows)
         # As in `Shares`.
@@ -78,8 +79,8 @@ class NodeResourcesFit:
                 result = fits if result is None else result & fits
         return result if result is not None else np.ones(len(snapshot.valid), np.bool_)[rows]
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         wanted = snapshot.row_of_requests(pod.requests)
         reasons: Counter[str] = Counter()
         for name, column in snapshot.columns.items():
@@ -90,18 +91,18 @@ class NodeResourcesFit:
                 reasons["Too many pods" if name == PODS else f"Insufficient {name}"] += nodes
         return reasons
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         return True
 
+    @override
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
-        """See ScorePlugin."""
         cpu, memory = self._shares.of(pod, snapshot, rows)
         used: Floats = 50.0 * (cpu + memory)
         return used if self._fill else 100.0 - used
 
 
-class NodeResourcesBalancedAllocation:
+class NodeResourcesBalancedAllocation(ScorePlugin):
     """Prefers nodes whose CPU and memory are used up evenly afterwards."""
 
     name = "NodeResourcesBalancedAllocation"
@@ -111,14 +112,14 @@ class NodeResourcesBalancedAllocation:
     def __init__(self, handle: Handle, shares: Shares | None = None) -> None:
         self._shares = shares or Shares()
 
+    @override
     def score(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
-        """See ScorePlugin."""
         cpu, memory = self._shares.of(pod, snapshot, rows)
         result: Floats = 100.0 - 50.0 * np.abs(cpu - memory)
         return result
 
 
-class NodePorts:
+class NodePorts(FilterPlugin, HintPlugin):
     """Rules out nodes on which a port that the pod wants of the node is taken."""
 
     name = "NodePorts"
@@ -128,8 +129,8 @@ class NodePorts:
     def __init__(self, handle: Handle) -> None:
         pass
 
+    @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        """See FilterPlugin."""
         taken = [
             row
             for port in pod.ports
@@ -142,12 +143,12 @@ class NodePorts:
         result[taken] = False
         return result
 
+    @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        """See FilterPlugin."""
         return Counter({"node(s) didn't have free ports for the requested pod ports": len(rows)})
 
+    @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        """See HintPlugin."""
         if change.what is What.GONE:
             return change.pod is None or bool(change.pod.ports)
         return True

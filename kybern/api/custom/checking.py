@@ -9,17 +9,22 @@ from kybern.api import patterns
 from kybern.api.custom.defaulting import complete_value
 from kybern.api.custom.structural import EMBEDDED, INT_OR_STRING, PRESERVES, RULES
 from kybern.api.custom.values import validate_value
+from kybern.api.validation.checks import among
 from kybern.api.validation.field import Causes, forbidden, invalid, not_supported, required
 
 Schema = Mapping[str, Any]
 
-_UNSUPPORTED = ("id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref")
+_UNSUPPORTED = ("id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref", "$schema")
 _TYPES = frozenset({"array", "boolean", "integer", "number", "object", "string"})
+_MAP_TYPE = "x-kubernetes-map-type"
+_REASONS = among("FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired")
+# The only place where branches may state types, with or without x-kubernetes-int-or-string.
+_INTEGER_OR_STRING = [{"type": "integer"}, {"type": "string"}]
 _PARTS = ("allOf", "anyOf", "oneOf")
 # Keywords that are not allowed inside allOf, anyOf, oneOf and not.
 _NOT_IN_PARTS = (
     "type", "description", "title", "default", "nullable", PRESERVES, EMBEDDED, INT_OR_STRING,
-    "x-kubernetes-list-type", "x-kubernetes-list-map-keys", "x-kubernetes-map-type",
+    "x-kubernetes-list-type", "x-kubernetes-list-map-keys", _MAP_TYPE, RULES,
 )  # fmt: skip
 _SCALARS = frozenset({"boolean", "integer", "number", "string"})
 _MOST_DEPTH = 64
@@ -28,11 +33,11 @@ _MOST_DEPTH = 64
 def check(schema: Schema, path: str) -> Causes:
     """Validate the schema of one version, located at `path` in the definition."""
     out: Causes = []
-    if not schema.get("type"):
+    if not schema.get("type") and not schema.get(PRESERVES):
         out.append(required(f"{path}.type", "must not be empty at the root"))
-    elif schema["type"] != "object":
+    elif (schema.get("type") or "object") != "object":
         out.append(invalid(f"{path}.type", schema["type"], "must be object at the root"))
-    if "default" in schema:
+    if schema.get("default") is not None:
         out.append(forbidden(f"{path}.default", "must not be set at the root"))
     if schema.get("nullable"):
         out.append(forbidden(f"{path}.nullable", "nullable cannot be true at the root"))
@@ -57,17 +62,13 @@ def _node(schema: Schema, path: str, depth: int, out: Causes) -> None:
     _keywords(schema, path, out)
     _extensions(schema, path, out)
     _list(schema, path, out)
-    for key in _PARTS:
-        for index, part in enumerate(schema.get(key) or ()):
-            _part(schema, part, f"{path}.{key}[{index}]", out)
-    if schema.get("not") is not None:
-        _part(schema, schema["not"], f"{path}.not", out)
+    _branches(schema, schema, path, out, root=not depth)
     for name, child in (schema.get("properties") or {}).items():
         _typed(child, f"{path}.properties[{name}]", "specified object fields", depth, out)
     for key, what in (("items", "specified array items"), ("additionalProperties", "specified object fields")):
         if isinstance(schema.get(key), Mapping):
             _typed(schema[key], f"{path}.{key}", what, depth, out)
-    if "default" in schema and depth:
+    if schema.get("default") is not None and depth:
         _default(schema, path, out)
 
 
@@ -105,8 +106,15 @@ def _extensions(schema: Schema, path: str, out: Causes) -> None:
     kind = schema.get("type")
     if schema.get(PRESERVES) is False:
         out.append(invalid(f"{path}.{PRESERVES}", False, "must be true or undefined"))
-    if schema.get(INT_OR_STRING) and kind:
-        out.append(invalid(f"{path}.type", kind, f"must be empty if {INT_OR_STRING} is true"))
+    if schema.get(INT_OR_STRING) and schema.get(PRESERVES):
+        out.append(invalid(f"{path}.{PRESERVES}", True, f"must be false if {INT_OR_STRING} is true"))
+    if _MAP_TYPE in schema:
+        among("atomic", "granular")(schema[_MAP_TYPE], f"{path}.{_MAP_TYPE}", out)
+        if kind != "object":
+            out.append(invalid(f"{path}.type", kind or "", f"must be object if {_MAP_TYPE} is specified"))
+    for index, rule in enumerate(schema.get(RULES) or ()):
+        if "reason" in rule:
+            _REASONS(rule["reason"], f"{path}.{RULES}[{index}].reason", out)
     if schema.get(EMBEDDED):
         if kind != "object":
             out.append(invalid(f"{path}.type", kind or "", f"must be object if {EMBEDDED} is true"))
@@ -151,7 +159,7 @@ def _keyed(schema: Schema, keys: list[str] | tuple[()], path: str, out: Causes) 
             out.append(invalid(where, key, "entries must all be names of item properties"))
         elif properties[key].get("type") not in _SCALARS and not properties[key].get(INT_OR_STRING):
             out.append(invalid(where, key, "entries must all be names of scalar item properties"))
-        elif key not in needed and "default" not in properties[key]:
+        elif key not in needed and properties[key].get("default") is None:
             text = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property"
             out.append(required(f"{path}.items.properties[{key}].default", text))
 
@@ -159,30 +167,33 @@ def _keyed(schema: Schema, keys: list[str] | tuple[()], path: str, out: Causes) 
 # --- combinations
 
 
-def _part(around: Schema, part: Schema, path: str, out: Causes) -> None:
+def _branches(around: Schema, schema: Schema, path: str, out: Causes, *, root: bool) -> None:
+    for key in _PARTS:
+        if key != "anyOf" or schema.get(key) != _INTEGER_OR_STRING:
+            for index, part in enumerate(schema.get(key) or ()):
+                _part(around, part, f"{path}.{key}[{index}]", out, root=root)
+    if schema.get("not") is not None:
+        _part(around, schema["not"], f"{path}.not", out, root=root)
+
+
+def _part(around: Schema, part: Schema, path: str, out: Causes, *, root: bool) -> None:
     """A branch of allOf, anyOf, oneOf or not may constrain values, but may not add structure."""
     for key in _NOT_IN_PARTS:
         if part.get(key) and not (key == "type" and around.get(INT_OR_STRING)):
             out.append(forbidden(f"{path}.{key}", "must be empty to be structural"))
     known = around.get("properties") or {}
     for name, child in (part.get("properties") or {}).items():
-        if name in known:
-            _part(known[name], child, f"{path}.properties[{name}]", out)
+        # Kubernetes only insists on declared fields in the branches of the root.
+        if name in known or not root:
+            _part(known.get(name, {}), child, f"{path}.properties[{name}]", out, root=root)
         elif not isinstance(around.get("additionalProperties"), Mapping) and not around.get(PRESERVES):
             where = path.partition(".allOf")[0].partition(".anyOf")[0].partition(".oneOf")[0].partition(".not")[0]
             out.append(required(f"{where}.properties[{name}]", f"because it is defined in {path}.properties[{name}]"))
     if isinstance(part.get("items"), Mapping) and isinstance(around.get("items"), Mapping):
-        _part(around["items"], part["items"], f"{path}.items", out)
-    for key in _PARTS:
-        for index, inner in enumerate(part.get(key) or ()):
-            _part(around, inner, f"{path}.{key}[{index}]", out)
-    if part.get("not") is not None:
-        _part(around, part["not"], f"{path}.not", out)
+        _part(around["items"], part["items"], f"{path}.items", out, root=root)
+    _branches(around, part, path, out, root=root)
 
 
 def _default(schema: Schema, path: str, out: Causes) -> None:
     value = complete_value(dict(schema), schema["default"])
-    if value is None and not schema.get("nullable"):
-        out.append(invalid(f"{path}.default", None, "must not be null unless nullable is true"))
-        return
     out += validate_value(dict(schema), value, f"{path}.default")

@@ -41,7 +41,7 @@ def _object(structural: Structural, value: dict[str, Any], *, whole: bool) -> No
             if value[name] is not None or child.get("nullable"):
                 continue
             del value[name]
-        if "default" in child:
+        if child.get("default") is not None:
             value[name] = copy_json(child["default"])
     others = structural.get("additionalProperties")
     for name, item in value.items():

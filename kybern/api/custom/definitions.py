@@ -97,6 +97,9 @@ def validate_schemas(document: Document, old: Document | None, limit: int) -> Ca
     for index, version in enumerate(versions):
         schema = (version.get("schema") or {}).get("openAPIV3Schema") or {}
         path = f"spec.versions[{index}].schema.openAPIV3Schema"
+        if any(schema == (it.get("schema") or {}).get("openAPIV3Schema") for it in before):
+            # It was accepted once, possibly under older rules.
+            continue
         found = checking.check(schema, path)
         out += found or check_cost(compile_rules(slim(schema)), path)
     return out

@@ -38,7 +38,8 @@ def _slim(schema: Any, known: dict[bytes, Any]) -> tuple[Any, bytes]:
     written: list[bytes] = []
     for key in sorted(schema):
         value = schema[key]
-        if key in _TEXTS:
+        # Generators write `default: null` for "no default".
+        if key in _TEXTS or value is None:
             continue
         if key in _MAPS and isinstance(value, Mapping):
             parts = {name: _slim(child, known) for name, child in value.items()}

@@ -82,7 +82,8 @@ def apply(
         return result
     by_kubectl = manager == last_applied.MANAGER and not subresource
     inherited = last_applied.inherited(schema, live) if by_kubectl else {}
-    others = _others_after(others, _effective(schema, live, result, compared, default), inherited, force=force)
+    effective = _effective(schema, live, wanted, result, compared, default)
+    others = _others_after(others, effective, inherited, force=force)
     if by_kubectl and (compared.changed or compared.removed):
         last_applied.record(result, applied)
     entries.store(result, [*others, _own_entry(own, api_version, fields, last, compared, now)])
@@ -92,17 +93,23 @@ def apply(
 def _effective(
     schema: Schema,
     live: dict[str, Any],
+    wanted: dict[str, Any],
     result: dict[str, Any],
     compared: Comparison,
     default: Callable[[dict[str, Any]], object],
 ) -> Comparison:
     """Without the changes that defaults undo: an atomic value, such as a fieldRef, may be applied incomplete."""
-    if not compared.changed:
+    if not compared.changed and not compared.removed:
         return compared
     complete = copy_json(result)
     default(complete)
-    lasting = compare(schema, live, complete, frozenset()).changed
-    return Comparison(sets.intersection(compared.changed, lasting), compared.removed)
+    lasting = compare(schema, live, complete, frozenset())
+    changed = sets.intersection(compared.changed, lasting.changed)
+    if lasting.removed:
+        # An applied `[]` or `false` is pruned, but it still overwrites what another manager has set.
+        written = compare(schema, live, merging.merge(schema, live, wanted), frozenset()).changed
+        changed = sets.union(changed, sets.intersection(written, lasting.removed))
+    return Comparison(changed, compared.removed)
 
 
 def _listed(schema: Schema, live: dict[str, Any], api_version: str, now: datetime) -> list[Entry]:
@@ -160,8 +167,7 @@ def _own_entry(
     own: Manager, api_version: str, fields: Fields, last: Entry | None, compared: Comparison, now: datetime
 ) -> Entry:
     entry = entries.make(own, api_version, fields, now)
-    unchanged = last is not None and last.get("fieldsV1") == fields and last.get("apiVersion") == api_version
-    if last is not None and unchanged and not compared.changed and not compared.removed:
+    if last is not None and not compared.changed and not compared.removed:
         entry["time"] = last.get("time") or rfc3339(now)
     return entry
 

@@ -345,3 +345,11 @@ async def test_a_load_balancer_drops_the_fields_that_stop_applying(api: Api, cha
 async def test_applying_another_kind_says_so(api: Api) -> None:
     with pytest.raises(StatusError, match="does not match the expected API version"):
         await api.patch(resources.PODS, "a", deployment("a"), kind=PatchType.APPLY, field_manager="m")
+
+
+async def test_applying_an_empty_list_conflicts_with_its_owner(api: Api) -> None:
+    empty = {"metadata": {"name": "a"}, "rules": []}
+    await api.create(ROLES, {**empty, "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]})
+    with pytest.raises(StatusError, match=r"conflict with .*\.rules"):
+        await api.patch(ROLES, "a", empty, kind=PatchType.APPLY, field_manager="m")
+    assert not (await api.patch(ROLES, "a", empty, kind=PatchType.APPLY, field_manager="m", force=True)).get("rules")

@@ -86,7 +86,7 @@ PATH = "spec.versions[0].schema.openAPIV3Schema"
         (at(f"{SCHEMA}/properties/spec", {"type": "string", "pattern": "("}), "must be a valid regular expression, but isn't"),
         (at(f"{SCHEMA}/properties/spec", {"type": "object", "anyOf": [{"type": "object"}]}),
          f"{PATH}.properties[spec].anyOf[0].type: Forbidden: must be empty to be structural"),
-        (at(f"{SCHEMA}/properties/spec", {"type": "object", "anyOf": [{"properties": {"a": {}}}]}), "because it is defined in"),
+        (at(f"{SCHEMA}/anyOf", [{"properties": {"a": {}}}]), "because it is defined in"),
         (at(f"{SCHEMA}/properties/spec", {"type": "integer", "default": "x"}), "must be of type integer"),
         (at(f"{SCHEMA}/properties/spec", {"type": "array", "items": {"type": "object", "properties": {"a": {"type": "string"}}},
                                           "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a"]}),

@@ -5,7 +5,8 @@ import copy
 import pytest
 
 from kybern.api import pruning
-from kybern.api.custom import definitions
+from kybern.api.custom import checking, definitions
+from kybern.api.custom.defaulting import complete_value
 from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS
 from kybern.api.schema import load
 from tests.unit.api.custom.test_definitions import CRON
@@ -28,3 +29,21 @@ def test_no_part_is_taken_for_what_it_is_not(key, odd):
         # Of the right type: what is wrong with it is said, not stumbled over.
         definitions.default(document)
         assert isinstance(definitions.validate_schemas(document, None, 10_000_000), list)
+
+
+@pytest.mark.parametrize(
+    ("field", "valid"),
+    [
+        ({"type": "string", "x-kubernetes-int-or-string": True}, True),
+        ({"type": "string", "anyOf": [{"type": "integer"}, {"type": "string"}]}, True),
+        ({"type": "string", "default": None}, True),
+        ({"type": "object", "oneOf": [{"properties": {"undeclared": {}}}]}, True),
+        ({"type": "string", "x-kubernetes-map-type": "atomic"}, False),
+        ({"type": "string", "allOf": [{"x-kubernetes-validations": [{"rule": "false"}]}]}, False),
+        ({"type": "string", "x-kubernetes-validations": [{"rule": "true", "reason": "Other"}]}, False),
+    ],
+)
+def test_schemas_are_judged_as_kube_apiserver_judges_them(field, valid):
+    root = {"type": "object", "properties": {"f": field}}
+    assert (checking.check(root, "schema") == []) == valid
+    assert complete_value(root, {}) == {}

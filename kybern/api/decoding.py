@@ -6,14 +6,35 @@ them costs a slower parser, so that is used only when writing the document again
 
 from __future__ import annotations
 
+import contextlib
 import json
+import math
+from codecs import BOM_UTF8
 from collections.abc import Hashable, Iterable
 from typing import Any
 
 import msgspec
 import yaml
 
-from kybern.api.errors import bad_request
+from kybern import manifest_yaml
+from kybern.api.errors import StatusError, bad_request
+
+# Enough for the deepest schema that a definition may have, and safe for code that recurses through a document.
+MAX_DEPTH = 150
+
+
+def check_depth(value: Any) -> None:
+    """Raise a 400 for a value that is nested more than `MAX_DEPTH` levels deep."""
+    level = [value] if isinstance(value, dict | list) else []
+    for _ in range(MAX_DEPTH):
+        level = [v for it in level for v in (it.values() if type(it) is dict else it) if type(v) in (dict, list)]
+        if not level:
+            return
+    raise _too_deep()
+
+
+def _too_deep() -> StatusError:
+    return bad_request(f"the document is nested too deeply: the limit is {MAX_DEPTH} levels")
 
 
 def decode_json(body: bytes) -> tuple[dict[str, Any], list[str]]:
@@ -22,16 +43,10 @@ def decode_json(body: bytes) -> tuple[dict[str, Any], list[str]]:
     Raises:
         StatusError: 400 when the body is not JSON, or not an object.
     """
-    try:
-        document = msgspec.json.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise bad_request(f"the body of the request is not valid JSON: {error}") from None
+    document = decode_json_value(body)
     if not isinstance(document, dict):
         raise bad_request(f"the body of the request must be a JSON object, not {_json_type(document)}")
-    try:
-        return document, _duplicates(body, document)
-    except RecursionError:
-        raise bad_request("the body of the request is nested too deeply") from None
+    return document, _duplicates(body.removeprefix(BOM_UTF8), document)
 
 
 def decode_json_value(body: bytes) -> Any:
@@ -41,9 +56,23 @@ def decode_json_value(body: bytes) -> Any:
         StatusError: 400 when the body is not JSON.
     """
     try:
-        return msgspec.json.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        value = msgspec.json.decode(body.removeprefix(BOM_UTF8))
+    except RecursionError:
+        raise _too_deep() from None
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise bad_request(f"the body of the request is not valid JSON: {error}") from None
+    if body.count(b"{") + body.count(b"[") > MAX_DEPTH:
+        check_depth(value)
+    return value
+
+
+def is_json(body: bytes) -> bool:
+    """Whether a body is JSON. YAML in flow style may start the same way."""
+    try:
+        msgspec.json.decode(body, type=msgspec.Raw)
+    except (msgspec.DecodeError, RecursionError):
+        return False
+    return True
 
 
 def decode_yaml(body: bytes) -> tuple[dict[str, Any], list[str]]:
@@ -52,11 +81,12 @@ def decode_yaml(body: bytes) -> tuple[dict[str, Any], list[str]]:
     Raises:
         StatusError: 400 when the body is not YAML, holds more than one document, or is not an object.
     """
-    if body[:1] == b"{":
+    if body[:1] == b"{" and is_json(body):
         return decode_json(body)
     try:
         loader = _Loader(body)
-        document = loader.get_single_data()
+        # The round trip gives each alias its own copy.
+        document = decode_json_value(msgspec.json.encode(loader.get_single_data()))
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         raise bad_request(f"the body of the request is not valid YAML: {error}") from None
     if not isinstance(document, dict):
@@ -129,28 +159,35 @@ def _paths(value: Any, path: str) -> Iterable[str]:
 # --- YAML
 
 
-class _Loader(yaml.CSafeLoader):
-    """YAML as JSON sees it: text keys, and dates stay text."""
-
-    yaml_implicit_resolvers = {
-        first: [(tag, pattern) for tag, pattern in resolvers if tag != "tag:yaml.org,2002:timestamp"]
-        for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
-    }
+class _Loader(manifest_yaml.Loader):
+    """Only builds what JSON can express, and records duplicate keys."""
 
     def __init__(self, stream: bytes) -> None:
         super().__init__(stream)
         self.duplicates: list[str] = []
         self._path: list[str] = []
 
+    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
+        """A value; PyYAML raises arbitrary errors when one does not fit its explicit tag."""
+        with contextlib.suppress(LookupError, AttributeError, TypeError):
+            value = super().construct_object(node, deep)
+            if not isinstance(value, float) or math.isfinite(value):
+                return value
+        raise ValueError(f"line {node.start_mark.line + 1}: not a valid {node.tag.rpartition(':')[2]} value")
+
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:
         """A mapping; remembers keys that occur twice."""
+        # Overriding a key that `<<` brings in is not a duplicate.
+        own, seen = {key_node for key_node, _ in node.value}, set()
         self.flatten_mapping(node)
         result: dict[Hashable, Any] = {}
         for key_node, value_node in node.value:
             key = _text(self.construct_object(key_node, deep=True))
             self._path.append(key)
-            if key in result:
+            if key in seen:
                 self.duplicates.append(".".join(self._path))
+            if key_node in own:
+                seen.add(key)
             result[key] = self.construct_object(value_node, deep=True)
             self._path.pop()
         return result

@@ -11,6 +11,9 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
+# The number of field errors in one response.
+MAX_CAUSES = 100
+
 
 class Reason(StrEnum):
     """Machine-readable reasons, as Kubernetes spells them (meta/v1 StatusReason)."""
@@ -217,7 +220,9 @@ def not_acceptable(supported: Sequence[str]) -> StatusError:
 
 def invalid(kind: str, group: str, name: str, causes: Sequence[Cause]) -> StatusError:
     """422: the object breaks rules; each cause names a field and the rule."""
-    listed = str(causes[0]) if len(causes) == 1 else "[" + ", ".join(str(c) for c in causes) + "]"
+    more = f", and {len(causes) - MAX_CAUSES} more" if len(causes) > MAX_CAUSES else ""
+    causes = causes[:MAX_CAUSES]
+    listed = str(causes[0]) if len(causes) == 1 else f"[{', '.join(map(str, causes))}{more}]"
     return StatusError(
         422,
         Reason.INVALID,

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kybern.api import scalars
-from kybern.api.errors import Cause, CauseType, StatusError, bad_request, invalid
+from kybern.api.errors import MAX_CAUSES, Cause, CauseType, StatusError, bad_request, invalid
 from kybern.api.kinds.kind import Resource
 from kybern.api.schema import Schema, SchemaType
 from kybern.api.schema.strict import conforms
@@ -63,7 +63,7 @@ def check(schema: Schema, document: dict[str, Any]) -> list[Cause]:
 
 def duplicate_fields(paths: Sequence[str]) -> list[str]:
     """One line per field that occurs twice, as Kubernetes words it."""
-    return [f'duplicate field "{path}"' for path in paths]
+    return [f'duplicate field "{path}"' for path in paths[:_MOST_UNKNOWN]]
 
 
 def strict_error(resource: Resource, complaints: Sequence[str]) -> StatusError:
@@ -74,7 +74,7 @@ def strict_error(resource: Resource, complaints: Sequence[str]) -> StatusError:
 def refused(resource: Resource, document: Mapping[str, Any], causes: Sequence[Cause]) -> StatusError:
     """The error for a document that does not match its schema.
 
-    400 for values of a wrong type: the message names the first field, the details all of them. 422 when nothing is
+    400 for values of a wrong type: the message names the first field, the details the others. 422 when nothing is
     wrong but that required fields are missing.
     """
     wrong = [cause for cause in causes if cause.reason is not CauseType.REQUIRED]
@@ -83,7 +83,7 @@ def refused(resource: Resource, document: Mapping[str, Any], causes: Sequence[Ca
         name = (document.get("metadata") or {}).get("name")
         return invalid(resource.kind, resource.group, name or "", causes)
     error = bad_request(f"{_subject(resource)}: {wrong[0]}")
-    error.causes = tuple(wrong)
+    error.causes = tuple(wrong[:MAX_CAUSES])
     error.kind, error.group = resource.kind, resource.group
     return error
 

@@ -17,7 +17,7 @@ from typing import Any
 from kybern.api import errors
 from kybern.api.errors import Cause, CauseType, StatusError
 from kybern.api.resources import Resource
-from kybern.api.validation.field import show
+from kybern.api.validation.field import forbidden, show
 from kybern.config.families import second_family
 from kybern.config.models import Cluster
 from master.storage.keys import Claim
@@ -29,6 +29,8 @@ CLUSTER_IP = "clusterip"
 NODE_PORT = "nodeport"
 POD_CIDR = "podcidr"
 
+# All claims of an object must fit into one transaction (`master.storage.store.MAX_OPERATIONS`).
+MAX_NODE_PORTS = 120
 # Random guesses before the range is searched in order.
 _GUESSES = 16
 # The first nodes get their pod ranges in order, which people find easier to read. That takes knowing every range in
@@ -179,6 +181,9 @@ def check_ranges(resource: Resource, document: Document, old: Document | None, a
     if (resource.group, resource.kind) != ("", "Service"):
         return []
     known, causes = claims_of(resource, old), _check_families(document, old, allocator)
+    if _node_port_count(document) > max(MAX_NODE_PORTS, _node_port_count(old or {})):
+        advice = "split it, or use a LoadBalancer with allocateLoadBalancerNodePorts: false"
+        causes.append(forbidden("spec.ports", f"a Service may have at most {MAX_NODE_PORTS} node ports; {advice}"))
     for claim, path in _service_claims(document):
         if claim in known:
             continue
@@ -195,6 +200,16 @@ def check_ranges(resource: Resource, document: Document, old: Document | None, a
             text = f"provided port is not in the valid range. The range of valid ports is {valid}"
             causes.append(_refused(path, claim, text))
     return causes
+
+
+def _node_port_count(service: Document) -> int:
+    spec = service.get("spec") or {}
+    if spec.get("type") not in ("NodePort", "LoadBalancer"):
+        return 0
+    ports = spec.get("ports") or ()
+    given = {it["nodePort"] for it in ports if it.get("nodePort")}
+    missing = {it.get("port") for it in ports if not it.get("nodePort")}
+    return len(given) + (len(missing) if spec.get("allocateLoadBalancerNodePorts", True) else 0)
 
 
 def _check_families(document: Document, old: Document | None, allocator: Allocator) -> list[Cause]:

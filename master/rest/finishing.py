@@ -6,9 +6,9 @@ import asyncio
 import gzip
 
 import msgspec
-import yaml
 from aiohttp import web
 
+from kybern import manifest_yaml
 from master.rest.negotiation import wants_yaml
 
 # As Kubernetes does: shorter answers are not worth the time.
@@ -36,15 +36,7 @@ async def finish(request: web.BaseRequest, response: web.StreamResponse) -> web.
 
 
 def _as_yaml(body: bytes) -> bytes:
-    text: str = yaml.dump(msgspec.json.decode(body), Dumper=_Dumper, default_flow_style=False, allow_unicode=True)
-    return text.encode()
-
-
-class _Dumper(yaml.CSafeDumper):
-    """Writes everything out: people and simple parsers read it."""
-
-    def ignore_aliases(self, data: object) -> bool:
-        return True
+    return manifest_yaml.dump([msgspec.json.decode(body)], sort_keys=True).encode()
 
 
 def _takes_gzip(header: str) -> bool:

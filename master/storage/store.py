@@ -31,6 +31,9 @@ from master.storage import keys
 from master.storage.entry import Entry, from_store
 from master.storage.keys import Claim
 
+# The limit per transaction, in our store and by default in etcd.
+MAX_OPERATIONS = 128
+
 
 @dataclass(slots=True)
 class Change:
@@ -118,14 +121,20 @@ class Storage:
         compares += [Compare(key, Target.MOD_REVISION, revision) for key, revision in change.guards]
         if change.fence is not None:
             compares.append(Compare(keys.fence_key(change.fence), Target.MOD_REVISION, change.fence.revision))
+        operations, releases = _operations(change), [Delete(claim.key) for claim in change.releases]
+        room = max(MAX_OPERATIONS - len(operations), 0)
         with store_errors():
             try:
-                result = await self.store.txn(compares, _operations(change), _questions(change))
+                result = await self.store.txn(compares, [*operations, *releases[:room]], _questions(change))
             except StoreRefused as error:
                 if change.lease:
                     raise LeaseEndedError from error
                 raise
         if result.succeeded:
+            # Releasing late is safe: a crash in between leaves values reserved, but never shared.
+            for at in range(room, len(releases), MAX_OPERATIONS):
+                with store_errors():
+                    await self.store.txn((), releases[at : at + MAX_OPERATIONS])
             return Outcome(True, result.revision)
         return _refusal(change, result.revision, result.reads)
 
@@ -137,7 +146,6 @@ def _operations(change: Change) -> list[Operation]:
     else:
         operations.append(Put(change.key, change.value, change.lease))
     operations += [Put(c.key, change.key) for c in change.claims]
-    operations += [Delete(c.key) for c in change.releases]
     operations += [Put(key, change.key) for key in change.fences]
     operations += [Delete(key) for key in change.unfences]
     return operations

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from kybern.api.decoding import check_depth
 from kybern.api.errors import bad_request
 from kybern.api.metadata import copy_json
 from kybern.api.patch.merge import merge
@@ -35,7 +36,10 @@ def apply_patch(schema: Schema, current: dict[str, Any], patch: Any, type: Patch
 
 def _apply(schema: Schema, current: dict[str, Any], patch: Any, type: PatchType) -> dict[str, Any]:  # noqa: A002
     if type is PatchType.JSON:
-        return apply_operations(copy_json(current), copy_json(patch))
+        result = apply_operations(copy_json(current), copy_json(patch))
+        # Unlike a merge, operations can build something deeper than both inputs.
+        check_depth(result)
+        return result
     if not isinstance(patch, dict):
         raise bad_request("the patch must be a JSON object")
     if type is PatchType.MERGE:

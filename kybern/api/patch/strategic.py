@@ -12,7 +12,8 @@ What the directives of a patch mean:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections import Counter
+from collections.abc import Callable, Hashable
 from typing import Any
 
 from kybern.api.errors import Reason, StatusError, bad_request
@@ -45,7 +46,8 @@ def merge_strategically(schema: Schema | None, target: dict[str, Any], patch: di
     deletions = _take(patch, _DELETE_FROM)
     for field, values in deletions.items():
         if isinstance(target.get(field), list):
-            target[field] = [item for item in target[field] if item not in values]
+            gone = set(map(_frozen, values))
+            target[field] = [item for item in target[field] if _frozen(item) not in gone]
     for key, value in patch.items():
         child = schema.child(key) if schema is not None else None
         if value is None:
@@ -81,6 +83,7 @@ def _retain(target: dict[str, Any], patch: dict[str, Any]) -> None:
         return
     if not isinstance(keep, list):
         raise bad_request(f"invalid patch format: {_RETAIN_KEYS} must be a list of keys")
+    keep = set(map(_frozen, keep))
     for key, value in patch.items():
         if value is not None and not key.startswith("$") and key not in keep:
             raise bad_request(f"invalid patch format: {_RETAIN_KEYS} does not name {key!r}, which the patch sets")
@@ -105,8 +108,9 @@ def _without_directives(schema: Schema | None, patch: dict[str, Any]) -> dict[st
 def _merge_list(schema: Schema, present: Any, patch: list[Any], order: list[Any] | None) -> list[Any]:
     before: list[Any] = present if isinstance(present, list) else []
     if not schema.patch_merge_key:
-        merged = [*before, *(item for item in dict.fromkeys(patch) if item not in before)]
-        return merged if order is None else _ordered(lambda item: item, merged, before, order)
+        known, added = set(map(_frozen, before)), {_frozen(item): item for item in patch}
+        merged = [*before, *(item for key, item in added.items() if key not in known)]
+        return merged if order is None else _ordered(_frozen, merged, before, order)
     merger = _ItemMerger(schema, list(before), order)
     merged = merger.merge(patch)
     if order is None or merger.replaced:
@@ -124,6 +128,10 @@ class _ItemMerger:
         self._items = items
         self._order = order
         self.replaced = False
+        # The position of the first item with each merge key, and with each full key.
+        self._by_key: dict[Hashable, int] = {}
+        self._by_full_key: dict[Hashable, int] = {}
+        self._repeated: set[Hashable] = set()
 
     def key(self, item: Any) -> Hashable:
         value = item.get(self._merge_key) if isinstance(item, dict) else None
@@ -134,28 +142,51 @@ class _ItemMerger:
         return kept
 
     def merge(self, patch: list[Any]) -> list[Any]:
-        plain = []
+        plain, deleted = [], []
         for item in patch:
             directive = item.pop(_PATCH, None) if isinstance(item, dict) else None
             if directive is None:
                 plain.append(item)
             elif directive == "delete":
-                self._delete(item)
+                deleted.append(item)
             elif directive == "replace":
                 self.replaced = True
                 plain += [item] if item else []
             else:
                 raise bad_request(f"unknown patch type {directive!r} in an item of a list: must be replace or delete")
+        self._delete(deleted)
         if self.replaced:
             self._items = []
         self._check_order(plain)
+        for listed in (plain, self._order or ()):
+            self._repeated.update(key for key, count in Counter(map(self.key, listed)).items() if count > 1)
+        for at, item in enumerate(self._items if plain else ()):
+            if isinstance(item, dict):
+                self._index(item, at)
         for item in plain:
-            self._merge_one(item, plain)
+            self._merge_one(item)
         return self._items
 
-    def _delete(self, item: dict[str, Any]) -> None:
-        self.key(item)
-        self._items = [kept for kept in self._items if any(kept.get(k) != v for k, v in item.items())]
+    def _index(self, item: dict[str, Any], at: int) -> None:
+        if self._by_key.setdefault(self.key(item), at) != at:
+            self._repeated.add(self.key(item))
+        self._by_full_key.setdefault(self._full_key(item), at)
+
+    def _delete(self, deleted: list[dict[str, Any]]) -> None:
+        """Remove items by their merge key, or by their full key where the patch states it."""
+        keys, full_keys = set(), set()
+        for item in deleted:
+            key = self.key(item)
+            if all(k in item for k in self._all_keys):
+                full_keys.add(self._full_key(item))
+            else:
+                keys.add(key)
+        if deleted:
+            self._items = [
+                it
+                for it in self._items
+                if _frozen(it.get(self._merge_key)) not in keys and self._full_key(it) not in full_keys
+            ]
 
     def _check_order(self, plain: list[Any]) -> None:
         if self._order is None:
@@ -167,14 +198,15 @@ class _ItemMerger:
                     f"the item with {self._merge_key}={item[self._merge_key]} is not in $setElementOrder of its list"
                 )
 
-    def _merge_one(self, item: dict[str, Any], plain: list[Any]) -> None:
-        at = self._find(item, plain)
+    def _merge_one(self, item: dict[str, Any]) -> None:
+        at = self._find(item)
         if at is None:
+            self._index(item, len(self._items))
             self._items.append(_without_directives(self._schema, item))
         else:
             self._items[at] = merge_strategically(self._schema, self._items[at], item)
 
-    def _find(self, item: dict[str, Any], plain: list[Any]) -> int | None:
+    def _find(self, item: dict[str, Any]) -> int | None:
         """The position of the item that a patch item refers to.
 
         Ports are told apart by two fields, port and protocol, but clients merge by the port alone. So an item is met
@@ -182,23 +214,13 @@ class _ItemMerger:
         the other fields decide.
         """
         key = self.key(item)
-        candidates = [i for i, kept in enumerate(self._items) if isinstance(kept, dict) and self.key(kept) == key]
-        if not candidates:
-            return None
-        several = len(candidates) > 1 or self._count(plain, key) > 1 or self._count(self._order or (), key) > 1
-        if len(self._all_keys) == 1 or not several:
-            return candidates[0]
-        full = self._full_key(item)
-        exact = next((i for i in candidates if self._full_key(self._items[i]) == full), None)
-        if exact is None and all(k in item for k in self._all_keys):
-            return None
-        return exact if exact is not None else candidates[0]
-
-    def _count(self, items: Sequence[Any], key: Hashable) -> int:
-        return sum(1 for item in items if self.key(item) == key)
+        first = self._by_key.get(key)
+        if len(self._all_keys) == 1 or key not in self._repeated:
+            return first
+        return self._by_full_key.get(self._full_key(item), None if all(k in item for k in self._all_keys) else first)
 
     def _full_key(self, item: dict[str, Any]) -> tuple[Any, ...]:
-        return tuple(item.get(k, KEY_DEFAULTS.get(k)) for k in self._all_keys)
+        return tuple(_frozen(item.get(k, KEY_DEFAULTS.get(k))) for k in self._all_keys)
 
 
 def _keys_of(schema: Schema | None, order: list[Any]) -> Callable[[Any], Hashable]:

@@ -87,7 +87,7 @@ def _gates(changed: dict[str, Any], before: Mapping[str, Any], out: Causes) -> N
 
 def _tolerations(changed: dict[str, Any], before: Mapping[str, Any], out: Causes) -> None:
     now: Sequence[Any] = changed.get("tolerations") or []
-    kept = [_without_seconds(t) for t in now]
+    kept = {_without_seconds(t) for t in now}
     for toleration in before.get("tolerations") or ():
         if _without_seconds(toleration) not in kept:
             detail = "existing toleration can not be modified except its tolerationSeconds"
@@ -96,8 +96,8 @@ def _tolerations(changed: dict[str, Any], before: Mapping[str, Any], out: Causes
     _same(changed, before, "tolerations")
 
 
-def _without_seconds(toleration: Mapping[str, Any]) -> dict[str, Any]:
-    return {k: v for k, v in toleration.items() if k != "tolerationSeconds" and v != ""}
+def _without_seconds(toleration: Mapping[str, Any]) -> frozenset[tuple[str, Any]]:
+    return frozenset((k, v) for k, v in toleration.items() if k != "tolerationSeconds" and v != "")
 
 
 def _while_gated(changed: dict[str, Any], before: Mapping[str, Any], out: Causes) -> None:

@@ -27,7 +27,7 @@ Read = TypeVar("Read")
 
 async def aside(data: bytes, read: Callable[[], Read]) -> Read:
     """Decode a body, in a thread if that may be slow, as with large YAML documents."""
-    if len(data) < _LONG_YAML or data.startswith((b"{", b"[", b"k8s\0")):
+    if len(data) < _LONG_YAML or data.startswith(b"k8s\0") or decoding.is_json(data):
         # JSON and Protobuf are quick.
         return read()
     return await asyncio.to_thread(read)
@@ -43,7 +43,8 @@ def read(body: Body) -> tuple[Document, list[str]]:
     if media_type in _JSON:
         document, duplicates = decoding.decode_json(body.data)
     elif media_type == MEDIA_TYPE:
-        return decode_protobuf(body.data), []
+        document, duplicates = decode_protobuf(body.data), []
+        decoding.check_depth(document)
     elif media_type in _YAML:
         document, duplicates = decoding.decode_yaml(body.data)
     else:
@@ -91,7 +92,7 @@ def read_patch(kind: PatchType, data: bytes) -> tuple[Any, list[str]]:
 
 
 def check_options(options: WriteOptions) -> None:
-    """Refuse options that nobody knows.
+    """Reject invalid options.
 
     Raises:
         StatusError: 400 or 422, naming the option.

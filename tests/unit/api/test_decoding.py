@@ -21,7 +21,7 @@ def test_objects_are_read() -> None:
         (b'{"a":NaN}', "not valid JSON"),
         (b'{"a":"\xff"}', "not valid JSON"),
         (b'{"a":"\\ud800 and more text behind it"}', "not valid JSON"),
-        (b"[" * 100_000, "not valid JSON"),
+        (b"[" * 100_000, "nested too deeply"),
         (b"[]", "must be a JSON object, not a list"),
         (b'"a"', "must be a JSON object, not a string"),
         (b"1.5", "must be a JSON object, not a number"),

@@ -44,9 +44,11 @@ def _pod(spec: Struct, path: str, out: Causes) -> None:
     if spec.get("hostUsers") is False:
         out += [forbidden(f"{path}.{f}", "when `hostUsers` is false") for f in ("hostPID", "hostIPC") if spec.get(f)]
     _windows_options(spec, spec, path, out)
+    volumes = {it.get("name"): it for it in spec.get("volumes") or ()}
     for field in ("initContainers", "containers"):
         for index, container in enumerate(spec.get(field) or ()):
             _container(spec, container, f"{path}.{field}[{index}]", out)
+            _volume_types(spec, volumes, container, f"{path}.{field}[{index}]", out)
 
 
 def _container(spec: Struct, container: Struct, path: str, out: Causes) -> None:
@@ -65,7 +67,6 @@ def _container(spec: Struct, container: Struct, path: str, out: Causes) -> None:
         if not any(known.get("name") == claim.get("name") for known in spec.get("resourceClaims") or ()):
             out.append(not_found(f"{path}.resources.claims[{index}]", claim.get("name")))
     _windows_options(spec, container, path, out)
-    _volume_types(spec, container, path, out)
 
 
 def _windows_options(spec: Struct, holder: Struct, path: str, out: Causes) -> None:
@@ -79,23 +80,19 @@ def _windows_options(spec: Struct, holder: Struct, path: str, out: Causes) -> No
         out.append(invalid(f"{path}.hostProcess", True, "requires hostNetwork"))
 
 
-def _volume_types(spec: Struct, container: Struct, path: str, out: Causes) -> None:
+def _volume_types(spec: Struct, volumes: Struct, container: Struct, path: str, out: Causes) -> None:
     for index, variable in enumerate(container.get("env") or ()):
         file = variable.get("valueFrom", {}).get("fileKeyRef")
-        if file and "emptyDir" not in _volume(spec, file.get("volumeName")):
+        if file and "emptyDir" not in volumes.get(file.get("volumeName"), ()):
             at = f"{path}.env[{index}].valueFrom.fileKeyRef.volumeName"
             out.append(invalid(at, file.get("volumeName"), "must name an emptyDir volume"))
     for index, device in enumerate(container.get("volumeDevices") or ()):
-        at, volume = f"{path}.volumeDevices[{index}]", _volume(spec, device.get("name"))
+        at, volume = f"{path}.volumeDevices[{index}]", volumes.get(device.get("name"))
         if spec.get("hostUsers") is False:
             out.append(forbidden(at, "when `hostUsers` is false"))
         # A StatefulSet's claims are not among the volumes of its template.
         if volume and "persistentVolumeClaim" not in volume and "ephemeral" not in volume:
             out.append(invalid(f"{at}.name", volume["name"], "must name a persistentVolumeClaim or ephemeral volume"))
-
-
-def _volume(spec: Struct, name: str | None) -> Struct:
-    return next((it for it in spec.get("volumes") or () if it.get("name") == name), {})
 
 
 def _limited(resources: Struct, path: str, out: Causes) -> None:

@@ -40,7 +40,7 @@ class ServiceAccounts:
             return
         spec = request.document.setdefault("spec", {})
         name = spec.get("serviceAccountName") or spec.get("serviceAccount") or "default"
-        spec["serviceAccountName"] = name
+        spec["serviceAccountName"] = spec["serviceAccount"] = name
         account = await self._account(request, name)
         if not spec.get("imagePullSecrets") and account.get("imagePullSecrets"):
             spec["imagePullSecrets"] = [{"name": s.get("name", "")} for s in account["imagePullSecrets"]]

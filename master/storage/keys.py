@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import NamedTuple
 
 from kybern.api.resources import Resource
@@ -28,8 +29,12 @@ class Claim(NamedTuple):
 def resource_prefix(resource: Resource) -> bytes:
     """The key prefix of a resource's objects."""
     # Custom resources of two groups may share a plural; the built-in ones do not.
-    grouped = f"{resource.group}/" if resource.defined_by else ""
-    return REGISTRY + f"{grouped}{resource.plural}/".encode()
+    return _prefix(resource.group if resource.defined_by else "", resource.plural)
+
+
+@lru_cache(maxsize=1024)
+def _prefix(group: str, plural: str) -> bytes:
+    return REGISTRY + (f"{group}/{plural}/" if group else f"{plural}/").encode()
 
 
 def namespace_prefix(resource: Resource, namespace: str) -> bytes:

@@ -129,7 +129,7 @@ def _whole(schema: Schema | None, value: Any, *, there: bool) -> Fields:
     if isinstance(value, dict) and value and not _atomic(schema):
         content: Fields = {} if there else {".": {}}
         for key, item in value.items():
-            if not isinstance(item, (dict, list)):
+            if type(item) is not dict and type(item) is not list:
                 # Most fields: neither their schema nor a set of their own is needed.
                 content[f"f:{key}"] = MEMBER
                 continue

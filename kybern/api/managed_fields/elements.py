@@ -59,7 +59,7 @@ def _item_key(names: tuple[str, ...], item: Any) -> ItemKey:
             value = _KEY_DEFAULTS.get(name)
             if value is None:
                 raise MissingKeyError(f'associative list with keys has an element that omits key field "{name}"')
-        if isinstance(value, dict | list):
+        if isinstance(value, (dict, list)):
             raise MissingKeyError(f'key field "{name}" must be a scalar')
         key.append(value)
     return tuple(key)

@@ -104,7 +104,7 @@ def store(document: dict[str, Any], entries: Sequence[Entry]) -> None:
     kept = _capped([e for e in entries if e.get("fieldsV1")])
     metadata = document.setdefault("metadata", {})
     if kept:
-        metadata["managedFields"] = sorted(kept, key=_order)
+        metadata["managedFields"] = sorted(kept, key=_order) if len(kept) > 1 else kept
     else:
         metadata.pop("managedFields", None)
 
@@ -114,6 +114,8 @@ def _order(entry: Entry) -> tuple[str, ...]:
 
 
 def _capped(entries: list[Entry]) -> list[Entry]:
+    if len(entries) <= _MOST_UPDATERS:
+        return entries
     updates = sorted((e for e in entries if e.get("operation") == UPDATE), key=_order)
     surplus = len(updates) - _MOST_UPDATERS
     if surplus <= 0:

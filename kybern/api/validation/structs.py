@@ -78,9 +78,10 @@ def _visit(plan: _Plan, new: Any, old: Any, path: str, out: Causes) -> None:
     prefix = f"{path}." if path else ""
     if old is not None:
         out += [invalid(prefix + key, new.get(key), IMMUTABLE) for key in plan.fixed if new.get(key) != old.get(key)]
+    below = plan.below
     for key in new:
-        if key in plan.below and new[key] not in (None, was := old.get(key) if old else None):
-            _visit(plan.below[key], new[key], was, prefix + key, out)
+        if key in below and (value := new[key]) is not None and value != (was := old.get(key) if old else None):
+            _visit(below[key], value, was, prefix + key, out)
 
 
 @cache

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -28,6 +29,8 @@ log = logging.getLogger(__name__)
 _ATTEMPTS = 25
 
 Guards = list[tuple[bytes, int]]
+# Bounds the memory for updates that the watch cache has not seen yet.
+_MAX_RECENT = 64
 
 
 @dataclass(slots=True)
@@ -57,6 +60,9 @@ class Committer:
 
     def __init__(self, machinery: Machinery) -> None:
         self._machinery = machinery
+        # Our latest updates, oldest first. A client's next write often arrives before the cache has seen its last one,
+        # and would otherwise be admitted and sent to the store twice.
+        self._recent: OrderedDict[bytes, Entry] = OrderedDict()
 
     # --- new objects
 
@@ -113,7 +119,7 @@ class Committer:
         """
         resource = target.resource
         taken = Taken()
-        current = self._machinery.lookup.cached(resource, target.namespace, target.name)
+        current = self._latest_known(target)
         known = False
         for _ in range(_ATTEMPTS):
             if current is None and not known:
@@ -177,11 +183,25 @@ class Committer:
             change.fences = _fences(resource, before, document)
         outcome = await self._commit(resource, change)
         if outcome.done:
-            return Committed(splice_resource_version(value, outcome.revision), following.remove), None
+            raw = splice_resource_version(value, outcome.revision)
+            if not following.remove:
+                self._remember(Entry(current.key, target.namespace, target.name, raw, outcome.revision))
+            return Committed(raw, following.remove), None
         _check_fence(resource, target.name, options, outcome)
         if outcome.taken:
             await self._learn(resource, document, outcome, chosen, taken)
         return None, outcome.current
+
+    def _latest_known(self, target: Target) -> Entry | None:
+        cached = self._machinery.lookup.cached(target.resource, target.namespace, target.name)
+        own = self._recent.pop(cached.key, None) if cached is not None else None
+        return own if own is not None and own.revision > self._machinery.cacher.revision else cached
+
+    def _remember(self, entry: Entry) -> None:
+        recent, cached = self._recent, self._machinery.cacher.revision
+        recent[entry.key] = entry
+        while recent and (len(recent) > _MAX_RECENT or next(iter(recent.values())).revision <= cached):
+            recent.popitem(last=False)
 
     async def _commit(self, resource: Resource, change: Change) -> Outcome:
         leases = self._machinery.event_leases

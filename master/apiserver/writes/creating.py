@@ -5,11 +5,13 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
+import msgspec
+
 from kybern.api import errors
 from kybern.api.defaults import apply_defaults
 from kybern.api.errors import Cause, Reason, StatusError
 from kybern.api.managed_fields import track_update
-from kybern.api.metadata import copy_json, prepare_create, reset_status
+from kybern.api.metadata import prepare_create, reset_status
 from kybern.api.schema import load
 from kybern.api.validation import structs, validate
 from master.admission.request import Admission, Verb
@@ -53,7 +55,7 @@ class Creator:
         Args:
             user: The requesting user.
             target: Resource and namespace.
-            document: The object, pruned.
+            document: The pruned object, which is modified in place.
             options: Options of the write.
             track: Whether to record who set which fields; server-side apply has done so.
 
@@ -61,9 +63,12 @@ class Creator:
             StatusError: the object is refused.
         """
         generated = not (document.get("metadata") or {}).get("name")
+        # Retries are rare, so keep the original as bytes instead of working on a copy.
+        original = msgspec.json.encode(document) if generated else b""
         for attempt in range(_NAMES):
             try:
-                return await self._store(user, target, copy_json(document), options, track=track)
+                fresh = msgspec.json.decode(original) if attempt else document
+                return await self._store(user, target, fresh, options, track=track)
             except StatusError as error:
                 if error.reason != Reason.ALREADY_EXISTS or not generated or attempt + 1 == _NAMES:
                     raise
@@ -105,7 +110,9 @@ class Creator:
             warnings=options.warnings, requested=target.requested,
         )  # fmt: skip
         await self._machinery.admission.admit(request)
-        apply_defaults(resource, document)
+        # The built-in plugins only add complete values.
+        if request.changed:
+            apply_defaults(resource, document)
         # What admission and defaults have set may change the first status (a pod's quality of service).
         reset_status(document, resource)
         causes = validate(resource, document, None)

@@ -55,7 +55,7 @@ class Updater:
         bodies.check_name(target, document)
         document, inner = await versions.to_working(target.resource, document), versions.working(target)
         if _may_create(inner, document) and not await self._exists(inner):
-            created = await self._created(user, inner, document, options, track=True)
+            created = await self._created(user, inner, copy_json(document), options, track=True)
             if created is not None:
                 return Written(created, created=True, warnings=(*warnings, *options.warnings))
 
@@ -203,6 +203,7 @@ class Updater:
         )  # fmt: skip
         if not scaled:
             await self._machinery.admission.admit(request)
+        if request.changed:
             apply_defaults(resource, new)
         if not target.subresource or _part(target) is not None:
             bump_generation(new, old, resource)

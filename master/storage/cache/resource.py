@@ -162,8 +162,9 @@ class ResourceCache:
         for listener in self.listeners:
             listener(old, new)
         touched = self._reindex(key, old, new)
+        shared = event.unfiltered() if self._watchers else None
         for watcher in self._watchers:
-            watcher.offer(event)
+            watcher.offer(event, shared)
         for value in touched:
             for watcher in self._watchers_at.get(value, ()):
                 watcher.offer(event)

@@ -41,33 +41,42 @@ class CacheEvent:
             self._gone = self.old.at(self.revision)
         return self._gone
 
+    def unfiltered(self) -> WatchEvent:
+        """The change as a watcher without selectors sees it."""
+        if self.new is None:
+            return WatchEvent(EventType.DELETED, self.gone(), self.revision)
+        return WatchEvent(EventType.ADDED if self.old is None else EventType.MODIFIED, self.new.raw, self.revision)
+
 
 class Watcher:
     """Filled by the cache, read by one task."""
 
     def __init__(self, selection: Selection, since: int, revision: int) -> None:
         self.selection = selection
+        self._unfiltered = selection.everything
         self._since = since
         # Everything up to here has been offered.
         self._revision = revision
-        self._waiting: list[CacheEvent] = []
+        self._waiting: list[CacheEvent | WatchEvent] = []
         self._bookmark_due = False
         self._wake = asyncio.Event()
         self._ended: StatusError | None = None
 
     # --- the cache's side
 
-    def offer(self, event: CacheEvent) -> None:
-        """A change has happened."""
+    def offer(self, event: CacheEvent, shared: WatchEvent | None = None) -> None:
+        """Queue a change. `shared` is `event.unfiltered()`, built once for all watchers."""
         if event.revision <= self._since or self._ended is not None:
             return
         namespace = self.selection.namespace
         if namespace and (event.new or event.old).namespace != namespace:  # type: ignore[union-attr]
             return
-        self._waiting.append(event)
-        if len(self._waiting) > MOST_WAITING:
+        waiting = self._waiting
+        waiting.append(shared if shared is not None and self._unfiltered else event)
+        if len(waiting) == 1:
+            self._wake.set()
+        elif len(waiting) > MOST_WAITING:
             self.end(expired(f"the watch is too slow: more than {MOST_WAITING} changes are pending; list again"))
-        self._wake.set()
 
     def bookmark(self, revision: int) -> None:
         """Schedule a bookmark: every change up to `revision` has been offered."""
@@ -95,7 +104,7 @@ class Watcher:
             if self._ended is not None:
                 raise self._ended
             waiting, self._waiting = self._waiting, []
-            events = [seen for event in waiting if (seen := self._seen(event)) is not None]
+            events = [seen for it in waiting if (seen := it if isinstance(it, WatchEvent) else self._seen(it))]
             if self._bookmark_due:
                 self._bookmark_due = False
                 if self._revision >= self._since:
@@ -104,12 +113,10 @@ class Watcher:
                 return events
 
     def _seen(self, event: CacheEvent) -> WatchEvent | None:
-        selection = self.selection
-        if selection.everything:
-            was, now = event.old is not None, event.new is not None
-        else:
-            was = event.old is not None and selection.matches(event.old)
-            now = event.new is not None and selection.matches(event.new)
+        if self._unfiltered:
+            return event.unfiltered()
+        was = event.old is not None and self.selection.matches(event.old)
+        now = event.new is not None and self.selection.matches(event.new)
         if now:
             assert event.new is not None  # noqa: S101 - for the type checker
             kind = EventType.MODIFIED if was else EventType.ADDED

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from unittest import mock
 
 import pytest
 
@@ -353,3 +354,12 @@ async def test_applying_an_empty_list_conflicts_with_its_owner(api: Api) -> None
     with pytest.raises(StatusError, match=r"conflict with .*\.rules"):
         await api.patch(ROLES, "a", empty, kind=PatchType.APPLY, field_manager="m")
     assert not (await api.patch(ROLES, "a", empty, kind=PatchType.APPLY, field_manager="m", force=True)).get("rules")
+
+
+async def test_consecutive_updates_take_one_transaction_each(api: Api, store: MemoryStore) -> None:
+    await api.create(resources.CONFIG_MAPS, config_map("a"))
+    await api.server.cacher.fresh()
+    with mock.patch.object(store, "txn", wraps=store.txn) as txn:
+        for key in "abc":
+            last = await api.patch(resources.CONFIG_MAPS, "a", {"data": {key: "1"}})
+    assert (txn.call_count, list(last["data"])) == (3, ["a", "b", "c"])

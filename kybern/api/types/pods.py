@@ -239,11 +239,11 @@ class PodSecurityContext(View):
     # `Always` or `OnRootMismatch`.
     fs_group_change_policy: str = ""
     supplemental_groups: tuple[int, ...] = ()
-    supplemental_groups_policy: str = "Merge"
     sysctls: tuple[Sysctl, ...] = ()
     seccomp_profile: SecurityProfile | None = None
     app_armor_profile: SecurityProfile | None = None
     se_linux_options: SeLinuxOptions | None = None
+    supplemental_groups_policy: str = "Merge"
 
 
 class ExitCodes(View):
@@ -577,13 +577,13 @@ class PodSpec(View):
     # For the whole pod; containers without amounts of their own share them.
     resources: ResourceRequirements | None = None
     runtime_class_name: str = ""
-    os: dict[str, str] | None = None
     host_aliases: tuple[HostAlias, ...] = ()
     image_pull_secrets: tuple[ImagePullSecret, ...] = ()
     security_context: PodSecurityContext = msgspec.field(default_factory=PodSecurityContext)
     readiness_gates: tuple[ReadinessGate, ...] = ()
     enable_service_links: bool = True
     overhead: dict[str, str | int | float] = {}
+    os: dict[str, str] | None = None
 
 
 class StateWaiting(View):

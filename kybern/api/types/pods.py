@@ -9,7 +9,7 @@ import msgspec
 
 from kybern.api.types.base import Condition, Object, ObjectMeta, View
 
-# On the object that only shows a pod out of a node's file: the uid of the pod that runs.
+# Set on a mirror pod: the uid of the static pod that it represents.
 MIRROR = "kubernetes.io/config.mirror"
 
 
@@ -100,7 +100,7 @@ class VolumeDevice(View):
 
 
 class ResourceRequirements(View):
-    """What a container needs and may use at most; quantities stay as they were written."""
+    """A container's requests and limits, as unparsed quantities."""
 
     requests: dict[str, str | int | float] = {}
     limits: dict[str, str | int | float] = {}
@@ -165,7 +165,7 @@ class SleepAction(View):
 
 
 class LifecycleHandler(View):
-    """What to do at a moment of a container's life."""
+    """The action of a lifecycle hook."""
 
     exec: ExecAction | None = None
     http_get: HttpGetAction | None = None
@@ -254,14 +254,14 @@ class ExitCodes(View):
 
 
 class RestartRule(View):
-    """What follows on an end with one of these codes: `Restart` or `RestartAllContainers`."""
+    """The action for these exit codes: `Restart` or `RestartAllContainers`."""
 
     action: str
     exit_codes: ExitCodes | None = None
 
 
 class ResizePolicy(View):
-    """Whether another amount of a resource needs a new container: `NotRequired` or `RestartContainer`."""
+    """Whether resizing a resource restarts the container: `NotRequired` or `RestartContainer`."""
 
     resource_name: str
     restart_policy: str = "NotRequired"
@@ -302,7 +302,7 @@ class EphemeralContainer(Container):
     """A container that was added to a running pod, to look into it. It runs once."""
 
     restart_policy: str | None = "Never"
-    # Whose processes it sees; empty for its own alone.
+    # The container whose process namespace it joins, if any.
     target_container_name: str = ""
 
 
@@ -538,7 +538,7 @@ class SchedulingGate(View):
 
 
 class PodSpec(View):
-    """What a pod wants. `affinity` and `topology_spread_constraints` stay JSON: the scheduler compiles them."""
+    """The desired state of a pod. `affinity` and `topology_spread_constraints` stay JSON for the scheduler."""
 
     node_name: str = ""
     containers: tuple[Container, ...] = ()
@@ -620,7 +620,7 @@ class ContainerState(View):
 
 
 class ContainerStatus(View):
-    """What became of a container."""
+    """The observed state of a container."""
 
     name: str
     state: ContainerState = msgspec.field(default_factory=ContainerState)
@@ -631,7 +631,7 @@ class ContainerStatus(View):
     image: str = ""
     image_id: str = msgspec.field(default="", name="imageID")
     container_id: str = msgspec.field(default="", name="containerID")
-    # What it has, and what the node has set aside for it; absent where the node cannot change them.
+    # Actual and allocated resources; absent if the node cannot resize containers.
     resources: ResourceRequirements | None = None
     allocated_resources: dict[str, str | int | float] = {}
 
@@ -643,7 +643,7 @@ class PodIP(View):
 
 
 class PodStatus(View):
-    """What a pod has."""
+    """The observed state of a pod."""
 
     phase: str = ""
     conditions: tuple[Condition, ...] = ()
@@ -687,7 +687,7 @@ class Pod(Object):
 
     @property
     def uid_on_node(self) -> str:
-        """The uid that its node and events know it by: a pod out of a file has another one than its object."""
+        """The uid used by its node and in events. For a mirror pod, this is the static pod's uid."""
         return self.metadata.annotations.get(MIRROR) or self.uid
 
     def condition(self, kind: str) -> Condition | None:

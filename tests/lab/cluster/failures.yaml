@@ -155,7 +155,7 @@ spec:
       containers:
         - name: c
           image: kybern/busybox:1
-          command: [sh, -c, "echo connecting to the database; echo 'fatal: DATABASE_URL is not set' >&2; exit 3"]
+          command: [sh, -c, "echo connecting to the database >&2; echo 'fatal: DATABASE_URL is not set' >&2; exit 3"]
 ---
 apiVersion: apps/v1
 kind: Deployment

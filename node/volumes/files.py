@@ -116,7 +116,8 @@ class FileCollector:
         if source.pod_certificate is not None:
             files = await self._certificate(pod, volume.name, source.pod_certificate)
             return {path: owner.secret_entry(data, mode) for path, data in files.items() if path}
-        raise VolumeError(f'volume "{volume.name}" has a projection of a kind that this node does not know')
+        # Kubernetes accepts a source that names nothing.
+        return {}
 
     async def _config_map(self, namespace: str, name: str, optional: bool) -> dict[str, bytes] | None:
         found = await (self._authority(namespace) if name == _AUTHORITY else self._sources.config_map(namespace, name))

@@ -193,6 +193,7 @@ TOKEN = {
     "name": "t",
     "projected": {
         "sources": [
+            {},
             {"serviceAccountToken": {"path": "token", "expirationSeconds": 1000, "audience": "api"}},
             {"configMap": {"name": "ca", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
             {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}},

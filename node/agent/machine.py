@@ -169,7 +169,9 @@ def _run(facts: PodFacts) -> Iterator[Action]:
     # Containers of an earlier sandbox keep unreachable namespaces alive.
     yield from _stop_strays(facts, sandbox)
     yield from _clean(facts, sandbox)
-    if not facts.pod.spec.host_network and not facts.address:
+    # A sandbox has its address before its network policies are in force, so the whole step must have succeeded.
+    wired = bool(facts.address) and SANDBOX not in facts.busy and SANDBOX not in facts.failures
+    if not facts.pod.spec.host_network and not wired:
         if SANDBOX not in facts.busy and _may_try(facts, SANDBOX):
             yield AttachNetwork(sandbox)
         return

@@ -9,6 +9,7 @@ from pathlib import Path
 from kybern.api import resources
 from kybern.api.errors import unavailable
 from node.agent.gate import NetworkGate
+from node.network.interface import NetworkError
 from node.runtime.interface import ContainerState
 from tests.unit.node.agent.bench import Bench, container, pod, scenario
 
@@ -318,5 +319,23 @@ def test_a_host_that_goes_down_lets_its_pods_end(tmp_path: Path) -> None:
         await node.until(lambda: node.condition("web", "Ready")["status"] == "True")
         assert node.entry("web")["restartCount"] == 1
         assert node.status("job")["phase"] == "Failed"
+
+    scenario(tmp_path, steps)
+
+
+def test_an_address_is_not_enough_to_start_while_network_policies_are_not_in_force(tmp_path: Path, monkeypatch) -> None:
+    async def stuck(*_) -> None:
+        await asyncio.sleep(15)
+        raise NetworkError("network policies are not in force")
+
+    async def steps(node: Bench) -> None:
+        monkeypatch.setattr(node.network, "admit", stuck)
+        node.start()
+        node.pod("web")
+        await asyncio.sleep(200)
+        assert await node.containers() == []
+        assert "FailedCreatePodSandBox" in node.reasons("web")
+        monkeypatch.undo()
+        await node.until(lambda: node.status("web").get("phase") == "Running", 400)
 
     scenario(tmp_path, steps)

@@ -18,6 +18,8 @@ from kybern.compose.text import Document
 
 _LOOPBACK = ("127.", "::1", "localhost")
 _DEFAULT = "default"
+# Beyond this, published ports get no node ports: a Service may have only 120, and load balancers on nodes need none.
+_MANY_PORTS = 120
 
 
 @dataclass
@@ -151,7 +153,10 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, Pod]) -> Iterab
             if chosen:
                 entries = [{**_entry(outer or number, protocol), "targetPort": number}
                            for number, protocol, outer in chosen]  # fmt: skip
-                yield _service(f"{pods[service].label}-{suffix}", selector, {"type": kind, "ports": entries})
+                spec: Document = {"type": kind, "ports": entries}
+                if kind == "LoadBalancer" and len(entries) > _MANY_PORTS:
+                    spec["allocateLoadBalancerNodePorts"] = False
+                yield _service(f"{pods[service].label}-{suffix}", selector, spec)
 
 
 def _entry(number: int, protocol: str) -> Document:

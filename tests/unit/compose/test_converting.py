@@ -196,3 +196,9 @@ def test_files_that_are_none(tmp_path: Path, content: bytes, message: str) -> No
     with pytest.raises(ComposeError) as raised:
         load(Asked([file]))
     assert message in str(raised.value)
+
+
+def test_a_long_port_range_takes_no_node_ports(tmp_path: Path) -> None:
+    found = converted(tmp_path, "services: {pbx: {image: pbx, ports: ['10000-10200:10000-10200/udp']}}")
+    (spec,) = (it["spec"] for it in found.manifests() if it["metadata"]["name"] == "pbx-published")
+    assert (len(spec["ports"]), spec["allocateLoadBalancerNodePorts"]) == (201, False)

@@ -35,6 +35,8 @@ NODE_LOCAL = "kybern.io/node-local"
 
 _OPTIONS = WriteOptions(field_manager="kybern-apiserver")
 _INTERVAL = 2.0
+# While the masters stay the same, the endpoints are checked only once in this many rounds.
+_RECHECK = 5
 # Roles that are written at once.
 _PARALLEL = 16
 _API = "kubernetes"
@@ -50,6 +52,8 @@ class Bootstrap:
         self._client = client
         self._store = store
         self._cluster = cluster
+        self._published: Sequence[Address] = ()
+        self._rounds = 0
         # Set once the roles for the cluster's own components exist.
         self.authorized = asyncio.Event()
 
@@ -136,12 +140,14 @@ class Bootstrap:
             StoreUnavailable: when the store does not answer.
         """
         masters = await living(self._store)
-        if not masters:
+        self._rounds += 1
+        if not masters or (masters == self._published and self._rounds % _RECHECK):
             return
         endpoints = [api_endpoints(masters)]
         slices = api_slices(masters)
         await self._bring(resources.ENDPOINTS, endpoints, await self._present(resources.ENDPOINTS))
         await self._bring(resources.ENDPOINT_SLICES, slices, await self._present(resources.ENDPOINT_SLICES))
+        self._published = masters
 
     async def _present(self, resource: Resource) -> dict[str, Document]:
         if resource == resources.ENDPOINTS:

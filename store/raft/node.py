@@ -1,7 +1,7 @@
 """One member of the store's Raft group: implements `store.raft.interface.Raft` on the daemon's loop.
 
-Most work happens in `_turn`, which runs after each event (proposal, message, disk write) and at least twice per
-heartbeat. It ticks Raft, forwards proposals, advances reads and starts disk writes. Timer-driven turns also do the
+Most work happens in `_turn`, which runs after each event (proposal, message, disk write) and on a
+timer. It ticks Raft, forwards proposals, advances reads and starts disk writes. Timer-driven turns also do the
 housekeeping (`_look_after`).
 """
 
@@ -365,9 +365,12 @@ class RaftNode:
 
     def _on_timer(self) -> None:
         if self._running and self._loop is not None:
-            self._timer = self._loop.call_later(self._config.heartbeat_interval / 2, self._on_timer)
+            # A leader without peers sends no heartbeats, so it can wake up less often.
+            sole = self.is_leader and len(self._configurations.current.members) == 1
+            interval = self._config.heartbeat_interval * (2.5 if sole else 0.5)
+            self._timer = self._loop.call_later(interval, self._on_timer)
             if self._disk is not None:
-                self._disk.waited(self._config.heartbeat_interval / 2)
+                self._disk.waited(interval)
             self._timely = True
             self.kick()
 

@@ -58,6 +58,8 @@ class Endpoint:
         self._stamp: Stamp = ()
         self._channel: grpc.aio.Channel | None = None
         self._users = 0
+        # Loop time before which no probe is needed.
+        self._alive_until = 0.0
         self._monitor: asyncio.Task[None] | None = None
         self._failed = asyncio.Event()
 
@@ -128,6 +130,10 @@ class Endpoint:
                 self._monitor.cancel()
                 self._monitor = None
 
+    def heard(self) -> None:
+        """Count a response as a successful probe."""
+        self._alive_until = asyncio.get_running_loop().time() + PROBE_INTERVAL
+
     def fail(self) -> None:
         """Make all pending calls fail over; the next call reconnects."""
         self._failed.set()
@@ -157,6 +163,8 @@ class Endpoint:
         )
         while True:
             await asyncio.sleep(PROBE_INTERVAL)
+            while (left := self._alive_until - asyncio.get_running_loop().time()) > 0:  # noqa: ASYNC110 - a deadline
+                await asyncio.sleep(left)
             try:
                 await ask(_PROBE, timeout=PROBE_TIMEOUT)
             except grpc.aio.AioRpcError as error:

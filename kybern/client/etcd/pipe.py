@@ -158,7 +158,10 @@ class PipeClient:
             "/kybern.v1.StorePipe/Pipe", response_deserializer=pb.PipeResponse.FromString
         )
         stream = open_pipe(metadata=REQUIRE_LEADER)
-        tasks = [asyncio.ensure_future(self._send(stream)), asyncio.ensure_future(self._receive(stream, backoff))]
+        tasks = [
+            asyncio.ensure_future(self._send(stream)),
+            asyncio.ensure_future(self._receive(stream, endpoint, backoff)),
+        ]
         try:
             await endpoint.run(_first(tasks))
         finally:
@@ -193,8 +196,9 @@ class PipeClient:
                 # The stream has ended; `_receive` finds out why, and everything is resent.
                 await asyncio.Event().wait()
 
-    async def _receive(self, stream: Any, backoff: Backoff) -> None:
+    async def _receive(self, stream: Any, endpoint: Endpoint, backoff: Backoff) -> None:
         async for response in stream:
+            endpoint.heard()
             for run in response.swaps:
                 for revision, number in enumerate(run.ids, run.revision):
                     self._answered(pb.PipeReply(id=number, swap=pb.SwapReply(revision=revision, succeeded=True)))

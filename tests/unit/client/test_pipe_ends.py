@@ -62,6 +62,9 @@ class Member:
         self._stream = stream
         self.channel = self
 
+    def heard(self) -> None:
+        pass
+
     async def connect(self) -> None:
         """There is a connection."""
 

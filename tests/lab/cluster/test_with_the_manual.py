@@ -1,7 +1,4 @@
-"""The commands of the README and of the pages about daily use, typed on a lab. Run by hand:
-
-.venv/bin/pytest -s tests/lab/cluster/daily_use.py
-"""
+"""The commands of the README and of the pages about daily use, typed on a lab."""
 
 from __future__ import annotations
 

@@ -160,6 +160,19 @@ def test_daemons_that_are_killed_or_hang_are_started_again(site: Site) -> None:
     wait_for(lambda: answers(site["n1"]))
 
 
+def test_a_slow_restart_of_an_agent_costs_no_pod(site: Site) -> None:
+    m3, n2 = site["m3"], site["n2"]
+    m3(ADMIN + """kubectl run kept --image=kybern/hello:1 --overrides='{"spec": {"nodeName": "n2"}}'""")
+    wait_for(lambda: len(containers(n2, "kept")) == 2)
+    before = containers(n2, "kept")
+    # Longer than the grace period. The power cut below removes the file.
+    n2("""set -e; d=/run/systemd/system/kybern-node.service.d; mkdir $d
+        printf '[Service]\\nExecStartPre=/bin/sleep 12\\n' >$d/slow.conf; systemctl daemon-reload""")
+    n2("systemctl restart kybern-node")
+    assert m3(ADMIN + "kubectl get pod kept --output jsonpath={.metadata.deletionTimestamp}") == ""
+    assert containers(n2, "kept") == before
+
+
 def test_all_hosts_lose_power_and_come_back(site: Site) -> None:
     for host in site.values():
         host.switch_off()

@@ -88,12 +88,12 @@ def start(
         (os.POSIX_SPAWN_OPEN, 1, str(log), append, 0o644),
         (os.POSIX_SPAWN_DUP2, 1, 2),
     ]
+    # Portable builds of Python, such as conda's, lack posix_spawn's own `setsid`. The program keeps the PID.
     pid = os.posix_spawnp(
-        line[0],
-        line,
+        "setsid",
+        ["setsid", *line],
         {**inherited, MARK: names.lab, **(environment or {})},
         file_actions=actions,
-        setsid=True,
         setsigmask=(),
         setsigdef=[signal.SIGINT, signal.SIGTERM, signal.SIGPIPE, signal.SIGQUIT, signal.SIGHUP],
     )

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
 from typing import Any
 
 import pytest
@@ -52,7 +53,7 @@ async def _stream(kind: str, context: Any) -> None:
         yield watch_pb2.WatchRequest(create_request=watch_pb2.WatchCreateRequest(key=b"a"))
         await context.writing.wait()
 
-    async def pipe_requests() -> AsyncIterator[bytes]:
+    async def pipe_requests() -> AsyncGenerator[bytes, None]:
         yield pb.PipeRequest(client=5, calls=[pb.PipeCall(id=1)]).SerializeToString()
         await context.writing.wait()
         yield pb.PipeRequest(calls=[pb.PipeCall(id=2)]).SerializeToString()
@@ -60,8 +61,9 @@ async def _stream(kind: str, context: Any) -> None:
     if kind == "watch":
         await WatchService(core, WatchHub(machine.keys)).watch(watch_requests(), context)
     else:
-        with pytest.raises(Refused, match="client number"):
-            await PipeService(core).pipe(pipe_requests(), context)
+        async with aclosing(pipe_requests()) as requests:
+            with pytest.raises(Refused, match="client number"):
+                await PipeService(core).pipe(requests, context)
 
 
 @pytest.mark.parametrize("kind", ["watch", "pipe"])

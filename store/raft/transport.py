@@ -159,7 +159,7 @@ class TlsTransport:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         if self._server is not None:
-            self._server.close()
+            await close_server(self._server)
         ending = list(self._all)
         for connection in ending:
             connection.close()
@@ -379,6 +379,18 @@ class TlsTransport:
                     connection.ping(self._ping_every, self._standings.vouches)
                 if now - connection.heard > self._dead_after:
                     connection.close(f"nothing received for {now - connection.heard:.1f} s")
+
+
+async def close_server(server: asyncio.Server) -> None:
+    """Stop listening. asyncio's own loop leaks a socket that it accepted in the iteration before `close`."""
+    loop = asyncio.get_running_loop()
+    try:
+        if isinstance(loop, asyncio.SelectorEventLoop):
+            for listening in server.sockets:
+                loop.remove_reader(listening.fileno())
+            await asyncio.sleep(0)
+    finally:
+        server.close()
 
 
 def _split(address: str) -> tuple[str, int]:

@@ -191,7 +191,7 @@ def test_down_leaves_nothing(small: LabCommand) -> None:
     said = small("down")
     assert "1 containers" in said
     assert small.leftovers() == []
-    assert "nothing" in small("down")
+    assert "There is no lab named" in small("down")
 
 
 def test_down_leaves_nothing_after_everything_was_killed(small: LabCommand) -> None:

@@ -101,7 +101,13 @@ def test_objects_are_completed_checked_and_scaled():
     run_virtual(scenario())
 
 
-def test_a_policy_is_type_checked_against_a_kind_that_is_defined_later():
+def test_a_policy_is_type_checked_against_a_kind_that_is_defined_later(monkeypatch):
+    async def inline(function, *arguments):
+        return function(*arguments)
+
+    # Virtual time does not wait for threads.
+    monkeypatch.setattr("asyncio.to_thread", inline)
+
     async def scenario() -> None:
         async with serving(nodes=0) as world, world.reign("m1"):
 

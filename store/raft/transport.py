@@ -385,7 +385,7 @@ async def close_server(server: asyncio.Server) -> None:
     """Stop listening. asyncio's own loop leaks a socket that it accepted in the iteration before `close`."""
     loop = asyncio.get_running_loop()
     try:
-        if isinstance(loop, asyncio.SelectorEventLoop):
+        if server.sockets and isinstance(loop, asyncio.SelectorEventLoop):
             for listening in server.sockets:
                 loop.remove_reader(listening.fileno())
             await asyncio.sleep(0)

@@ -132,6 +132,8 @@ class _Listening:
 
 
 class _Server:
+    sockets = ()
+
     def __init__(self, world: Hosts, address: tuple[str, int]) -> None:
         self._world, self._address = world, address
 

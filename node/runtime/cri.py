@@ -184,7 +184,7 @@ class CriRuntime(Runtime, ImageFiles):
     async def stop_sandbox(self, sandbox_id: str) -> None:
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
         with _gone_is_fine():
-            await self._client.call(self._client.runtime.StopPodSandbox, request, seconds=_START)
+            await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START)
 
     @override
     async def remove_sandbox(self, sandbox_id: str) -> None:
@@ -196,7 +196,7 @@ class CriRuntime(Runtime, ImageFiles):
             await asyncio.gather(*(self.remove_container(each) for each in inside))
             await self.stop_sandbox(sandbox_id)
             request = pb.RemovePodSandboxRequest(pod_sandbox_id=sandbox_id)
-            await self._client.call(self._client.runtime.RemovePodSandbox, request, seconds=_START)
+            await self._client.end(self._client.runtime.RemovePodSandbox, request, seconds=_START)
             if await self._list_sandboxes(pod.uid):
                 return
             await asyncio.to_thread(cri_logs.remove_all, words.pod_logs(self._config.log_directory, pod))
@@ -238,7 +238,7 @@ class CriRuntime(Runtime, ImageFiles):
                 grace_seconds = 0
             seconds = words.whole_seconds(grace_seconds)
             request = pb.StopContainerRequest(container_id=container_id, timeout=seconds)
-            await self._client.call(self._client.runtime.StopContainer, request, seconds=seconds + _START)
+            await self._client.end(self._client.runtime.StopContainer, request, seconds=seconds + _START)
 
     async def _ended_by_its_signal(self, container_id: str, grace_seconds: float) -> bool:
         """Send the signal that the pod names, and wait; False when it names none: then the runtime sends its own."""
@@ -258,7 +258,7 @@ class CriRuntime(Runtime, ImageFiles):
         with _gone_is_fine():
             path = Path((await self._status(container_id)).log_path)
             request = pb.RemoveContainerRequest(container_id=container_id)
-            await self._client.call(self._client.runtime.RemoveContainer, request, seconds=_START)
+            await self._client.end(self._client.runtime.RemoveContainer, request, seconds=_START)
             # The runtime leaves its log.
             if path.is_absolute():
                 await asyncio.to_thread(cri_logs.remove, path)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -22,6 +23,7 @@ QUICK = 20.0
 # Lists of hundreds of containers, and what a command wrote (runtimes keep 16 MiB of it at most).
 _LARGEST_ANSWER = 32 * 1024 * 1024
 _PREFIX = "unix://"
+_EXIT_PAUSES = (0.05, 0.25, 1.0)
 
 
 def lost(what: str) -> RuntimeFailure:
@@ -57,6 +59,20 @@ class CriClient:
         """
         with self.failing():
             return await method(request, timeout=seconds)
+
+    async def end(self, method: grpc.aio.UnaryUnaryMultiCallable[Q, A], request: Q, *, seconds: float) -> A:
+        """As `call`, for a stop or a removal, which the CRI allows to repeat.
+
+        containerd fails these if the container exits by itself at that moment, until it has recorded the exit.
+        """
+        for pause in _EXIT_PAUSES:
+            try:
+                return await self.call(method, request, seconds=seconds)
+            except RuntimeFailure as failure:
+                if "ttrpc: closed" not in str(failure):
+                    raise
+            await asyncio.sleep(pause)
+        return await self.call(method, request, seconds=seconds)
 
     async def follow(self, method: grpc.aio.UnaryStreamMultiCallable[Q, A], request: Q) -> AsyncIterator[A]:
         """The answers as they come.

@@ -21,6 +21,7 @@ from tests.lab.engine import CGROUPS, remove_cgroups
 from tests.lab.network.hosts import eventually
 
 NODE = "n1"
+RECORDS = "runtime's records"
 WAIT = "trap 'exit 0' TERM; sleep 100000 & wait"
 Document = dict[str, Any]
 
@@ -102,7 +103,7 @@ class OneNode(Cluster):
             "rules": self._on_node("iptables-save").count("\n-A "),
             "pod folders": len(list(self.config.data_dir.glob("pods/*"))),
             "logs": len(list(data.glob("log/*/*"))),
-            "runtime's records": sum(len(list(data.glob(pattern))) for pattern in records),
+            RECORDS: sum(len(list(data.glob(pattern))) for pattern in records),
             "volumes": len(list(self.lab.folder.glob("volumes/*"))),
         }
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.lab.node.nodes import NODE, WAIT, Document, OneNode, claim_spec, document, pod_spec
+from tests.lab.node.nodes import NODE, RECORDS, WAIT, Document, OneNode, claim_spec, document, pod_spec
 
 PODS, CHURNED, ROUNDS = map(int, os.environ.get("KYBERN_TEST_SIZE", "3,6,2").split(","))
 PATIENCE = 120 + 4 * CHURNED
@@ -42,7 +42,8 @@ def assert_starts(node: OneNode, claim: int, scratch: int) -> None:
 
 def assert_nothing_is_left(node: OneNode, before: dict[str, int]) -> None:
     def same() -> bool:
-        more = {what: count - before[what] for what, count in node.holdings().items() if count > before[what]}
+        held = node.holdings()
+        more = {what: held[what] - count for what, count in before.items() if held[what] > count}
         assert not more
         return True
 
@@ -80,11 +81,14 @@ def test_pods_and_their_data_survive_restarts_of_everything(node: OneNode) -> No
     for daemon in ("node", node.lab.file.runtime):
         node.kill(daemon)
         node.start(daemon)
+        records = {RECORDS: node.holdings()[RECORDS]}
         # Once it has run a new pod, the agent has looked at all the others.
         node.apply(document("Pod", "after", spec=pod_spec("true", restartPolicy="Never")))
         node.wait("pod/after", "jsonpath={.status.phase}=Succeeded")
         node.kubectl("delete", "pod/after")
         node.until(lambda: attempts(node) == first, f"the same containers after a kill of {daemon}")
+        # Docker leaves a container's folder behind if it is killed while removing it.
+        assert_nothing_is_left(node, records)
 
     node.power_off()
     for daemon in ("master", "store"):

@@ -83,7 +83,7 @@ test-ui: TESTS := tests/integration/ui
 test-ui test-unit: WITH := unshare --net sh -c 'ip link set lo up && exec "$$@"' sh
 
 $(PARTS): test-%: $(VENV)/.dev
-	@echo "== $@"; $(WITH) $(BIN)/pytest -q --junitxml=$(RESULTS)/$*.xml $(TESTS)
+	@echo "== $@"; $(WITH) $(BIN)/pytest -q --tb=short --junitxml=$(RESULTS)/$*.xml $(TESTS)
 
 # A seed of its own each time, which it prints, unless one is given. NEMESIS: names of faults, with commas.
 fault-store: $(VENV)/.dev ## Faults on a store under load, its answers checked (ROUNDS=n SEED=s NEMESIS=kill-all,...)

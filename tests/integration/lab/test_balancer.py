@@ -45,8 +45,8 @@ class Master:
             self._server.close()
             self._server = None
         if connections:
-            for writer in self._writers:
-                writer.transport.abort()
+            for writer in list(self._writers):
+                self._drop(writer)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writers.add(writer)
@@ -55,12 +55,19 @@ class Master:
                 ready = b"HTTP/1.1 200 OK\r\n" if self.ready else b"HTTP/1.1 503 Unavailable\r\n"
                 writer.write(ready if line.startswith(b"GET /readyz") else f"{self.name}\n".encode())
                 await writer.drain()
-        writer.close()
+        self._drop(writer)
 
     async def _say_nothing(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writers.add(writer)
-        await reader.read()
-        writer.close()
+        with contextlib.suppress(OSError):
+            await reader.read()
+        self._drop(writer)
+
+    def _drop(self, writer: asyncio.StreamWriter) -> None:
+        # Only once: asyncio's TLS transport raises if it is aborted after it has been closed.
+        if writer in self._writers:
+            self._writers.remove(writer)
+            writer.transport.abort()
 
 
 class Setting:

@@ -119,7 +119,8 @@ def tune_collector() -> None:
     Caches hold many objects and no cycles. With Python's thresholds, walking them takes a fifth of a busy master's CPU.
     """
     gc.freeze()
-    gc.set_threshold(20_000, 10, 10)
+    # Above what some hundred requests in flight hold, so that their objects are freed before they are ever walked.
+    gc.set_threshold(100_000, 5, 5)
 
 
 def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str, log_format: logs.LogFormat) -> int:

@@ -45,6 +45,8 @@ class Informer(Generic[T]):
     ) -> None:
         self.kind = kind
         self.revision = 0
+        # Whether the last failure was that the API server does not know the kind.
+        self.unserved = False
         self._client = client
         self._selection = {"namespace": namespace, "labels": labels, "fields": fields}
         self._backoff = backoff or Backoff(base=0.2, cap=5.0)
@@ -131,6 +133,7 @@ class Informer(Generic[T]):
                 await asyncio.sleep(self._backoff.next())
 
     async def _recover(self, error: StatusError) -> None:
+        self.unserved = error.reason == Reason.NOT_FOUND
         if error.reason in (Reason.EXPIRED, Reason.GONE):
             log.info("%s: the watch's revision %d is gone, listing again", self.kind, self.revision)
             with contextlib.suppress(StatusError):

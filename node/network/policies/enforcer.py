@@ -34,8 +34,6 @@ BATCH = 0.02
 SHARE = 0.2
 # How often everything is compared with the packet filter.
 RESYNC_INTERVAL = 60.0
-# A master that does not serve the kind yet has no policies either; pods do not wait longer to know.
-_PATIENCE = 5.0
 
 
 class PolicyEnforcer:
@@ -61,14 +59,12 @@ class PolicyEnforcer:
         local.on_change(lambda pod: self._changed())
 
     async def enforced(self, pod: Key) -> None:
-        """A pod in a namespace without policies waits for nothing."""
+        """A pod in a namespace without policies waits only until that is known."""
         if not self._policies.has_synced:
-            try:
-                async with asyncio.timeout(_PATIENCE):
-                    await self._policies.synced()
-            except TimeoutError:
-                log.warning("pod %s starts without network policies: they cannot be read from the API", pod)
+            # Static pods must start without the API, and a master too old to serve policies has none.
+            if self._local.get(pod) is None or self._policies.unserved:
                 return
+            await self._policies.synced()
         if any(policy.metadata.namespace == pod.namespace for policy in self._policies.all()):
             await self.in_force()
 

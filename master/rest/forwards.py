@@ -14,12 +14,11 @@ from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-import grpc.aio
 from aiohttp import web
 
 from kybern.api.errors import StatusError, bad_request
 from kybern.pb.v1 import node_agent_pb2 as pb
-from kybern.rpc.metadata import CONNECTED
+from kybern.rpc.streams import send
 from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream, Transport
 from master.interface import Handlers, PodLocation, Target
@@ -39,8 +38,6 @@ _PAIR_SECONDS = 30.0
 _MOST_PORTS = 16
 # How long the pod may keep reading after the client has disconnected.
 _LINGER_SECONDS = 30.0
-# Agents of earlier versions never say that the pod has accepted a connection.
-_ACCEPT_SECONDS = 1.0
 
 
 class Pipe(Protocol):
@@ -127,7 +124,7 @@ class Relay:
                 namespace=self.target.namespace, pod=self.target.name, pod_uid=self.location.pod_uid, port=port
             )
             try:
-                await call.write(pb.PortForwardRequest(start=start))
+                await send(call, pb.PortForwardRequest(start=start))
                 up = asyncio.create_task(_upwards(call, pipe))
                 try:
                     async for response in call:
@@ -138,23 +135,12 @@ class Relay:
                 call.cancel()
 
 
-async def _accepted(call: Any) -> None:
-    """Wait until the pod has accepted: a write that crosses the agent's refusal turns it into "internal error"."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_ACCEPT_SECONDS):
-            if CONNECTED not in dict(tuple(await call.initial_metadata())):
-                await asyncio.sleep(_ACCEPT_SECONDS)
-
-
 async def _upwards(call: Any, pipe: Pipe) -> None:
-    await _accepted(call)
-    try:
-        while (data := await pipe.read()) is not None:
-            await call.write(pb.PortForwardRequest(data=data))
-        await call.done_writing()
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-        # The pod has ended the connection: the other direction tells how.
-        pass
+    while (data := await pipe.read()) is not None:
+        if not await send(call, pb.PortForwardRequest(data=data)):
+            # The pod has ended the connection: the other direction tells how.
+            return
+    await call.done_writing()
 
 
 # --- SPDY

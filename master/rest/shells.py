@@ -15,6 +15,7 @@ from multidict import MultiMapping
 
 from kybern.api.errors import StatusError, bad_request, internal
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.rpc.streams import send
 from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream
 from master.interface import Handlers, PodLocation
@@ -165,7 +166,7 @@ class Shells:
         async with self._nodes.stub(location) as stub:
             call = kind.call(stub)
             try:
-                await call.write(start)
+                await send(call, start)
                 up = asyncio.create_task(_upwards(kind, call, client))
                 down = asyncio.create_task(_downwards(call, client, location))
                 try:
@@ -196,9 +197,7 @@ async def _upwards(kind: _Kind, call: Any, client: ch.Channels) -> None:
                 request = kind.request(close_stdin=True)
             case ch.Resize(width, height):
                 request = kind.request(resize=pb.TerminalSize(width=width, height=height))
-        try:
-            await call.write(request)
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        if not await send(call, request):
             # The process has ended meanwhile: the other direction tells how.
             await asyncio.Event().wait()
 

@@ -27,7 +27,6 @@ from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.pki import Identity
 from kybern.rpc.credentials import peer_identity
 from kybern.rpc.errors import abort
-from kybern.rpc.metadata import CONNECTED
 from kybern.rpc.server import RpcServer
 from node.runtime import lookup
 from node.runtime.forwarding import connect
@@ -146,7 +145,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
                 text = f"cannot connect to port {start.port} in pod {start.pod}: {reason}"
                 raise errors.unavailable(text) from error
             try:
-                await context.send_initial_metadata(((CONNECTED, "true"),))
+                await context.send_initial_metadata((("kybern-connected", "true"),))
                 async with _beside(_send(request_iterator, writer)):
                     while data := await _read(reader, start):
                         yield pb.PortForwardResponse(data=data)

@@ -44,6 +44,7 @@ from kybern.client.store import (
 )
 from kybern.config.models import Tls
 from kybern.pb.etcd import cluster_pb2, kv_pb2, lease_pb2
+from kybern.rpc.streams import send
 
 A = TypeVar("A")
 R = TypeVar("R", bound=Message)
@@ -156,13 +157,10 @@ class EtcdClient(StoreClient):
                 response_deserializer=lease_pb2.LeaseKeepAliveResponse.FromString,
             )(metadata=REQUIRE_LEADER)
             try:
-                await call.write(lease_pb2.LeaseKeepAliveRequest(ID=lease))
+                await send(call, lease_pb2.LeaseKeepAliveRequest(ID=lease))
                 async for response in call:
                     return bool(response.TTL > 0)
                 raise EndpointFailed(endpoint.address, "it has ended the stream")
-            except asyncio.InvalidStateError:
-                # gRPC raises this if the stream closed before the first write.
-                raise EndpointFailed(endpoint.address, "it has ended the stream") from None
             finally:
                 call.cancel()
 

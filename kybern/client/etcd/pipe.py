@@ -22,6 +22,7 @@ from kybern.client.etcd.errors import REQUIRE_LEADER, code_of, details, elsewher
 from kybern.client.store import StoreUnavailable
 from kybern.pb.etcd import kv_pb2
 from kybern.pb.v1 import store_pipe_pb2 as pb
+from kybern.rpc.streams import send
 
 # Batch limits, in calls and bytes. A single call may exceed the byte limit.
 _BATCH = 256
@@ -190,9 +191,7 @@ class PipeClient:
                 continue
             # Numbers below the oldest pending call are never resent.
             head = pb.PipeRequest(client=self._client, answered_below=min(self._waiting, default=self._next_id))
-            try:
-                await stream.write(head.SerializeToString() + b"".join(parts))
-            except asyncio.InvalidStateError:
+            if not await send(stream, head.SerializeToString() + b"".join(parts)):
                 # The stream has ended; `_receive` finds out why, and everything is resent.
                 await asyncio.Event().wait()
 

@@ -16,6 +16,7 @@ from kybern.client.etcd.errors import REQUIRE_LEADER, details, elsewhere, to_cal
 from kybern.client.etcd.messages import change
 from kybern.client.store import Compacted, StoreUnavailable, WatchBatch
 from kybern.pb.etcd import watch_pb2
+from kybern.rpc.streams import send
 
 # Seconds between the client's own requests for progress.
 _PROGRESS_INTERVAL = 5.0
@@ -92,7 +93,7 @@ class Watching:
                 stopper = asyncio.create_task(_cancel_when(failed, call))
                 try:
                     # Must be guarded: gRPC never wakes a writer whose stream was cancelled before it started.
-                    await endpoint.run(call.write(watch_pb2.WatchRequest(create_request=create)))
+                    await endpoint.run(send(call, watch_pb2.WatchRequest(create_request=create)))
                     asking = asyncio.create_task(self._ask_progress(call))
                     async for response in call:
                         yield self._batch(response, endpoint)
@@ -101,9 +102,6 @@ class Watching:
                     if not failed.is_set():
                         raise
                     raise EndpointFailed(endpoint.address, "it has stopped answering") from None
-                except asyncio.InvalidStateError:
-                    # gRPC raises this if the stream closed before the first write.
-                    raise EndpointFailed(endpoint.address, "it has ended the stream") from None
                 finally:
                     stopper.cancel()
             raise EndpointFailed(endpoint.address, "it has ended the watch")
@@ -132,9 +130,7 @@ class Watching:
                 async with asyncio.timeout(_PROGRESS_INTERVAL):
                     await self._asked.wait()
             self._asked.clear()
-            try:
-                await call.write(request)
-            except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+            if not await send(call, request):
                 # The stream's reader gets the same failure, with its cause.
                 return
 

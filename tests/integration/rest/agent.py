@@ -11,7 +11,6 @@ from kybern.config.models import Tls
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.errors import abort
-from kybern.rpc.metadata import CONNECTED
 from kybern.rpc.server import RpcServer
 
 
@@ -101,8 +100,6 @@ class FakeAgent(node_agent_pb2_grpc.NodeAgentServicer):
         if start.port == 81:
             await abort(context, StatusError(500, "InternalError", "connection refused"))
         if start.port > 1024:
-            # On the other ports it behaves like an agent of an earlier version.
-            await context.send_initial_metadata(((CONNECTED, "true"),))
             # A server of the test's own on this host.
             reader, writer = await asyncio.open_connection("127.0.0.1", start.port)
             sending = asyncio.create_task(_send(requests, writer))

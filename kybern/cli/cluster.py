@@ -190,6 +190,19 @@ def server_names(file: ClusterFile, name: str) -> list[str]:
     return list(dict.fromkeys([*names, name, file.members[name], urlsplit(file.endpoint).hostname or name]))
 
 
+def api_names(file: ClusterFile) -> set[str]:
+    """Every name and address by which clients recognize the API. A certificate for one can pose as a master."""
+    return {host for name in file.members for host in server_names(file, name)}
+
+
+def may_claim(file: ClusterFile, address: str, caller: str) -> bool:
+    """Whether a host that calls from `caller` may join as a node at `address`.
+
+    The two differ behind NAT and on machines with several networks, so only the API's addresses are guarded.
+    """
+    return address not in api_names(file) or caller == address or caller in file.members.values()
+
+
 def settings(pairs: Sequence[str], **given: object) -> Cluster:
     """Build cluster settings from `field=value` strings and the keyword arguments that are not None.
 

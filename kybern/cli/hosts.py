@@ -182,7 +182,7 @@ def node_bundle(folder: Path, name: str, address: str, now: datetime) -> bytes:
     """
     file, authorities = on_disk.read_cluster(folder), load_authorities(folder)
     check_host(file, "--address", address)
-    content = node_files(check_name("NAME", name, LONGEST_NODE_NAME), address, authorities.api, now, LIFETIME)
+    content = node_files(file, check_name("NAME", name, LONGEST_NODE_NAME), address, authorities.api, now, LIFETIME)
     return on_disk.pack(Manifest("node", name, address, file), content)
 
 
@@ -227,7 +227,7 @@ def renew(folder: Path, now: datetime) -> list[str]:
     if (store := configured(folder / "store.yaml", StoreConfig)) is not None:
         files |= master_files(file, store.name, authorities, now, LIFETIME)
     if (node := configured(folder / "node.yaml", NodeConfig)) is not None:
-        files |= node_files(node.name, node.address, authorities.api, now, LIFETIME)
+        files |= node_files(file, node.name, node.address, authorities.api, now, LIFETIME)
     if (folder / "admin.kubeconfig").exists():
         files |= admin_files(file, authorities.api, now, LIFETIME, own_master(folder))
     return _replace_certificates(folder, files)

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 
 from kybern import pki
-from kybern.cli.cluster import ClusterFile, kubeconfig, server_names
+from kybern.cli.cluster import ClusterFile, api_names, kubeconfig, server_names
 from kybern.pki import Identity, KeyPair
 
 Files = dict[str, bytes]
@@ -73,11 +73,12 @@ def master_files(file: ClusterFile, name: str, by: Authorities, now: datetime, l
     return {**trusted, "pki/service-account.key": by.service_account_key, **kept, **_pem(pairs)}
 
 
-def node_files(name: str, address: str, by: KeyPair, now: datetime, lifetime: timedelta) -> Files:
+def node_files(file: ClusterFile, name: str, address: str, by: KeyPair, now: datetime, lifetime: timedelta) -> Files:
     """The API's authority, and the node's one certificate for both directions."""
     identity = Identity(f"{pki.NODE_USER_PREFIX}{name}", (pki.GROUP_NODES,))
     # Clients recognize the API by these names, so a node called the same must not get a certificate for them.
-    names = [] if name in ("kubernetes", "localhost") else [name]
+    # A master that is a node too keeps its own name.
+    names = [] if name in api_names(file) and file.members.get(name) != address else [name]
     pair = pki.issue(by, identity, now, hosts=[*names, address], server=True, lifetime=lifetime)
     return {"pki/ca.crt": by.cert_pem, **_pem({"node": pair})}
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 from typing import Any
+from urllib.parse import unquote
 
 import grpc
 import grpc.aio
@@ -96,6 +97,11 @@ def peer_identity(context: grpc.aio.ServicerContext[Any, Any]) -> Identity:
     """The user and groups in the caller's certificate; empty without one."""
     pem = next(iter(context.auth_context().get("x509_pem_cert", ())), b"")
     return _identity(bytes(pem)) if pem else Identity("")
+
+
+def peer_address(context: grpc.aio.ServicerContext[Any, Any]) -> str:
+    """The caller's IP address. gRPC gives it as `ipv4:10.0.0.1:5000` or `ipv6:%5B::1%5D:5000`."""
+    return unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")
 
 
 @lru_cache(maxsize=1024)

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
-from urllib.parse import unquote
 
 import grpc.aio
 
 from kybern.api.errors import StatusError
-from kybern.rpc.credentials import peer_identity
+from kybern.rpc.credentials import peer_address, peer_identity
 from master import audit_annotations
 from master.apiserver.audit import AuditLog, Exchange
 from master.apiserver.seen import Seen
@@ -25,8 +24,7 @@ class Caller:
         self.user = users.of_identity(peer_identity(context))
         self._audit = audit
         if audit is not None:
-            # `ipv4:10.0.0.1:4711`, or `ipv6:` with a percent-encoded address in brackets.
-            self._address = unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")
+            self._address = peer_address(context)
             self._agent = next((str(v) for k, v in context.invocation_metadata() or () if k == "user-agent"), "")
 
     @contextmanager

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from kybern import pki
-from kybern.cli import hosts
+from kybern.cli import cluster, files, hosts
 from kybern.cli.errors import CliError
 from kybern.clock import Clock
 from kybern.config.addresses import split_literal
@@ -30,6 +30,10 @@ class Issuer:
     async def node(self, name: str, address: str) -> bytes:
         """The bundle of a node."""
         return await asyncio.to_thread(hosts.node_bundle, self._folder, name, address, self._clock.now())
+
+    async def may_claim(self, address: str, caller: str) -> bool:
+        """Whether a host that calls from `caller` may join as a node at `address`."""
+        return cluster.may_claim(await asyncio.to_thread(files.read_cluster, self._folder), address, caller)
 
     async def master(self, name: str, address: str) -> bytes:
         """The bundle of a master, including the authorities' keys."""

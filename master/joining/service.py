@@ -22,7 +22,7 @@ from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.pb.v1 import joining_pb2, joining_pb2_grpc
 from kybern.pki import GROUP_NODES
-from kybern.rpc.credentials import peer_identity
+from kybern.rpc.credentials import peer_address, peer_identity
 from master.joining.issuer import Issuer
 
 log = logging.getLogger(__name__)
@@ -61,7 +61,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
         """Exchange a token for the host's bundle."""
         try:
             async with self._turns:
-                bundle = await self.admit(request)
+                bundle = await self.admit(request, peer_address(context))
         except Refused as refused:
             log.warning("refused %s (%s): %s", request.name[:63], context.peer(), refused)
             await context.abort(refused.code, str(refused))
@@ -71,8 +71,8 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
         log.info("the %s %s at %s joins", kind, request.name, request.address)
         return joining_pb2.JoinResponse(bundle=bundle)
 
-    async def admit(self, request: joining_pb2.JoinRequest) -> bytes:
-        """The bundle of a host.
+    async def admit(self, request: joining_pb2.JoinRequest, caller: str) -> bytes:
+        """The bundle of a host that calls from the address `caller`.
 
         Raises:
             Refused: when the host may not join.
@@ -87,8 +87,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
                 )
             issued = self._issuer.master(request.name, request.address)
         elif request.kind == joining_pb2.HOST_KIND_NODE:
-            await self._check_free(request.name)
-            issued = self._issuer.node(request.name, request.address)
+            issued = self._node(request.name, request.address, caller)
         else:
             raise Refused(grpc.StatusCode.INVALID_ARGUMENT, "kind: must be a node or a master")
         try:
@@ -137,6 +136,16 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
                 "the token is unknown or has expired; `kybern token create` on a master makes another one",
             )
         return token
+
+    async def _node(self, name: str, address: str, caller: str) -> bytes:
+        await self._check_free(name)
+        if not await self._issuer.may_claim(address, caller):
+            raise Refused(
+                grpc.StatusCode.PERMISSION_DENIED,
+                f"--address {address} belongs to the masters, but this host calls from {caller}: give the host's own "
+                "address, or on a master, name that same machine in --master",
+            )
+        return await self._issuer.node(name, address)
 
     async def _check_free(self, name: str) -> None:
         """A name is taken while its node is ready: otherwise a token would be enough to take a node's place."""

@@ -133,6 +133,45 @@ async def test_a_token_does_not_take_the_place_of_a_node_that_runs(
         assert await door.join(tmp_path / "n7", door.token()) == 0
 
 
+@pytest.fixture
+def apart(tmp_path: Path) -> Path:
+    """A master whose addresses differ from the one that the tests call from."""
+    folder = tmp_path / "m1"
+    addresses = ["--address", "127.0.0.2", "--endpoint", "https://127.0.0.3:6443", "--grpc-port", str(free_port())]
+    assert run(["init", "--name", "m1", *addresses, "--dir", str(folder), "--data-dir", str(tmp_path / "data")]) == 0
+    return folder
+
+
+def certified(folder: Path) -> list[str]:
+    names = load_certificates(folder / "pki/node.crt")[0].extensions.get_extension_for_class(SubjectAlternativeName)
+    return [str(name.value) for name in names.value]
+
+
+@pytest.mark.parametrize("address", ["127.0.0.2", "127.0.0.3"], ids=["master", "endpoint"])
+async def test_a_node_cannot_claim_an_address_of_the_api(
+    apart: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], address: str
+) -> None:
+    async with letting_in(apart) as door:
+        assert await door.join(tmp_path / "n7", door.token(), "node", "--address", address) == 1
+    assert f"--address {address} belongs to the masters" in capsys.readouterr().err
+    assert not (tmp_path / "n7").exists()
+
+
+@pytest.mark.parametrize(("name", "names"), [("n7", ["n7"]), ("m1", [])])
+async def test_a_node_behind_nat_joins_but_is_not_certified_under_a_master_s_name(
+    apart: Path, tmp_path: Path, name: str, names: list[str]
+) -> None:
+    async with letting_in(apart) as door:
+        assert await door.join(tmp_path / "n7", door.token(), "node", "--name", name, "--address", "127.0.0.7") == 0
+    assert certified(tmp_path / "n7") == [*names, "127.0.0.7"]
+
+
+async def test_a_master_joins_as_a_node_under_its_own_name_and_address(first: Path, tmp_path: Path) -> None:
+    async with letting_in(first) as door:
+        assert await door.join(tmp_path / "n7", door.token(), "node", "--name", "m1") == 0
+    assert certified(tmp_path / "n7") == ["m1", ADDRESS]
+
+
 async def test_old_tokens_are_deleted(first: Path) -> None:
     async with letting_in(first) as door:
         kept, _ = door.token(), door.token(hours=-1)
@@ -153,5 +192,4 @@ async def test_a_node_gets_no_certificate_for_the_api_s_name_or_another_address(
         settings.write_text(settings.read_text().replace(f"address: {ADDRESS}", "address: 127.0.0.2"))
         assert await asyncio.to_thread(run, ["certs", "renew", "--dir", str(folder)]) == 1
     assert "must be the one in the node's certificate" in capsys.readouterr().err
-    names = load_certificates(folder / "pki/node.crt")[0].extensions.get_extension_for_class(SubjectAlternativeName)
-    assert [str(name.value) for name in names.value] == [ADDRESS]
+    assert certified(folder) == [ADDRESS]

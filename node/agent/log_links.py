@@ -16,6 +16,7 @@ from pathlib import Path
 
 from node.agent.observer import Observer
 from node.runtime.interface import Container
+from node.runtime.log_paths import container_link, log_path, pod_logs
 from node.volumes.interface import Blocking
 
 log = logging.getLogger(__name__)
@@ -24,7 +25,6 @@ log = logging.getLogger(__name__)
 INTERVAL = 60.0
 # Seconds over which changes are batched into one pass over the folders.
 _GATHER = 1.0
-_LONGEST_NAME = 255
 
 
 class LogLinks:
@@ -67,12 +67,10 @@ def links(containers: Iterable[Container], directory: Path) -> dict[Path, Path]:
     for one in containers:
         if one.log_path is None:
             continue
-        pod = one.pod
-        place = directory / f"{pod.namespace}_{pod.name}_{pod.uid}" / one.name / f"{one.attempt}.log"
+        place = pod_logs(directory, one.pod) / log_path(one.name, one.attempt)
         if place != one.log_path:
             found[place] = one.log_path
-        name = f"{pod.name}_{pod.namespace}_{one.name}-{one.id}"[: _LONGEST_NAME - len(".log")]
-        found[directory.parent / "containers" / f"{name}.log"] = place
+        found[container_link(directory, one)] = place
     return found
 
 

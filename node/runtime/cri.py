@@ -43,6 +43,7 @@ from node.runtime.interface import (
     Sandbox,
     SandboxConfig,
 )
+from node.runtime.log_paths import pod_logs
 from node.runtime.processes import kill_member, signal_of
 from node.runtime.references import normalise
 
@@ -199,7 +200,7 @@ class CriRuntime(Runtime, ImageFiles):
             await self._client.end(self._client.runtime.RemovePodSandbox, request, seconds=_START)
             if await self._list_sandboxes(pod.uid):
                 return
-            await asyncio.to_thread(cri_logs.remove_all, words.pod_logs(self._config.log_directory, pod))
+            await asyncio.to_thread(cri_logs.remove_all, pod_logs(self._config.log_directory, pod))
             if POD_CGROUP in shared:
                 await asyncio.to_thread(pod_cgroups.remove, await self._cgroup_of(pod, shared))
 
@@ -218,7 +219,7 @@ class CriRuntime(Runtime, ImageFiles):
             )
             # containerd checks this field, not the sandbox's actual configuration.
             request.sandbox_config.linux.security_context.privileged = config.security.privileged
-            await asyncio.to_thread(cri_logs.begin, words.pod_logs(logs, sandbox.pod) / request.config.log_path)
+            await asyncio.to_thread(cri_logs.begin, pod_logs(logs, sandbox.pod) / request.config.log_path)
             answer = await self._client.call(self._client.runtime.CreateContainer, request, seconds=_START)
         return answer.container_id
 

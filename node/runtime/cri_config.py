@@ -31,6 +31,7 @@ from node.runtime.interface import (
     SandboxConfig,
     Security,
 )
+from node.runtime.log_paths import log_path, pod_logs
 from node.runtime.references import normalise
 
 # What crictl and log collectors go by.
@@ -50,16 +51,6 @@ _PROPAGATION = {
     "rshared": pb.PROPAGATION_BIDIRECTIONAL,
 }
 _UNCONFINED = "unconfined"
-
-
-def pod_logs(root: Path, pod: PodIdentity) -> Path:
-    """The folder with the logs of a pod, named as log collectors expect it."""
-    return root / f"{pod.namespace}_{pod.name}_{pod.uid}"
-
-
-def log_path(name: str, attempt: int) -> str:
-    """A container's log below its pod's folder."""
-    return f"{name}/{attempt}.log"
 
 
 def sandbox_config(config: SandboxConfig, cgroup_parent: str, logs: Path) -> pb.PodSandboxConfig:

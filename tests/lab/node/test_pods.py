@@ -29,6 +29,14 @@ def test_a_running_pod_is_resized(node: OneNode) -> None:
     node.kubectl("delete", "pod/sized")
 
 
+def test_a_pod_with_the_longest_name_runs_and_has_a_log(node: OneNode) -> None:
+    name = "p" * 253
+    node.apply(document("Pod", name, spec=pod_spec(f"hostname; {WAIT}", container={"name": "c" * 63})))
+    node.wait(f"pod/{name}")
+    node.until(lambda: node.kubectl("logs", name) == "p" * 63 + "\n", "it has logged its host name")
+    node.kubectl("delete", f"pod/{name}")
+
+
 def test_a_static_pod_is_mirrored_and_follows_its_file(node: OneNode) -> None:
     node.static_pods.mkdir(exist_ok=True)
     file = node.static_pods / "fixed.json"

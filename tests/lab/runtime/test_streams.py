@@ -175,8 +175,13 @@ async def test_input_that_comes_once_ends_with_its_client(pods: Pods) -> None:
 
 
 async def test_what_comes_after_the_end_of_the_input_arrives_too(pods: Pods) -> None:
-    container = await pods.start("read line; sleep 1; echo last $line; exit 6", stdin=True)
+    # It exits only once its output is read: containerd detaches when either stream ends, with the other in flight.
+    script = "trap 'exit 6' TERM; read line; sleep 1; echo last $line; sleep 1000 & wait"
+    container = await pods.start(script, stdin=True)
     process = await pods.runtime.attach(container, tty=False, stdin=True)
     await process.write(b"word\n")
     await process.close_stdin()
-    assert await read(process) == (b"last word\n", b"", 6)
+    assert await read_until(process, b"\n") == b"last word\n"
+    await pods.runtime.stop_container(container, 30)
+    assert await process.exit_code() == 6
+    await process.close()

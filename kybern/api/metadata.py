@@ -23,7 +23,7 @@ from kybern.clock import rfc3339
 NAME_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 _SUFFIX_LENGTH = 5
 # A name of 63 characters, the length of a DNS label, less the suffix.
-_BASE_LENGTH = 63 - _SUFFIX_LENGTH
+BASE_LENGTH = 63 - _SUFFIX_LENGTH
 
 # Metadata that a client cannot set.
 _SERVER_OWNED = (
@@ -42,7 +42,7 @@ _METADATA = b'"metadata":{'
 
 def generate_name(base: str, rng: Random) -> str:
     """A name from a generateName: the base, cut to 58 characters, and five random ones."""
-    return base[:_BASE_LENGTH] + "".join(rng.choices(NAME_ALPHABET, k=_SUFFIX_LENGTH))
+    return base[:BASE_LENGTH] + "".join(rng.choices(NAME_ALPHABET, k=_SUFFIX_LENGTH))
 
 
 def prepare_create(

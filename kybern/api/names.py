@@ -30,10 +30,17 @@ _port_name_re = re.compile(r"[-a-z0-9]+")
 
 LABEL_LENGTH = 63
 SUBDOMAIN_LENGTH = 253
+FILE_NAME_LENGTH = 255
 # Longer strings are never valid names and must not fill the caches.
 _MOST_CACHED = 512
 
 Rule = Callable[[str], tuple[str, ...]]
+
+
+def derived(name: str, suffix: str, most: int = SUBDOMAIN_LENGTH) -> str:
+    """A name followed by a suffix. If that is too long, the name is shortened: the suffix makes the result unique."""
+    room = most - len(suffix)
+    return (name if len(name) <= room else name[:room].rstrip("-.")) + suffix
 
 
 def _cached(size: int) -> Callable[[Rule], Rule]:

@@ -17,6 +17,7 @@ from typing import Any
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.names import derived
 from kybern.api.types.base import Object
 from kybern.client.interface import Client
 from kybern.clock import Clock, rfc3339
@@ -125,7 +126,7 @@ class EventRecorder:
         about = event["involvedObject"]
         # Events about cluster-scoped objects live in `default`, where kubectl looks for them.
         namespace = about.get("namespace") or "default"
-        name = f"{about['name']}.{int(at.timestamp() * 1e6):x}{identity[:6]}"
+        name = derived(about["name"], f".{int(at.timestamp() * 1e6):x}{identity[:6]}")
         document = {
             "apiVersion": "v1",
             "kind": "Event",

@@ -55,7 +55,7 @@ def node_of(pod: Pod) -> str:
 
 def new_pod(owner: DaemonSet, node: str, revision: str) -> Document:
     """The pod for a node."""
-    document = pod_of(owner, owner.spec.template, labels={history.HASH: revision.removeprefix(f"{owner.name}-")})
+    document = pod_of(owner, owner.spec.template, labels={history.HASH: history.hash_of(revision)})
     spec = copy_json(document["spec"])
     document["spec"] = spec
     affinity = spec.setdefault("affinity", {}).setdefault("nodeAffinity", {})
@@ -110,7 +110,7 @@ def bounds(owner: DaemonSet, nodes: int) -> Bounds:
 
 def plan(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Plan:
     """One step towards one pod of the newest revision on each wanted node, within the strategy's bounds."""
-    limits, mark = bounds(owner, len(where.wanted)), newest.removeprefix(f"{owner.name}-")
+    limits, mark = bounds(owner, len(where.wanted)), history.hash_of(newest)
     rolling = owner.spec.update_strategy.type == "RollingUpdate"
 
     def serves(pod: Pod | None) -> bool:
@@ -144,7 +144,7 @@ def plan(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Plan:
 
 def status(owner: DaemonSet, where: Places, newest: str, now: datetime) -> Document:
     """Compute the status."""
-    mark = newest.removeprefix(f"{owner.name}-")
+    mark = history.hash_of(newest)
     on = {n: [p for p in where.there.get(n, ()) if pods.live(p)] for n in where.wanted}
     available = sum(any(pods.available(p, owner.spec.min_ready_seconds, now) for p in found) for found in on.values())
     return {
@@ -200,7 +200,7 @@ class DaemonSetController(Controller):
         )
         if changed or adopted:
             return 0.0
-        used = {f"{owner.name}-{p.metadata.labels.get(history.HASH, '')}" for p in owned}
+        used = {history.name_of(owner, p.metadata.labels.get(history.HASH, "")) for p in owned}
         todo = history.plan(owner, owner.spec.template, known, used, owner.spec.revision_history_limit)
         await history.keep(self.client, owner, todo)
         now = self.clock.now()

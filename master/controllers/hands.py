@@ -7,6 +7,7 @@ from typing import Any
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.metadata import BASE_LENGTH
 from kybern.api.types import Object, Pod, decode
 from kybern.client.acting import ActingClient, LeadershipLost
 from kybern.client.events import WARNING, EventRecorder
@@ -50,7 +51,7 @@ def refusal(error: StatusError, prefix: str) -> str:
     The suffix changes each time. Every attempt would create a new event and change the owner's condition, which would
     immediately trigger another attempt.
     """
-    made_up = bool(prefix) and error.name.startswith(prefix)
+    made_up = bool(prefix) and error.name.startswith(prefix[:BASE_LENGTH])
     return str(error).replace(f'"{error.name}"', f'"{prefix}"') if made_up else str(error)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.apps import CONTROLLER_REVISIONS
+from kybern.api.names import derived
 from kybern.api.types import Object
 from kybern.api.types.workloads import ControllerRevision
 from kybern.client.acting import ActingClient
@@ -35,9 +36,19 @@ def template_of(revision: ControllerRevision) -> Template:
     return {k: v for k, v in template.items() if k != "$patch"}
 
 
+def name_of(owner: Object, mark: str) -> str:
+    """The name of the owner's revision with this template hash."""
+    return derived(owner.name, f"-{mark}")
+
+
+def hash_of(name: str) -> str:
+    """The template's hash, from the name of its revision."""
+    return name.rpartition("-")[2]
+
+
 def named_after(owner: Object, revision: ControllerRevision) -> bool:
     """Whether a revision was made for a workload of this name, such as one deleted with `--cascade=orphan`."""
-    return revision.name.rpartition("-")[0] == owner.name
+    return revision.name == name_of(owner, hash_of(revision.name))
 
 
 def plan(
@@ -51,7 +62,7 @@ def plan(
     if same is None:
         taken = {r.name for r in known}
         collisions = 0
-        while (name := f"{owner.name}-{template_hash(template, collisions)}") in taken:
+        while (name := name_of(owner, template_hash(template, collisions))) in taken:
             collisions += 1
         create = _document(owner, name, template, highest + 1)
     else:
@@ -72,7 +83,7 @@ def _document(owner: Object, name: str, template: Template, number: int) -> dict
         "metadata": {
             "name": name,
             "namespace": owner.namespace,
-            "labels": {**labels, HASH: name.removeprefix(f"{owner.name}-")},
+            "labels": {**labels, HASH: hash_of(name)},
             **({"annotations": {CHANGE_CAUSE: cause}} if cause else {}),
             "ownerReferences": [owner.owner_reference()],
         },

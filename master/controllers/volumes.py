@@ -20,6 +20,7 @@ from kybern.api.kinds.core_volumes import (
     PROVISIONER,
 )
 from kybern.api.kinds.storage import STORAGE_CLASSES
+from kybern.api.names import FILE_NAME_LENGTH
 from kybern.api.types import Node, Object
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
@@ -92,13 +93,14 @@ def unsupported(claim: Item) -> str:
 def new_volume(claim: Item, kind: Item, node: Node, root: str) -> Document:
     """A volume in a directory of a node, which makes the directory when the volume is first used."""
     name = f"pvc-{claim.uid}"
+    folder = f"{name}_{claim.namespace}_{claim.name}"[:FILE_NAME_LENGTH]
     host = node.metadata.labels.get(_HOSTNAME, node.name)
     expression = {"key": _HOSTNAME, "operator": "In", "values": [host]}
     spec: Document = {
         "accessModes": claim.spec.get("accessModes") or ["ReadWriteOnce"],
         "capacity": {"storage": ((claim.spec.get("resources") or {}).get("requests") or {}).get("storage", "0")},
         "claimRef": reference(claim),
-        "hostPath": {"path": f"{root.rstrip('/')}/{name}_{claim.namespace}_{claim.name}", "type": "DirectoryOrCreate"},
+        "hostPath": {"path": f"{root.rstrip('/')}/{folder}", "type": "DirectoryOrCreate"},
         "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}},
         "persistentVolumeReclaimPolicy": kind.reclaim_policy,
         "storageClassName": kind.name,

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from kybern.api.names import FILE_NAME_LENGTH, derived
 from node.runtime.interface import Container, PodIdentity
-
-_LONGEST_FILE_NAME = 255
 
 
 def pod_logs(root: Path, pod: PodIdentity) -> Path:
     """The folder with a pod's logs."""
-    return root / _fitted(f"{pod.namespace}_", pod.name, f"_{pod.uid}")
+    return root / derived(f"{pod.namespace}_{pod.name}", f"_{pod.uid}", FILE_NAME_LENGTH)
 
 
 def log_path(name: str, attempt: int) -> str:
@@ -22,10 +21,5 @@ def log_path(name: str, attempt: int) -> str:
 def container_link(root: Path, container: Container) -> Path:
     """The link to a container's log in the flat folder beside `root`."""
     pod = container.pod
-    return root.parent / "containers" / _fitted("", pod.name, f"_{pod.namespace}_{container.name}-{container.id}.log")
-
-
-def _fitted(before: str, pod_name: str, after: str) -> str:
-    """A file name. Only the pod's name is shortened, so that the result stays unique and collectors can parse it."""
-    room = _LONGEST_FILE_NAME - len(before) - len(after)
-    return before + pod_name[:room].rstrip("-.") + after
+    suffix = f"_{pod.namespace}_{container.name}-{container.id}.log"
+    return root.parent / "containers" / derived(pod.name, suffix, FILE_NAME_LENGTH)

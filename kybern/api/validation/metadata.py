@@ -38,9 +38,11 @@ def validate(resource: Resource, metadata: Mapping[str, Any], out: Causes) -> No
 def _names(rule: NameRule, metadata: Mapping[str, Any], out: Causes) -> None:
     base = metadata.get("generateName")
     if base:
-        # Something follows the base, so it may end with a dash.
-        masked = base[:-1] + "a" if base.endswith("-") and len(base) > 1 else base
-        out += [invalid("metadata.generateName", base, w) for w in rule(masked[: names.LABEL_LENGTH])]
+        # Something follows the base, so it may end with a dash. Only the start of a long one is used.
+        masked = base[: names.LABEL_LENGTH]
+        if len(base) > len(masked) or (base.endswith("-") and len(base) > 1):
+            masked = masked[:-1] + "a"
+        out += [invalid("metadata.generateName", base, w) for w in rule(masked)]
     name = metadata.get("name")
     if not name:
         out.append(required("metadata.name", "name or generateName is required"))

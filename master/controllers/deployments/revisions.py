@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from kybern.api import resources
+from kybern.api.names import derived
 from kybern.api.pruning import prune
 from kybern.api.schema import load_definition
 from kybern.api.types import Deployment, ReplicaSet
@@ -164,7 +165,7 @@ def new_set(current: Rollout, replicas: int, surge: int) -> dict[str, Any]:
         "apiVersion": resources.REPLICA_SETS.api_version,
         "kind": resources.REPLICA_SETS.kind,
         "metadata": {
-            "name": f"{deployment.name}-{mark}",
+            "name": derived(deployment.name, f"-{mark}"),
             "namespace": deployment.namespace,
             "labels": labels,
             "annotations": annotations,

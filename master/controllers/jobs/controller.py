@@ -11,6 +11,8 @@ import msgspec
 from kybern.api import resources, selectors
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.batch import JOBS
+from kybern.api.metadata import BASE_LENGTH
+from kybern.api.names import derived
 from kybern.api.types import Condition, Pod
 from kybern.api.types.workloads import Job
 from kybern.client import kinds
@@ -38,7 +40,7 @@ def new_pod(job: Job, index: int, attempt: Attempt) -> Document:
     metadata["finalizers"] = [*(metadata.get("finalizers") or ()), TRACKING]
     if index < 0:
         return document
-    metadata["generateName"] = f"{job.name}-{index}-"
+    metadata["generateName"] = derived(job.name, f"-{index}-", BASE_LENGTH)
     metadata["annotations"] = {**(metadata.get("annotations") or {}), indexes.INDEX: str(index)}
     metadata["labels"][indexes.INDEX] = str(index)
     if job.spec.backoff_limit_per_index is not None:

@@ -24,7 +24,7 @@ def kind(name: str) -> Resource:
 SETS, DAEMONS, REVISIONS = kind("StatefulSet"), kind("DaemonSet"), kind("ControllerRevision")
 CRON_JOBS, JOBS = kind("CronJob"), kind("Job")
 CLAIMS = kind("PersistentVolumeClaim")
-DATA = {
+DATA: dict[str, Any] = {
     "metadata": {"name": "data"},
     "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
 }

@@ -48,11 +48,10 @@ def namespace_ends(error: StatusError) -> bool:
 def refusal(error: StatusError, prefix: str) -> str:
     """The API's rejection of a pod, without the generated name suffix.
 
-    The suffix changes each time. Every attempt would create a new event and change the owner's condition, which would
-    immediately trigger another attempt.
+    The suffix changes each time. Every attempt would create a new event and change the owner's condition.
     """
     made_up = bool(prefix) and error.name.startswith(prefix[:BASE_LENGTH])
-    return str(error).replace(f'"{error.name}"', f'"{prefix}"') if made_up else str(error)
+    return str(error).replace(error.name, prefix) if made_up else str(error)
 
 
 class Hands:

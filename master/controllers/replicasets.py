@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, ClassVar
 
 from typing_extensions import override
@@ -25,6 +25,8 @@ from master.controllers import conditions, indices, ownership, pods
 from master.controllers.hands import BURST, COUNTING_CACHE_WAIT, Hands, pod_of, refusal
 
 _FAILURE = "ReplicaFailure"
+# Every change of the status triggers another attempt, and a webhook may word each refusal differently.
+_FAILURE_STANDS = timedelta(seconds=10)
 _PHASES = {"Pending": 0, "Unknown": 1, "Running": 2}
 
 
@@ -70,7 +72,9 @@ def status(owner: ReplicaSet, owned: Collection[Pod], failure: Condition | None,
     labels = ((owner.spec.template.get("metadata") or {}).get("labels") or {}).items()
     kept = conditions.without(owner.status.conditions, _FAILURE)
     if failure is not None:
-        kept = conditions.with_condition(owner.status.conditions, failure, now)
+        reported = conditions.find(owner.status.conditions, _FAILURE)
+        stands = reported is not None and _stands(reported, failure, now)
+        kept = tuple(owner.status.conditions) if stands else conditions.with_condition(kept, failure, now)
     return {
         "replicas": len(living),
         "fullyLabeledReplicas": sum(labels <= p.metadata.labels.items() for p in living) or None,
@@ -79,6 +83,13 @@ def status(owner: ReplicaSet, owned: Collection[Pod], failure: Condition | None,
         "observedGeneration": owner.metadata.generation or None,
         "conditions": [conditions.document(c) for c in kept] or None,
     }
+
+
+def _stands(reported: Condition, failure: Condition, now: datetime) -> bool:
+    """Whether the reported failure stays in the status: it is the same one, or too recent to be replaced."""
+    since = reported.last_transition_time
+    same = (reported.reason, reported.message) == (failure.reason, failure.message)
+    return since is not None and (same or now - since < _FAILURE_STANDS)
 
 
 def differs(owner: ReplicaSet, new: Mapping[str, Any]) -> bool:

@@ -104,6 +104,31 @@ def test_a_used_up_quota_is_asked_a_few_times_only_and_reported() -> None:
     run_virtual(main())
 
 
+def test_a_refusal_that_is_worded_differently_each_time_is_retried_slowly() -> None:
+    async def main() -> None:
+        world = World()
+        async with world.running():
+            original = world.client.create
+            asked, cause = 0, "unsigned image"
+
+            async def refuse(resource, *args, **more):  # type: ignore[no-untyped-def]
+                nonlocal asked
+                # Without the bound, a busy loop would keep virtual time from passing.
+                if resource == resources.PODS and asked < 500:
+                    asked += 1
+                    raise forbidden("pods", "", "", f"the webhook denied request {asked}: {cause}")
+                return await original(resource, *args, **more)
+
+            world.client.create = refuse  # type: ignore[method-assign]
+            await create(world, replicas=1)
+            await asyncio.sleep(20)
+            assert 1 <= asked < 20
+            cause = "missing label"
+            await world.until(lambda: cause in str(world.deployment("web")["status"]), within=200)
+
+    run_virtual(main())
+
+
 def test_a_new_leader_goes_on_in_the_middle_of_a_rollout() -> None:
     async def main() -> None:
         world = World(start=3.0)

@@ -23,6 +23,8 @@ from master.controllers.nodes import taints
 # Finished pods beyond this number are deleted, oldest first.
 TERMINATED_LIMIT = 12500
 _SWEEP_EVERY = 20.0
+# Seconds that a pod stays if it was created for a node known to be missing: its owner would replace it at once.
+_QUARANTINE = 40.0
 # The queue key for the periodic sweep; not a valid pod name.
 _SWEEP = Key("", "*")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -34,6 +36,14 @@ def surplus(finished: Sequence[Pod], limit: int) -> Sequence[Pod]:
     if over <= 0:
         return ()
     return sorted(finished, key=lambda p: (p.metadata.creation_timestamp or _EPOCH, p.namespace, p.name))[:over]
+
+
+def time_left(pod: Pod, missing: float, grace: float, now: datetime) -> float:
+    """Seconds until a pod is removed whose node has been missing for `missing` seconds."""
+    age = (now - (pod.metadata.creation_timestamp or _EPOCH)).total_seconds()
+    if age < missing and not pod.deleting:
+        return max(grace - missing, _QUARANTINE - age)
+    return grace - missing
 
 
 class PodGarbageCollector(Controller):
@@ -89,7 +99,7 @@ class PodGarbageCollector(Controller):
     async def _orphaned(self, pod: Pod) -> float | None:
         name = pod.spec.node_name
         since = self._missing.setdefault(name, self.clock.monotonic())
-        left = since + self.context.cluster.node_grace_period - self.clock.monotonic()
+        left = time_left(pod, self.clock.monotonic() - since, self.context.cluster.node_grace_period, self.clock.now())
         if left > 0:
             return left
         try:

@@ -104,6 +104,20 @@ def test_revisions_record_templates_and_are_used_again() -> None:
     run_virtual(main())
 
 
+@pytest.mark.parametrize("resource", [resources.DEPLOYMENTS, SETS], ids=["Deployment", "StatefulSet"])
+def test_pods_pinned_to_a_missing_node_are_replaced_slowly(resource: Resource) -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, resource, template=template(nodeName="mistyped"))
+            seen = set()
+            for _ in range(100):
+                await asyncio.sleep(1)
+                seen |= {pod["metadata"]["uid"] for pod in world.client.all(resources.PODS)}
+            assert 2 <= len(seen) <= 4
+
+    run_virtual(main())
+
+
 def test_a_parallel_set_does_not_wait() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):

@@ -17,6 +17,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.core_workloads import REPLICATION_CONTROLLERS
 from kybern.api.selectors import Selector
 from kybern.api.types import Condition, Pod, ReplicaSet
+from kybern.backoff import Backoff
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.kinds import Kind
@@ -27,6 +28,7 @@ from master.controllers.hands import BURST, COUNTING_CACHE_WAIT, Hands, pod_of, 
 _FAILURE = "ReplicaFailure"
 # Every change of the status triggers another attempt, and a webhook may word each refusal differently.
 _FAILURE_STANDS = timedelta(seconds=10)
+_LONGEST_PAUSE = 300.0
 _PHASES = {"Pending": 0, "Unknown": 1, "Running": 2}
 
 
@@ -46,6 +48,22 @@ def plan(wanted: int, owned: Collection[Pod], neighbours: Mapping[str, int], now
         return Plan(create=min(-surplus, BURST))
     living.sort(key=lambda pod: _worth(pod, neighbours, now))
     return Plan(delete=tuple(living[: min(surplus, BURST)]))
+
+
+def pause(owner: ReplicaSet, owned: Collection[Pod], now: datetime) -> float:
+    """Seconds to wait before creating pods.
+
+    Pods with a `nodeName` bypass the scheduler, so a node that is lost or rejects them gets their replacements too. The
+    wait doubles with each round of such pods, and ends when they are gone.
+    """
+    if not (owner.spec.template.get("spec") or {}).get("nodeName"):
+        return 0.0
+    lost = [p for p in owned if p.status.phase == "Failed" or (p.deleting and p.condition("DisruptionTarget"))]
+    if not lost:
+        return 0.0
+    wait = Backoff(base=1.0, cap=_LONGEST_PAUSE, jitter=0.0, failures=len(lost) // max(owner.spec.replicas, 1)).next()
+    newest = max(p.metadata.creation_timestamp or now for p in lost)
+    return max(0.0, wait - (now - newest).total_seconds())
 
 
 def _worth(pod: Pod, neighbours: Mapping[str, int], now: datetime) -> tuple[object, ...]:
@@ -148,17 +166,20 @@ class ReplicaSetController(Controller):
         owned, changed = await ownership.claim(self.client, self.kind.resource, owner, selector, self._pods)
         now = self.clock.now()
         refused: list[StatusError] = []
-        creating = True
+        creating, wait = True, 0.0
         if not changed and not owner.deleting:
             step = plan(owner.spec.replicas, owned, self._neighbours(owner), now)
             creating = step.create > 0
+            if creating and (wait := pause(owner, owned, now)):
+                step = Plan()
             refused = await self._hands.create(owner, [pod_of(owner, owner.spec.template)] * step.create)
             refused += await self._hands.delete(owner, step.delete)
         failure = _failure(refused, owner, creating) if refused else None
         await self._say(owner, status(owner, owned, failure, now))
         if refused:
             raise refused[0]
-        return pods.next_available([p for p in owned if pods.live(p)], owner.spec.min_ready_seconds, now)
+        available = pods.next_available([p for p in owned if pods.live(p)], owner.spec.min_ready_seconds, now)
+        return min(wait, available or wait) if wait else available
 
     async def _say(self, owner: ReplicaSet, new: Mapping[str, Any]) -> None:
         if differs(owner, new):

@@ -40,6 +40,23 @@ def on(world: World, node: str) -> list[Document]:
     return [p for p in world.client.all(resources.PODS) if p["spec"].get("nodeName") == node]
 
 
+def test_pods_pinned_to_a_lost_node_do_not_pile_up_and_run_when_it_is_back() -> None:
+    async def main() -> None:
+        world = World()
+        async with world.running(nodes=3):
+            wanted = deployment(replicas=1)
+            wanted["spec"]["template"]["spec"] |= {"nodeName": "n1", "tolerations": patient(1)}
+            await world.client.create(resources.DEPLOYMENTS, wanted, NAMESPACE)
+            await world.until(lambda: world.rolled_out("web"))
+            world.agents.down.add("n1")
+            await asyncio.sleep(300)
+            assert 2 <= len(on(world, "n1")) <= 10
+            world.agents.down.remove("n1")
+            await world.until(lambda: len(on(world, "n1")) == len(world.ready()) == 1, within=30)
+
+    run_virtual(main())
+
+
 def test_pods_of_a_lost_node_are_replaced_without_its_word_and_end_when_it_is_back() -> None:
     async def main() -> None:
         world = World()

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
+from typing import Any
 
 from kybern.api.types import Pod
 
@@ -56,3 +57,13 @@ def deletion_cost(pod: Pod) -> int:
 def restarts(pod: Pod) -> int:
     """The highest restart count among its containers."""
     return max((s.restart_count for s in pod.status.container_statuses), default=0)
+
+
+def disrupted(pod: Pod) -> bool:
+    """Whether the cluster is removing a pod, as opposed to its owner or a user."""
+    return pod.deleting and pod.condition("DisruptionTarget") is not None
+
+
+def pinned(template: Mapping[str, Any]) -> bool:
+    """Whether a template's pods bypass the scheduler, so that each replacement goes to the same node."""
+    return bool((template.get("spec") or {}).get("nodeName"))

@@ -56,9 +56,9 @@ def pause(owner: ReplicaSet, owned: Collection[Pod], now: datetime) -> float:
     Pods with a `nodeName` bypass the scheduler, so a node that is lost or rejects them gets their replacements too. The
     wait doubles with each round of such pods, and ends when they are gone.
     """
-    if not (owner.spec.template.get("spec") or {}).get("nodeName"):
+    if not pods.pinned(owner.spec.template):
         return 0.0
-    lost = [p for p in owned if p.status.phase == "Failed" or (p.deleting and p.condition("DisruptionTarget"))]
+    lost = [p for p in owned if p.status.phase == "Failed" or pods.disrupted(p)]
     if not lost:
         return 0.0
     wait = Backoff(base=1.0, cap=_LONGEST_PAUSE, jitter=0.0, failures=len(lost) // max(owner.spec.replicas, 1)).next()

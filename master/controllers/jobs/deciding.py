@@ -241,7 +241,10 @@ def wait(job: Job, owned: Collection[Pod], now: datetime) -> float:
     """Seconds until the next pod may be created; consecutive failures increase the backoff."""
     if job.spec.backoff_limit_per_index is not None:
         return 0.0
-    ends = sorted((_ended(p) or now, p.status.phase == "Succeeded") for p in owned if p.finished and not p.deleting)
+    # The replacement of an evicted pod need not wait, unless it goes to the same node and would be evicted too.
+    pinned = pods.pinned(job.spec.template)
+    over = (p for p in owned if (p.finished and not p.deleting) or (pinned and pods.disrupted(p)))
+    ends = sorted((_ended(p) or now, p.status.phase == "Succeeded") for p in over)
     row = next((count for count, (_, good) in enumerate(reversed(ends)) if good), len(ends))
     return _back_off(row, ends[-1][0], now) if row else 0.0
 

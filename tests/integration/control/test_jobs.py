@@ -56,6 +56,20 @@ def outcome(world: ServedWorld) -> dict[str, str]:
     return {c["type"]: c.get("reason", "") for c in status(world).get("conditions") or () if c["status"] == "True"}
 
 
+def test_a_job_pinned_to_a_node_outlasts_its_reboot() -> None:
+    async def main() -> None:
+        async with serving(nodes=3) as world, world.reign("m1"):
+            await create(world, 1, template=template("stays", restartPolicy="Never", nodeName="n1"))
+            world.agents.down.add("n1")
+            await asyncio.sleep(90)
+            assert status(world)["failed"] >= 1
+            assert outcome(world) == {}
+            world.agents.down.remove("n1")
+            await world.until(lambda: running(world, 0) is not None)
+
+    run_virtual(main())
+
+
 def test_each_index_has_failures_of_its_own() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):

@@ -33,6 +33,10 @@ def explain_pod(world: World, pod: Pod) -> Verdict:
     node = world.get(NODES, Node, pod.spec.node_name) if not pod.finished else None
     if node is not None and not node.ready:
         return broken(about, f"runs on {node.name}, which is not ready", explain_node(world, node))
+    if not pod.finished and world.missing(NODES, pod.spec.node_name):
+        cause = f"There is no node {pod.spec.node_name}: it was removed, or nodeName is mistyped."
+        step = Next("Set nodeName to one of these nodes, or leave it out", "kubectl get nodes")
+        return broken(about, "is assigned to a node that does not exist", Finding("NodeMissing", cause, step))
     found = tuple(f for spec, status in _containers(pod) if (f := trouble(world, pod, spec, status, where)))
     word = summarize(pod)
     if pod.status.phase == "Failed":

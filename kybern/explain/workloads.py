@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kybern.api.resources import PODS, REPLICA_SETS
-from kybern.api.types import Pod
+from kybern.api.resources import NODES, PODS, REPLICA_SETS
+from kybern.api.types import Node, Pod
 from kybern.explain.answer import Finding, Next, Ref, State, Verdict, broken, fine, waiting
+from kybern.explain.nodes import explain_node
 from kybern.explain.owners import home
 from kybern.explain.pods import crowd
 from kybern.explain.refusals import refused
@@ -117,10 +118,17 @@ def explain_keeper(world: World, owner: Anything) -> Verdict:
     below = crowd(world, _of_interest(owner, pods_of(world, owner)))
     if any(v.state is State.BROKEN for v in below):
         return broken(about, says, *below)
+    if made < wanted and (node := _pinned_to(world, owner)) is not None and not node.ready:
+        return broken(about, f"{says}; nodeName ties them to {node.name}", explain_node(world, node))
     if ready < wanted or below:
         late = unattended(owner, about)
         return late if late is not None and made == 0 else waiting(about, says, *below)
     return fine(about, says)
+
+
+def _pinned_to(world: World, owner: Anything) -> Node | None:
+    name = ((owner.wanted.get("template") or {}).get("spec") or {}).get("nodeName")
+    return world.get(NODES, Node, name) if name else None
 
 
 def _of_interest(owner: Anything, pods: Sequence[Pod]) -> list[Pod]:

@@ -34,6 +34,9 @@ class Serving:
     async def write(self, _request: watch_pb2.WatchRequest) -> None:
         """Taken."""
 
+    def done(self) -> bool:
+        return False
+
     async def __aiter__(self) -> AsyncIterator[watch_pb2.WatchResponse]:
         event = mvcc_pb2.Event(kv=mvcc_pb2.KeyValue(key=b"k", mod_revision=5, version=1))
         yield watch_pb2.WatchResponse(header=kv_pb2.ResponseHeader(revision=5), events=[event])

@@ -190,5 +190,5 @@ def _of_group(world: World, group: list[Pod]) -> Verdict:
     if len(group) == 1 or not verdict.chain:
         return verdict
     first, *rest = verdict.chain
-    says = f"{first.says}; so {'does' if len(group) == 2 else 'do'} {count(len(group) - 1, 'more pod')}"
+    says = f"{first.says}; the same goes for {count(len(group) - 1, 'more pod')}"
     return Verdict(verdict.state, (type(first)(first.object, first.state, says), *rest), verdict.findings)

@@ -29,7 +29,8 @@ cp "$HERE"/deploy/{install,uninstall}.sh "$out/deploy"
 
 echo "==> Python packages"
 "$python" -m venv "$scratch/venv"
-"$scratch/venv/bin/pip" --quiet --disable-pip-version-check wheel --constraint "$HERE/constraints.txt" \
+# Without --use-pep517, an older pip builds pysyncobj with the `wheel` package, which a new environment lacks.
+"$scratch/venv/bin/pip" --quiet --disable-pip-version-check wheel --use-pep517 --constraint "$HERE/constraints.txt" \
   --wheel-dir "$out/wheels" "$HERE"
 
 echo "==> system packages"

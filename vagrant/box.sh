@@ -66,7 +66,8 @@ export PIP_CONSTRAINT=$CHECKOUT/constraints.txt PIP_BUILD_CONSTRAINT=$CHECKOUT/c
 pip=("$python" -m pip --quiet --disable-pip-version-check)
 rm -f "$ROOT$wheels"/kybern-*.whl
 # pysyncobj is published only as source, which pip does not download for another version of Python.
-"${pip[@]}" wheel --no-deps --find-links "$ROOT$wheels" --wheel-dir "$ROOT$wheels" "$CHECKOUT" pysyncobj
+# Without --use-pep517, an older pip builds it with the `wheel` package, which a new environment lacks.
+"${pip[@]}" wheel --use-pep517 --no-deps --find-links "$ROOT$wheels" --wheel-dir "$ROOT$wheels" "$CHECKOUT" pysyncobj
 wheel=$wheels/$(basename "$ROOT$wheels"/kybern-*.whl)
 "${pip[@]}" download --python-version 3.11 --only-binary :all: --find-links "$ROOT$wheels" --dest "$ROOT$wheels" "$ROOT$wheel"
 cp "$CHECKOUT/deploy/install.sh" "$ROOT$wheels"

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import platform
 import re
 import shutil
@@ -65,7 +66,7 @@ def download(version: str, folder: Path) -> None:
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     pip, options = [sys.executable, "-m", "pip", "-qq"], [f"--constraint={ROOT}/constraints.txt", f"-f{folder}"]
     # It is published only as source, which pip does not download for another version of Python.
-    subprocess.run([*pip, "wheel", *options, "-w", folder, "pysyncobj"], check=True)
+    subprocess.run([*pip, "wheel", "--use-pep517", *options, "-w", folder, "pysyncobj"], check=True)
     options += [f"--python-version={version}", "--only-binary=:all:"]
     # The host's glibc may be older than this machine's.
     options += [f"--platform=manylinux_2_{minor}_{platform.machine()}" for minor in range(17, 29)]
@@ -176,6 +177,8 @@ def main() -> None:
     parser.add_argument("--like-docker-29", action="store_true", help="containerd's image store, and API 1.44 or later")
     parser.add_argument("--idle", action="store_true", help="measure the idle daemons")
     options = parser.parse_args()
+    # A cached wheel would hide a build that fails on a new machine.
+    os.environ["PIP_NO_CACHE_DIR"] = "1"
     system, prefix = bootstrap(options.suite), options.venv or "/opt/kybern"
     with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryDirectory() as place:
         given = Path(scratch) / "given"

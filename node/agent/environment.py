@@ -83,7 +83,7 @@ class Environment:
         """All variables of a container.
 
         Raises:
-            ActionError: with reason CreateContainerConfigError when something that is not optional is missing.
+            ActionError: with reason CreateContainerConfigError when a required source is missing or a value is invalid.
         """
         try:
             result = dict(services)
@@ -101,7 +101,12 @@ class Environment:
             raise ActionError(_CONFIG_ERROR, str(error)) from error
         except VolumeError as error:
             raise ActionError(_CONFIG_ERROR, str(error)) from error
-        return list((result | own).items())
+        result |= own
+        # runc rejects these too, but quotes the value, which would put a Secret into the pod's status and events.
+        if name := next((name for name, text in result.items() if "\0" in text), None):
+            message = f"environment variable {name} must not contain a NUL byte; mount binary data as a volume"
+            raise ActionError(_CONFIG_ERROR, message)
+        return list(result.items())
 
     async def _from_sources(self, pod: Pod, spec: ContainerSpec) -> dict[str, str]:
         result: dict[str, str] = {}

@@ -58,6 +58,12 @@ def build(env: list[dict[str, Any]], **more: Any) -> dict[str, str]:
     return dict(asyncio.run(environment.build(wanted, wanted.spec.containers[0], {"SVC": "x"}, "10.244.0.9")))
 
 
+def test_a_value_with_a_nul_is_refused_without_being_shown() -> None:
+    with pytest.raises(ActionError, match="variable KEY must not contain a NUL") as caught:
+        build([{"name": "KEY", "value": "private\0"}])
+    assert "private" not in str(caught.value)
+
+
 def test_variables_come_from_everywhere_and_the_last_one_counts() -> None:
     env: list[dict[str, Any]] = [
         {"name": "k", "value": "own"},

@@ -15,7 +15,7 @@ PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONSTRAINT=$(CURDIR)/constraints.txt 
 SHORT := sed -unE 's/^ *((Collecting|Building|Installing|ERROR|error).{0,80}).*/    \1/p' >&2
 PROTO := $(shell find proto -name '*.proto')
 
-.PHONY: help up down test fault-store lint proto bench venv system clean
+.PHONY: help up down test conformance fault-store fmt lint check coverage docs proto compare bench venv system clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -48,11 +48,32 @@ venv: $(VENV)/.dev ## Make the virtual environment
 proto: $(VENV)/.dev ## Generate kybern/pb from proto/
 	@$(BIN)/python hatch_build.py
 
+docs: $(VENV)/.dev ## Generate docs/reference from the models and help texts
+	@$(BIN)/python -m docs.generate
+
+fmt: $(VENV)/.dev ## Format the code and sort its imports
+	@$(BIN)/ruff check --quiet --fix-only --select I .
+	@$(BIN)/ruff format --quiet .
+
 lint: $(VENV)/.dev ## Types, style, import rules
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
+
+# A network with loopback only: the made-up addresses of unit tests may be somebody's real ones. Without root it takes
+# a user namespace; where the system allows none, the tests run as they are.
+LOOPBACK = $(shell for how in --net '--net --map-current-user --keep-caps'; do unshare $$how true 2>/dev/null \
+             && echo "unshare $$how sh -c 'PATH=\$$PATH:/sbin ip link set lo up && exec \"\$$@\"' sh" && break; done)
+
+check: lint ## Lint, unit and property tests: a few minutes, no root
+	@$(LOOPBACK) $(BIN)/pytest -q --tb=short --numprocesses=auto --dist=worksteal tests/unit tests/property
+
+# Daemons that tests start as processes are not measured, so code that only they run counts as missed.
+COVERED ?= tests/unit tests/property tests/integration --ignore=tests/integration/ui
+coverage: $(VENV)/.dev ## Branch coverage of the tests that need no lab (COVERED=paths)
+	@$(BIN)/python -m lab.kubectl
+	@$(LOOPBACK) $(BIN)/pytest -q --tb=short --numprocesses=auto --dist=loadfile --cov --cov-report=term --cov-report=html $(COVERED)
 
 # The parts mostly wait for daemons, so JOBS of them run side by side, the longest first. Each prints when it ends.
 JOBS ?= 2
@@ -78,17 +99,31 @@ test-nodes: TESTS := tests/lab --ignore=tests/lab/machines --ignore=tests/lab/cl
 test-etcd: TESTS := tests/lab/cluster -k "example_runs or scaling or loss_of_a_leader"
 test-etcd: WITH := KYBERN_TEST_STORE=etcd
 test-ui: TESTS := tests/integration/ui
-# These get a network with loopback only. Chromium drops its connections whenever a lab adds a link to the machine, and
-# the made-up addresses of unit tests may be somebody's real ones.
-test-ui test-unit: WITH := unshare --net sh -c 'ip link set lo up && exec "$$@"' sh
+# Chromium drops its connections whenever a lab adds a link to the machine.
+test-ui test-unit: WITH = $(LOOPBACK)
+# Sets in the same order in every run, so that tests on virtual time are repeatable.
+test-unit test-integration: export PYTHONHASHSEED := 1
 
 $(PARTS): test-%: $(VENV)/.dev
 	@echo "== $@"; $(WITH) $(BIN)/pytest -q --tb=short --junitxml=$(RESULTS)/$*.xml $(TESTS)
+
+.PHONY: test-cgroup2
+test-cgroup2: $(VENV)/.dev ## The node tests in a VM with cgroup v2 and systemd (E2E=folder adds NodeConformance)
+	@tests/vm/run.sh
 
 # A seed of its own each time, which it prints, unless one is given. NEMESIS: names of faults, with commas.
 fault-store: $(VENV)/.dev ## Faults on a store under load, its answers checked (ROUNDS=n SEED=s NEMESIS=kill-all,...)
 	@$(BIN)/python -m tests.fault.store --rounds $(or $(ROUNDS),20) $(if $(SEED),--seed $(SEED)) \
 		--nemesis $(or $(NEMESIS),all)
+
+compare: $(VENV)/.dev ## Kybern against Kubernetes 1.34 (PART=node, ARGS="--count 2000", KUBERNETES=folder)
+	@$(BIN)/python -m tests.compare$(if $(PART),.$(PART)) $(if $(KUBERNETES),--kubernetes $(KUBERNETES)) $(ARGS)
+
+# The variables are read by the shell, so that a pattern may hold any character.
+conformance: $(VENV)/.dev ## Kubernetes' own suite on a lab (RUNTIME=containerd, SUITE=all or FOCUS=regex, E2E=folder)
+	@$(PYTHON) lab/system.py run conformance
+	@$(BIN)/python -m tests.e2e $${RUNTIME:+--runtime "$$RUNTIME"} $${SUITE:+--suite "$$SUITE"} \
+		$${FOCUS:+--focus "$$FOCUS"} $${E2E:+--build-dir "$$E2E"}
 
 bench: $(VENV)/.dev ## Benchmarks: JSON lines with a ratio against a peer
 	@for file in bench/[a-z]*.py; do $(BIN)/python -m bench.$$(basename $$file .py) || exit 1; done

@@ -6,9 +6,11 @@ Paths below proto/ equal the import paths, so that `proto/kybern/pb/v1/objects.p
 
 from __future__ import annotations
 
+import runpy
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -47,10 +49,22 @@ def generate(root: Path = ROOT) -> list[Path]:
 
 
 class ProtoBuildHook(BuildHookInterface[Any]):
-    """Runs the generator before hatchling collects the files."""
+    """Runs the generator before hatchling collects the files, and records the commit in the wheel."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         generate(Path(self.root))
+        # An editable installation asks git each time, since the checkout moves on.
+        if version != "editable":
+            module = runpy.run_path(f"{self.root}/kybern/version.py")
+            self._scratch = tempfile.TemporaryDirectory()
+            stamp = Path(self._scratch.name, module["BUILD_FILE"])
+            stamp.write_text(module["build_of"](Path(self.root)))
+            stamp.chmod(0o644)
+            build_data["force_include"][str(stamp)] = f"kybern/{stamp.name}"
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        if version != "editable":
+            self._scratch.cleanup()
 
 
 if __name__ == "__main__":

@@ -31,7 +31,7 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 def certificates(folder: Path) -> dict[str, Tls]:
     """What the members and the clients show: one authority for all."""
     now = pki.utc_now()
-    authority = pki.new_authority("store-ca", now)
+    authority = pki.new_ca("store-ca", now)
     authority.write(folder / "ca.crt", folder / "ca.key")
     issued = {}
     for name in (*NAMES, "client"):

@@ -20,7 +20,7 @@ import grpc.aio
 
 from bench._store_cluster import Cluster, channel, unary
 from kybern.client.etcd import EtcdClient
-from kybern.client.store import Put, StoreUnavailable
+from kybern.client.store import Put, StoreUnavailableError
 from kybern.config.models import Tls
 from kybern.pb.etcd import kv_pb2
 
@@ -31,7 +31,7 @@ _PAUSE = 0.02
 # After an acknowledged write: enough of a pause that writing does not use the processors up.
 _BETWEEN = 0.005
 # What is waited for a write at most, and between the return of a member and the next kill.
-_PATIENCE = 30.0
+_TIMEOUT = 30.0
 _SETTLE = 1.0
 
 Write = Callable[[], Awaitable[object]]
@@ -51,7 +51,7 @@ class Writer:
             began = time.perf_counter()
             try:
                 await self.write()
-            except (StoreUnavailable, grpc.aio.AioRpcError):
+            except (StoreUnavailableError, grpc.aio.AioRpcError):
                 await asyncio.sleep(_PAUSE)
                 continue
             waiting = self.acknowledged
@@ -67,7 +67,7 @@ class Writer:
         """
         self.acknowledged = asyncio.get_running_loop().create_future()
         self.after = after
-        return await asyncio.wait_for(self.acknowledged, _PATIENCE)
+        return await asyncio.wait_for(self.acknowledged, _TIMEOUT)
 
 
 @contextlib.asynccontextmanager
@@ -88,15 +88,15 @@ async def writers(cluster: Cluster, tls: Tls) -> AsyncIterator[dict[str, Writer]
                     await puts[current](request)
             except (grpc.aio.AioRpcError, TimeoutError) as error:
                 current = (current + 1) % len(puts)
-                raise StoreUnavailable(str(error)) from error
+                raise StoreUnavailableError(str(error)) from error
 
-        found = {
+        by_name = {
             "client": Writer(lambda: client.txn((), (Put(_KEY, bytes(256)),))),
             "unary": Writer(one),
         }
-        tasks = [asyncio.create_task(writer.run()) for writer in found.values()]
+        tasks = [asyncio.create_task(writer.run()) for writer in by_name.values()]
         try:
-            yield found
+            yield by_name
         finally:
             for task in tasks:
                 task.cancel()

@@ -131,9 +131,9 @@ class Client:
         read = unary(self.channel(order["address"]), "/etcdserverpb.KV/Range")
         first = order["prefix"].encode()
         request = kv_pb2.RangeRequest(key=first, range_end=first + b"\xff", keys_only=True)
-        found = kv_pb2.RangeResponse.FromString(await read(request.SerializeToString()))
-        known = {kv.key: kv.mod_revision for kv in found.kvs}
-        slots.revisions = [known.get(key, 0) for key in slots.keys]
+        response = kv_pb2.RangeResponse.FromString(await read(request.SerializeToString()))
+        revisions = {kv.key: kv.mod_revision for kv in response.kvs}
+        slots.revisions = [revisions.get(key, 0) for key in slots.keys]
 
     async def _cas_unary(self, order: Order) -> list[float]:
         slots = Slots(order["prefix"], order["in_flight"], bytes(order["size"]))

@@ -1,10 +1,10 @@
 """How long the loop of a member of ours stands still while it holds many keys and does what touches them all.
 
-Each member has a timer that should fire every 10 ms (`store.server.lag`) and is asked after each phase for the worst
-that it saw. Per phase one line: `value` is the worst delay of a member that ran throughout, and `members` has for each
-the worst delay, the CPU time that its loop's thread used in that turn, what all threads of the process used, and the
-most that the loop's thread used in any turn, all in milliseconds. A delay with little CPU is a busy machine; one with
-much CPU of other threads may be theirs. `seconds` is how long
+Each member has a timer that should fire every 10 ms (`store.server.loop_lag`) and is asked after each phase for the
+worst that it saw. Per phase one line: `value` is the worst delay of a member that ran throughout, and `members` has for
+each the worst delay, the CPU time that its loop's thread used in that turn, what all threads of the process used, and
+the most that the loop's thread used in any turn, all in milliseconds. A delay with little CPU is a busy machine; one
+with much CPU of other threads may be theirs. `seconds` is how long
 the phase took and `write` the slowest of the puts that went on meanwhile, also in milliseconds.
 """
 
@@ -39,7 +39,7 @@ SETTINGS = {
 }
 PREFIX = "/bench/stall/"
 _LARGEST = 1 << 30
-_PATIENCE = 180.0
+_TIMEOUT = 180.0
 # Puts at a time while phases last, and seconds between two of one worker: some 200 a second.
 _WORKERS = 4
 _PAUSE = 0.02
@@ -72,9 +72,9 @@ class Probe:
     async def lag(self, name: str) -> tuple[float, float, float, float]:
         """The worst since this was asked last: delay, CPU in it of loop and process, CPU in any turn; milliseconds."""
         async with self.http.get(f"https://{self.cluster.metrics[name]}/lag", ssl=self.ssl) as response:
-            found = json.loads(await response.text())
+            lag_seconds = json.loads(await response.text())
         late, late_cpu, late_process, cpu = (
-            round(found[part] * 1000, 1) for part in ("late", "late_cpu", "late_process", "cpu")
+            round(lag_seconds[part] * 1000, 1) for part in ("late", "late_cpu", "late_process", "cpu")
         )
         return late, late_cpu, late_process, cpu
 
@@ -116,7 +116,7 @@ class Probe:
         for member in self.cluster.processes:
             await self.lag(member)
         self.slowest, self.failed, began = 0.0, 0, time.perf_counter()
-        await asyncio.wait_for(work(), _PATIENCE)
+        await asyncio.wait_for(work(), _TIMEOUT)
         seconds = time.perf_counter() - began
         members = {member: await self.lag(member) for member in sorted(self.cluster.processes)}
         line = {
@@ -179,12 +179,12 @@ async def _write(cluster: Cluster, loaders: Sequence[Loader], leader: str, order
 
 async def _snapshots(probe: Probe, loaders: Sequence[Loader], leader: str, members: Any) -> None:
     """Write until every member has taken two more snapshots."""
-    wanted = {name: await probe.metric(name, "raft_snapshots_taken") + 2 for name in members}
+    target_counts = {name: await probe.metric(name, "raft_snapshots_taken") + 2 for name in members}
     while True:
         # Puts are an entry of the log each, or nearly.
         await _write(probe.cluster, loaders, leader, {"op": "put", "in_flight": 8, "seconds": 1.0})
-        taken = {name: await probe.metric(name, "raft_snapshots_taken") for name in wanted}
-        if all(taken[name] >= wanted[name] for name in wanted):
+        taken = {name: await probe.metric(name, "raft_snapshots_taken") for name in target_counts}
+        if all(taken[name] >= target_counts[name] for name in target_counts):
             return
 
 

@@ -24,7 +24,7 @@ from kybern.api import resources
 from kybern.client.interface import PatchType
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put
-from kybern.daemon import tune_collector
+from kybern.daemon import tune_gc
 from master.apiserver.server import ApiServer
 from master.interface import Body, ListOptions, Target, User, WatchOptions, WriteOptions
 
@@ -159,5 +159,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    tune_collector()  # as a master does
+    tune_gc()  # as a master does
     uvloop.run(main())

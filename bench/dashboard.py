@@ -26,7 +26,7 @@ from bench.machinery import pod
 from kybern.api import resources
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Delete, Put
-from master.apiserver.bootstrap import Bootstrap
+from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
@@ -139,7 +139,7 @@ async def main(count: int, changes: int, minutes: float) -> None:
     with tempfile.TemporaryDirectory() as folder:
         async with ApiServer(store, signing_key=key, rng=Random(1)) as server:
             client = LocalClient(server.handlers, users.APISERVER)
-            await Bootstrap(client, store, server.cluster).make()
+            await BootstrapController(client, store, server.cluster).make()
             text = await token(SimpleNamespace(client=client), "admin", "cluster-admin")  # type: ignore[arg-type]
             async with serve(server.handlers, server.authenticator, Path(folder)) as served, async_playwright() as tool:
                 browser = await tool.chromium.launch(executable_path=shutil.which("chromium"))

@@ -28,9 +28,9 @@ from kybern.api import resources
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import SystemClock
-from node.dns.directory import InformerDirectory
 from node.dns.responder import Responder
 from node.dns.server import DnsServer
+from node.dns.services import InformerDirectory
 from node.dns.upstream import Forwarder, Upstreams
 from node.dns.zone import Zone
 from node.network.informers import NetworkInformers
@@ -195,15 +195,15 @@ def main() -> None:
     parser.add_argument("--services", type=int, default=1000)
     arguments = parser.parse_args()
     count = arguments.services
-    known = [question(f"service-{n}.default.svc.cluster.local") for n in range(count)]
+    service_queries = [question(f"service-{n}.default.svc.cluster.local") for n in range(count)]
     searched = [question(f"www{n}.example.org.default.svc.cluster.local") for n in range(count)]
     # More names than the cache holds: every one is answered anew.
     anew = [question(f"x{n}.default.svc.cluster.local") for n in range(30_000)]
-    floor, floor_cpu, load = measure(serve_echo, (), known, arguments.seconds)
+    floor, floor_cpu, load = measure(serve_echo, (), service_queries, arguments.seconds)
     report("dns.floor", floor, "answers/s")
     report("dns.floor.cpu", floor_cpu, "us")
     report("dns.client_load", load, "of a core each")
-    for name, questions in (("services", known), ("search_path", searched), ("uncached", anew)):
+    for name, questions in (("services", service_queries), ("search_path", searched), ("uncached", anew)):
         rate, cpu, _ = measure(serve_dns, (count,), questions, arguments.seconds)
         report(f"dns.{name}", rate, "answers/s", rate / floor)
         report(f"dns.{name}.cpu", cpu, "us", floor_cpu / cpu)

@@ -16,11 +16,11 @@ from pathlib import Path
 
 from bench.pods import NAME, client_of, cpu_seconds, pods_until, report
 from kybern.api import resources
-from lab import lifecycle, state
-from lab.daemons import daemons_of
-from lab.names import Names
+from lab.cluster import lifecycle, state
+from lab.cluster.daemons import daemons_of
+from lab.cluster.state import Lab
+from lab.host.names import Names
 from lab.progress import Progress
-from lab.state import Lab
 
 NODE = "n1"
 # Seconds until the last pods are ready and their events are written.

@@ -3,7 +3,8 @@
 - `lost`: seconds from pulling a node's cable until its pods are ready on the other node
 - `frozen`, `unplugged`: pods that a node loses when its agent is stopped, or its cable is out, for five seconds
 
-Each fault strikes at its worst moment: a loss right after the node has renewed its Lease, a pause right before.
+Each fault strikes at its worst moment: a loss right after a heartbeat, which a renewal of the node's Lease gives away,
+and a pause right before one.
 
     python -m bench.lost_node [--rounds 3] [--only lost frozen unplugged]
 """
@@ -16,7 +17,7 @@ import signal
 import time
 from collections.abc import Callable, Sequence
 
-from bench.pods import PATIENCE, client_of, deployment, report
+from bench.pods import TIMEOUT, client_of, deployment, report
 from kybern.api import resources
 from kybern.api.types import Pod
 from kybern.client import kinds
@@ -24,10 +25,10 @@ from kybern.client.informer import Informers
 from kybern.client.interface import Client
 from kybern.config.models import Cluster
 from kybern.key import Key
-from lab import faults, lifecycle, state, teardown
-from lab.names import Names
+from lab.cluster import faults, lifecycle, state, teardown
+from lab.cluster.state import Lab
+from lab.host.names import Names
 from lab.progress import Progress
-from lab.state import Lab
 
 REPLICAS = 4
 VICTIM = "n1"
@@ -37,7 +38,7 @@ FAULTS = ("lost", "frozen", "unplugged")
 
 async def until(holds: Callable[[], object]) -> None:
     """Wait for something that the informers will show."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while not holds():  # noqa: ASYNC110 - the condition spans several informers
             await asyncio.sleep(0.01)
 

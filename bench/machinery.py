@@ -15,7 +15,8 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import pruning, resources
+from kybern.api import resources
+from kybern.api.codec import pruning
 from kybern.api.decoding import decode_json
 from kybern.api.defaults import apply_defaults
 from kybern.api.managed_fields import apply, track_update
@@ -25,8 +26,8 @@ from kybern.api.resources import Resource
 from kybern.api.schema import load
 from kybern.api.validation import validate, validate_status
 from kybern.client.interface import PatchType
+from kybern.document import Document
 
-Document = dict[str, Any]
 NOW = datetime(2026, 11, 20, 10, tzinfo=UTC)
 ROUNDS = 300
 PER_ROUND = 20

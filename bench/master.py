@@ -26,7 +26,7 @@ import uvloop
 
 from bench import _store_cluster as stores
 from bench.machinery import pod
-from kybern import pki
+from kybern import atomic_file, pki
 from kybern.api import resources
 from kybern.api.types import Pod
 from kybern.client.controller import ControllerContext
@@ -101,10 +101,10 @@ async def _roll_out(client: GrpcClient, name: str, version: int) -> None:
         await client.create(resources.SERVICES, service, "default")
     while True:
         await asyncio.sleep(0.5)
-        found = msgspec.json.decode(await client.get(resources.DEPLOYMENTS, name, "default"))
-        status = found.get("status", {})
+        current = msgspec.json.decode(await client.get(resources.DEPLOYMENTS, name, "default"))
+        status = current.get("status", {})
         counts = {status.get(field) for field in ("replicas", "updatedReplicas", "readyReplicas")}
-        if status.get("observedGeneration") == found["metadata"]["generation"] and counts == {REPLICAS}:
+        if status.get("observedGeneration") == current["metadata"]["generation"] and counts == {REPLICAS}:
             return
 
 
@@ -148,7 +148,7 @@ async def main(folder: Path, events: int) -> None:
     store.peers, store.clients = {"s1": store.peers["s1"]}, {"s1": store.clients["s1"]}
     (folder / "api").mkdir()
     tls = Certificates(folder / "api").issue("admin", "system:masters", server=True)
-    pki.write_private(folder / "sa.key", pki.new_private_key_pem())
+    atomic_file.write(folder / "sa.key", pki.new_private_key_pem())
     config = MasterConfig(
         name="m1",
         rest_address=free_address(),

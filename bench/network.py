@@ -24,7 +24,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually, exchange_keys, lab
+from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, exchange_keys, lab, retry
 
 _PORT = 5201
 _TRIPS = 500
@@ -48,7 +48,7 @@ def listening(server: Namespace) -> Iterator[None]:
         stderr=subprocess.DEVNULL,
     )
     try:
-        eventually(lambda: f":{_PORT}" in server.run("ss", "-ltn"), 30)
+        retry(lambda: f":{_PORT}" in server.run("ss", "-ltn"), 30)
         yield
     finally:
         process.terminate()
@@ -98,15 +98,18 @@ def compare(name: str, path: Way, plain: Way, seconds: int, rounds: int) -> None
 
 def measure_transport(transport: str, seconds: int, rounds: int) -> None:
     """Figures of a lab whose nodes reach each other in that way."""
-    with tempfile.TemporaryDirectory() as folder, lab(Path(folder), cluster={"pod_transport": transport}) as made:
-        n1, n2 = made.nodes
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        lab(Path(folder), cluster={"pod_transport": transport}) as network_lab,
+    ):
+        n1, n2 = network_lab.nodes
         if transport == "wireguard":
-            exchange_keys(made)
-        (a, _), (_, _), (c, c_address) = made.pod("a", n1), made.pod("b", n1), made.pod("c", n2)
-        eventually(lambda: a.ask(c_address, ECHO_PORT), 60)
-        plain = plain_pair(made)
+            exchange_keys(network_lab)
+        (a, _), (_, _), (c, c_address) = network_lab.pod("a", n1), network_lab.pod("b", n1), network_lab.pod("c", n2)
+        retry(lambda: a.ask(c_address, ECHO_PORT), 60)
+        plain = plain_pair(network_lab)
         if transport == "auto":
-            b, b_address = made.pods["b"]
+            b, b_address = network_lab.pods["b"]
             compare("one_node", Way(a, b, b_address), plain, seconds, rounds)
         name = {"auto": "route"}.get(transport, transport)
         compare(f"across_nodes.{name}", Way(a, c, c_address), plain, seconds, rounds)

@@ -1,4 +1,4 @@
-"""Pods: seconds from asking for some replicas until all of them run, beside Docker Swarm.
+"""Pods: seconds from asking for some replicas until all of them run, beside Docker Swarm or a kubelet.
 
 Both sides have two nodes, each with a Docker engine of its own in a network namespace, and run the same image. Kybern's
 is a whole lab with three masters; Swarm has one manager, on the first of its nodes, and nothing to replicate. Rounds
@@ -8,7 +8,10 @@ are interleaved; the figures are medians. The ratio is Swarm's time divided by o
 `runtime_alone` is the floor: the same sandboxes and containers, started with no cluster, network or volumes.
 `containers_alone` is the floor if sandboxes cost nothing, as with a warm pool.
 
-    python -m bench.pods [--replicas 1 20 100] [--rounds 5] [--runtime containerd] [--masters 3]
+With `--kubelet`, the peer is the real kubelet instead: one master of ours, our agent on one node and the kubelet on the
+other, each with its own containerd, and all pods of a round on one of them. The kubelet's rate limits are lifted.
+
+    python -m bench.pods [--replicas 1 20 100] [--rounds 5] [--runtime containerd] [--masters 3] [--kubelet PROGRAM]
 """
 
 from __future__ import annotations
@@ -37,23 +40,33 @@ from kybern.client.kinds import PODS
 from kybern.clock import SystemClock
 from kybern.config.loading import load
 from kybern.config.models import NodeConfig, Tls
-from lab import faults, images, lifecycle, network, processes, state, teardown
-from lab.commands import run
-from lab.daemons import program, socket_path
-from lab.engine import Engine
-from lab.names import Names
+from kybern.host.docker_engine import Engine
+from lab import images
+from lab.cluster import faults, lifecycle, state, teardown
+from lab.cluster.daemons import program, socket_path
+from lab.cluster.state import Claim, Lab, LabFile
+from lab.host import network, processes
+from lab.host.commands import run
+from lab.host.names import Names
 from lab.progress import Progress
-from lab.state import Claim, Lab, LabFile
 from node.main import runtime_of
-from node.runtime.cgroups import host_usage
-from node.runtime.interface import ContainerConfig, PodIdentity, Runtime, Sandbox, SandboxConfig, Security
+from node.runtime.interface import (
+    ContainerConfig,
+    ContainerSecurityContext,
+    PodIdentity,
+    Runtime,
+    Sandbox,
+    SandboxConfig,
+)
+from node.runtime.stats.cgroups import host_usage
+from tests.compare.node.nodes import KUBELET, KYBERN, two_nodes
 
 IMAGE = "kybern/busybox:1"
 COMMAND = ["/bin/sleep", "3600"]
 NAME = "bench-pods"
 NODES = ("n1", "n2")
 # Longest time that a round may take before the benchmark gives up.
-PATIENCE = 120.0
+TIMEOUT = 120.0
 
 
 def report(name: str, value: float, unit: str, ratio: float | None = None) -> None:
@@ -89,11 +102,12 @@ async def settled(lab: Lab) -> None:
 # --- Kybern
 
 
-def deployment(replicas: int) -> dict[str, object]:
-    """A Deployment of pods that sleep, like Swarm's tasks."""
+def deployment(replicas: int, node: str = "") -> dict[str, object]:
+    """A Deployment of pods that sleep, like Swarm's tasks; on one node, if it is named."""
     labels = {"app": NAME}
     container = {"name": "main", "image": IMAGE, "command": COMMAND}
-    pod = {"containers": [container], "terminationGracePeriodSeconds": 0}
+    where = {"kubernetes.io/hostname": node} if node else {}
+    pod = {"containers": [container], "terminationGracePeriodSeconds": 0, "nodeSelector": where}
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
@@ -125,13 +139,15 @@ async def pods_until(client: Client, since: int, running: set[str], done: Callab
             return
 
 
-async def kybern_round(lab: Lab, client: Client, runtimes: list[Runtime], replicas: int) -> dict[str, float]:
+async def kybern_round(
+    lab: Lab, client: Client, runtimes: list[Runtime], replicas: int, node: str = ""
+) -> dict[str, float]:
     """Seconds until all pods run, and until all are gone after the Deployment was deleted; CPU per pod."""
     running: set[str] = set()
     since = (await client.list(resources.PODS, "default", labels=f"app={NAME}")).revision
     before, began = spent(lab), time.perf_counter()
-    await client.create(resources.DEPLOYMENTS, deployment(replicas), "default")
-    async with asyncio.timeout(PATIENCE):
+    await client.create(resources.DEPLOYMENTS, deployment(replicas, node), "default")
+    async with asyncio.timeout(TIMEOUT):
         await pods_until(client, since, running, lambda up, _: len(up) >= replicas)
     up = time.perf_counter() - began
     cpu = {f"cpu_per_pod_{kind}": (seconds - before[kind]) / replicas for kind, seconds in spent(lab).items()}
@@ -139,9 +155,9 @@ async def kybern_round(lab: Lab, client: Client, runtimes: list[Runtime], replic
     since = (await client.list(resources.PODS, "default", labels=f"app={NAME}")).revision
     began = time.perf_counter()
     await client.delete(resources.DEPLOYMENTS, NAME, "default")
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         await pods_until(client, since, running, lambda _, there: not there)
-        # Without a grace period the objects go before the containers do.
+        # Without a grace period the objects may go before the containers do.
         for runtime in runtimes:
             while await runtime.sandboxes():  # noqa: ASYNC110 - as Swarm's engines are polled
                 await asyncio.sleep(0.25)
@@ -152,7 +168,9 @@ async def kybern_round(lab: Lab, client: Client, runtimes: list[Runtime], replic
 
 async def runtime_alone(runtimes: list[Runtime], replicas: int, at_once: int) -> dict[str, float]:
     """Seconds that the nodes' runtimes take for the pods, `at_once` at a time each; and for only their containers."""
-    config = ContainerConfig("main", IMAGE, command=tuple(COMMAND), security=Security(seccomp_unset=True))
+    config = ContainerConfig(
+        "main", IMAGE, command=tuple(COMMAND), security=ContainerSecurityContext(seccomp_unset=True)
+    )
     numbers = iter(range(replicas))
 
     async def sandboxes(runtime: Runtime) -> list[Sandbox]:
@@ -253,7 +271,7 @@ def _network_of(claim: Claim) -> IPv4Network:
 
 
 def _wait(done: Callable[[], bool]) -> None:
-    if not processes.wait_for(done, PATIENCE, 0.25):
+    if not processes.wait_for(done, TIMEOUT, 0.25):
         raise SystemExit("bench.pods: Swarm did not get there in time")
 
 
@@ -312,6 +330,33 @@ async def measure(lab: Lab, swarm: Swarm, sizes: list[int], rounds: int) -> None
         await client.close()
 
 
+async def beside_kubelet(lab: Lab, sizes: list[int], rounds: int) -> None:
+    """Interleaved rounds on our node and on the kubelet's. `cpu_per_pod_node` is the agent's or the kubelet's."""
+    client = client_of(lab)
+
+    async def one(node: str, replicas: int) -> dict[str, float]:
+        figures = await kybern_round(lab, client, [], replicas, node)
+        # A kubelet removes containers after their pod.
+        for _ in range(int(TIMEOUT)):
+            before = sum(spent(lab).values())
+            await asyncio.sleep(1)
+            if sum(spent(lab).values()) - before < 0.5:
+                break
+        return figures
+
+    try:
+        for node in (KYBERN, KUBELET):
+            await one(node, 4)
+        for replicas in sizes:
+            measured = [[await one(node, replicas) for node in (KYBERN, KUBELET)] for _ in range(rounds)]
+            for name in ("running", "cpu_per_pod_node", "cpu_per_pod_rest"):
+                ours, theirs = (statistics.median(pair[side][name] for pair in measured) for side in (0, 1))
+                report(f"pods_{replicas}_{name}", ours, "s", theirs / ours)
+                report(f"pods_{replicas}_{name}_kubelet", theirs, "s")
+    finally:
+        await client.close()
+
+
 def main() -> None:
     """Arguments: how many replicas, how many rounds."""
     parser = argparse.ArgumentParser(description="Measure how fast pods start, beside Docker Swarm.")
@@ -319,9 +364,14 @@ def main() -> None:
     parser.add_argument("--masters", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--runtime", choices=state.KNOWN_RUNTIMES, default=state.DOCKER)
+    parser.add_argument("--kubelet", type=Path, help="Kubernetes' program, to compare with in place of Swarm")
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         sys.exit("bench.pods: the lab needs root")
+    if arguments.kubelet:
+        with two_nodes(arguments.kubelet) as (ours, _):
+            asyncio.run(beside_kubelet(ours.lab, arguments.replicas, arguments.rounds))
+        return
     with sides(arguments.runtime, arguments.masters) as (lab, swarm):
         asyncio.run(measure(lab, swarm, arguments.replicas, arguments.rounds))
 

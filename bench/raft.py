@@ -37,7 +37,7 @@ class Counter:
     levels = Levels()
     level = 1
 
-    def rise(self, level: int) -> None:
+    def raise_level(self, level: int) -> None:
         """There is one level."""
 
     def apply(self, command: bytes, applied: Applied) -> object:
@@ -65,7 +65,7 @@ class Counter:
 def configurations(directory: Path) -> list[StoreConfig]:
     """Three members on free ports with certificates of one authority."""
     now = datetime.now(UTC)
-    authority = pki.new_authority("store-ca", now)
+    authority = pki.new_ca("store-ca", now)
     authority.write(directory / "ca.crt", directory / "ca.key")
     members = {f"s{i + 1}": f"127.0.0.1:{port}" for i, port in enumerate(free_ports(3))}
     configs = []

@@ -26,8 +26,8 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 from kybern.key import Key
-from node.network.netlink import in_namespace
-from node.network.pods import LinuxPodNetwork
+from node.network.linux.netlink import in_namespace
+from node.network.pods.bridge import LinuxPodNetwork
 from node.network.settings import NetworkSettings
 from node.proxy.interface import RoutingBackend
 from node.proxy.iptables import IptablesRouting
@@ -159,10 +159,10 @@ def serve_in(namespace: str) -> None:
     descriptor = os.open(namespace, os.O_RDONLY)
 
     def listen() -> socket.socket:
-        made = socket.socket()
-        made.bind(("0.0.0.0", 8080))
-        made.listen(512)
-        return made
+        new_socket = socket.socket()
+        new_socket.bind(("0.0.0.0", 8080))
+        new_socket.listen(512)
+        return new_socket
 
     server = in_namespace(descriptor, listen)
     os.close(descriptor)

@@ -45,8 +45,9 @@ from kybern.client.informer import Informers
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import StoreClient, prefix_end
 from kybern.config.models import Cluster, Tls
-from kybern.daemon import tune_collector
-from master.apiserver.bootstrap import Bootstrap
+from kybern.daemon import tune_gc
+from kybern.document import Document
+from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
@@ -71,8 +72,7 @@ HOSTNAME = "kubernetes.io/hostname"
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 ADMIN = User("kubernetes-admin", ("system:masters",))
 CLUSTER = Cluster(pod_cidr="10.0.0.0/9", service_cidr="10.200.0.0/16", dns_address="10.200.0.10")
-PATIENCE = 600
-Document = dict[str, Any]
+TIMEOUT = 600
 
 
 def node_documents(count: int, cpu: str = "32") -> list[Document]:
@@ -258,11 +258,11 @@ def preemption(count: int) -> None:
     better = pod_documents("better", min(PREEMPTORS, count), priority=1000, **wide)
     for number, pod in enumerate(compiled(lesser)):
         snapshot.place(pod, f"n{number % count}")
-    wanted = compiled(better)
+    preemptor = compiled(better)
 
     def work() -> int:
         done = 0
-        for pod in wanted:
+        for pod in preemptor:
             choice = profile.decide(pod, snapshot)
             idea = profile.make_room(pod, snapshot) if isinstance(choice, Refusal) else None
             if idea is not None:
@@ -301,11 +301,11 @@ def second_master(address: str, tls: Tls, count: int, start: Barrier) -> None:
     async def serve() -> None:
         documents = new_pods(count)
         async with ApiServer(EtcdClient([address], tls), cluster=CLUSTER, rng=random.Random(2)) as server:
-            await asyncio.to_thread(start.wait, PATIENCE)
+            await asyncio.to_thread(start.wait, TIMEOUT)
             await create_all(LocalClient(server.handlers, ADMIN), resources.PODS, documents)
-            await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(TIMEOUT)
 
-    tune_collector()
+    tune_gc()
     uvloop.run(serve())
 
 
@@ -314,7 +314,7 @@ async def through_the_api(name: str, store: StoreClient, count: int, start: Barr
     nodes, documents = node_documents(count), new_pods(count)
     async with ApiServer(store, cluster=CLUSTER, rng=random.Random(1)) as server, asyncio.TaskGroup() as tasks:
         admin = LocalClient(server.handlers, ADMIN)
-        await Bootstrap(admin, store, CLUSTER).make()
+        await BootstrapController(admin, store, CLUSTER).make()
         await admin.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, "default")
         await create_all(admin, resources.NODES, nodes)
         informers = Informers(LocalClient(server.handlers, users.CONTROLLERS))
@@ -331,11 +331,11 @@ async def through_the_api(name: str, store: StoreClient, count: int, start: Barr
 
         informers.of(kinds.PODS).on_change(on_pod)
         if start:
-            await asyncio.to_thread(start.wait, PATIENCE)
+            await asyncio.to_thread(start.wait, TIMEOUT)
         began, used = time.monotonic(), time.process_time()
         if not start:
             await create_all(admin, resources.PODS, documents)
-        await asyncio.wait_for(done.wait(), PATIENCE)
+        await asyncio.wait_for(done.wait(), TIMEOUT)
         say(f"{name}/{count}-nodes", len(documents) / (time.monotonic() - began), "pods/s")
         say(f"{name}/master-cpu", 1e6 * (time.process_time() - used) / len(documents), "us/pod")
         for task in running:
@@ -349,11 +349,11 @@ async def through_the_api(name: str, store: StoreClient, count: int, start: Barr
 async def stored_pods(store: StoreClient) -> list[Document]:
     """The pods as the store itself has them."""
     start = prefix = b"/registry/pods/"
-    found: list[Document] = []
+    documents: list[Document] = []
     while items := (await store.range(start, prefix_end(prefix), limit=500)).items:
-        found += [json.loads(item.value) for item in items]
+        documents += [json.loads(item.value) for item in items]
         start = items[-1].key + b"\0"
-    return found
+    return documents
 
 
 async def in_memory(count: int) -> None:
@@ -398,7 +398,7 @@ def main() -> None:
     parser.add_argument("nodes", type=int, nargs="?", default=5000)
     parser.add_argument("--only", nargs="+", choices=list(parts), default=list(parts))
     options = parser.parse_args()
-    tune_collector()  # as a master does
+    tune_gc()  # as a master does
     for name in options.only:
         parts[name](options.nodes)
 

@@ -125,11 +125,11 @@ class Bench:
 
     async def compare(self, runs: dict[str, Callable[[], Awaitable[Sample]]]) -> dict[str, Sample]:
         """Each run once per round, in turn; medians."""
-        found: dict[str, list[Sample]] = {name: [] for name in runs}
+        samples_by_run: dict[str, list[Sample]] = {name: [] for name in runs}
         for _ in range(self.rounds):
             for name, run in runs.items():
-                found[name].append(await run())
-        return {name: median(samples) for name, samples in found.items()}
+                samples_by_run[name].append(await run())
+        return {name: median(samples) for name, samples in samples_by_run.items()}
 
     def rate(self, name: str, ours: Sample, etcd: Sample, unit: str = "/s") -> None:
         """Report a throughput."""
@@ -189,32 +189,32 @@ async def compare_and_swap(bench: Bench, size: int) -> None:
         # As many operations in flight as through the pipe: a client that puts what waits into one transaction.
         "joined": ("etcd", {"op": "txn", "in_flight": CLIENTS, "compare": True, "operations": 128 // CLIENTS}),
     }
-    found = await bench.compare(
+    results = await bench.compare(
         {
             name: (lambda side=side, order=order: bench.run(side, order | {"size": size}))  # type: ignore[misc]
             for name, (side, order) in orders.items()
         }
     )
-    bench.rate(f"store-cas-{label}-pipe-to-unary", found["pipe"], found["unary"])
-    bench.latency(f"store-cas-{label}-p50", found["pipe"], found["unary"])
-    bench.rate(f"store-cas-{label}-pipe-to-txn64", found["pipe"], found["joined"])
-    bench.rate(f"store-cas-{label}-pipe-to-txn100", found["pipe"], found["compared"])
-    bench.rate(f"store-cas-{label}-pipe-to-txn100-without-compare", found["pipe"], found["plain"])
-    bench.rate(f"store-cas-{label}-pipe200-to-txn100", found["pipe200"], found["compared"])
+    bench.rate(f"store-cas-{label}-pipe-to-unary", results["pipe"], results["unary"])
+    bench.latency(f"store-cas-{label}-p50", results["pipe"], results["unary"])
+    bench.rate(f"store-cas-{label}-pipe-to-txn64", results["pipe"], results["joined"])
+    bench.rate(f"store-cas-{label}-pipe-to-txn100", results["pipe"], results["compared"])
+    bench.rate(f"store-cas-{label}-pipe-to-txn100-without-compare", results["pipe"], results["plain"])
+    bench.rate(f"store-cas-{label}-pipe200-to-txn100", results["pipe200"], results["compared"])
 
 
 async def both(bench: Bench, order: Order, *, clients: int = CLIENTS) -> tuple[Sample, Sample]:
     """The same order on both sides."""
-    found = await bench.compare(
+    results = await bench.compare(
         {side: (lambda side=side: bench.run(side, order, clients=clients)) for side in bench.sides}  # type: ignore[misc]
     )
-    return found["ours"], found["etcd"]
+    return results["ours"], results["etcd"]
 
 
 async def puts(bench: Bench) -> None:
     """Writes of 256 B: one at a time, through the pipe and by unary puts, and 16 unary ones in flight."""
     alone = {"in_flight": 1, "size": 256}
-    found = await bench.compare(
+    results = await bench.compare(
         {
             "pipe": lambda: bench.run("ours", {"op": "cas-pipe"} | alone, clients=1),
             "ours": lambda: bench.run("ours", {"op": "put"} | alone, clients=1),
@@ -222,8 +222,8 @@ async def puts(bench: Bench) -> None:
         }
     )
     # A client of ours against a client of etcd, then a client of etcd on both.
-    bench.latency("store-swap-p50-to-put", found["pipe"], found["etcd"])
-    bench.latency("store-put-p50", found["ours"], found["etcd"])
+    bench.latency("store-swap-p50-to-put", results["pipe"], results["etcd"])
+    bench.latency("store-put-p50", results["ours"], results["etcd"])
     bench.rate("store-put-16", *await both(bench, {"op": "put", "in_flight": 16, "size": 256}))
     bench.rate("store-cas-unary-16", *await both(bench, {"op": "cas-unary", "in_flight": 16, "size": 256}))
 
@@ -241,8 +241,8 @@ async def ranges(bench: Bench) -> None:
 
 async def watches(bench: Bench) -> None:
     """1,000 watchers of one prefix on four streams: events delivered, and what each costs the members."""
-    found = await bench.compare({side: (lambda side=side: fan_out(bench, side)) for side in bench.sides})  # type: ignore[misc]
-    ours, etcd = found["ours"], found["etcd"]
+    results = await bench.compare({side: (lambda side=side: fan_out(bench, side)) for side in bench.sides})  # type: ignore[misc]
+    ours, etcd = results["ours"], results["etcd"]
     bench.rate("store-watch-1000", ours, etcd, "events/s")
 
 
@@ -284,7 +284,7 @@ async def fan_out(bench: Bench, side: str) -> Sample:
 async def size(bench: Bench, keys: int) -> None:
     """Many keys of 256 B: writing them, memory of the largest member, a snapshot, a follower's stop and restart."""
     label = "1M" if keys == MANY_KEYS else f"{keys // 1000}k"
-    found: dict[str, dict[str, float]] = {}
+    sizes: dict[str, dict[str, float]] = {}
     for side, cluster in bench.sides.items():
         half = keys // CLIENTS
         address = cluster.clients[await cluster.leader()]
@@ -316,7 +316,7 @@ async def size(bench: Bench, keys: int) -> None:
         cluster.launch(follower)
         await cluster.until_serving(follower)
         restarted = time.perf_counter() - began
-        found[side] = {
+        sizes[side] = {
             "load": keys / loaded,
             "memory": memory,
             "snapshot": taken,
@@ -328,8 +328,8 @@ async def size(bench: Bench, keys: int) -> None:
             "restart-cpu": cpu_seconds(cluster.processes[follower].pid),
         }
     units = {"load": "keys/s", "memory": "MiB", "snapshot-size": "MiB"}
-    for part in found["ours"]:
-        ours, etcd = (round(found[side][part], 3) for side in ("ours", "etcd"))
+    for part in sizes["ours"]:
+        ours, etcd = (round(sizes[side][part], 3) for side in ("ours", "etcd"))
         bench.plain(f"store-keys-{label}-{part}", ours, etcd, units.get(part, "s"))
 
 
@@ -372,9 +372,9 @@ async def measure(folder: Path, options: argparse.Namespace) -> None:
     """Start both sides, measure, stop."""
     tls = certificates(folder)
     loaders = [Loader(tls["client"]) for _ in range(CLIENTS)]
-    wanted = set(options.only or NAMES)
+    selected = set(options.only or NAMES)
     try:
-        if wanted - {"keys", *LONG_NAMES}:
+        if selected - {"keys", *LONG_NAMES}:
             async with running(folder / "calls", tls) as sides:
                 bench = Bench(sides, loaders, tls["client"], options.seconds, options.rounds)
                 parts: dict[str, Callable[[], Awaitable[None]]] = {
@@ -385,17 +385,17 @@ async def measure(folder: Path, options: argparse.Namespace) -> None:
                     "watch": lambda: watches(bench),
                 }
                 for name, part in parts.items():
-                    if name in wanted:
+                    if name in selected:
                         await part()
-        if "keys" in wanted:
+        if "keys" in selected:
             # What the other figures left behind, history above all, would count as the keys'.
             async with running(folder / "keys", tls) as sides:
                 bench = Bench(sides, loaders, tls["client"], options.seconds, options.rounds)
                 await size(bench, MANY_KEYS if options.million else FEW_KEYS)
-        if "failover" in wanted:
+        if "failover" in selected:
             async with running(folder / "failover", tls) as sides:
                 await _store_failover.failovers(sides, tls["client"], options.kills)
-        if "stall" in wanted:
+        if "stall" in selected:
             async with running(folder / "stall", tls, ("ours",), _store_stall.SETTINGS) as sides:
                 await _store_stall.stalls(sides["ours"], loaders, tls["client"], options.keys)
     finally:

@@ -34,7 +34,7 @@ echo "==> Python packages"
   --wheel-dir "$out/wheels" "$HERE"
 
 echo "==> system packages"
-packages=$(cd "$HERE" && "$python" -B -c 'from kybern.cli.machine import every_package; print(*every_package())')
+packages=$(cd "$HERE" && "$python" -B -c 'from kybern.host.installer import every_package; print(*every_package())')
 # With an empty status file, apt also downloads the dependencies that this machine already has.
 : >"$scratch/status"
 apt=(apt-get -qq -o "Dir::State::Status=$scratch/status" -o "Dir::State::Lists=$scratch/lists" -o "Dir::Cache=$scratch"

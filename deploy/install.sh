@@ -4,7 +4,7 @@
 #
 #   sudo deploy/install.sh [--node] [--runtime RUNTIME] [--dry-run] [SOURCE]
 #
-#   --node     also what a node needs (a container runtime, iptables, nftables, conntrack)
+#   --node     also what a node needs (a container runtime, iptables, nftables, conntrack, haproxy, restic)
 #   --runtime  what runs its containers: docker (the default), containerd, or cri for another one that you install
 #   --dry-run  show what would be done, and any problems
 #   SOURCE     what to install: a folder, a wheel, or git+https://HOST/kybern.git; by default the checkout of this script
@@ -78,7 +78,7 @@ if [ -n "$dry" ]; then
   command -v "$python" >/dev/null || python=python3
   # The checks need only the standard library of Python 3.10, so they run straight from a folder or a wheel.
   export PYTHONPATH=$source:$HERE KYBERN_PREFIX=$PREFIX
-  if "$python" -B -c 'import kybern.cli.machine' 2>/dev/null; then "$python" -B -m kybern.cli.machine "${options[@]}"
+  if "$python" -B -c 'import kybern.host.installer' 2>/dev/null; then "$python" -B -m kybern.host.installer "${options[@]}"
   else echo "this machine was not checked: that needs Python 3.10 or later, and a checkout or a wheel"; fi
   exit 0
 fi
@@ -92,6 +92,10 @@ if [ ${#need[@]} -gt 0 ]; then
   DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -qq -y -o DPkg::Lock::Timeout=300 install \
     --no-install-recommends "${need[@]}" >/dev/null ||
     die "cannot install ${need[*]}: on Ubuntu, enable the universe repository; or set PYTHON to another Python"
+fi
+
+if [ ! -f "$PREFIX/pyvenv.cfg" ] && [ -n "$(ls -A "$PREFIX" 2>/dev/null)" ]; then
+  die "$PREFIX is not empty: KYBERN_PREFIX must name a folder of Kybern's own, since upgrades replace it whole"
 fi
 
 # A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.

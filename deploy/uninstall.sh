@@ -17,8 +17,10 @@ if [ -x "$PREFIX/bin/kybern" ]; then
   keep=--keep-data
   [ "${1-}" != --purge ] || keep=
   "$PREFIX/bin/kybern" reset --yes $keep || die "something is left (see above); nothing was uninstalled"
+elif [ "${1-}" = --purge ] && [ -n "$(ls -A /etc/kybern /var/lib/kybern 2>/dev/null | grep -v '^/.*:$')" ]; then
+  die "only the program can tell its files in /etc/kybern and /var/lib/kybern from yours: install it again, or remove them by hand"
 fi
-rm -f "$UNITS"/kybern-{store,master,node,renew}.service "$UNITS/kybern-renew.timer"
+rm -f "$UNITS"/kybern-{store,master,node,renew,address@}.service "$UNITS"/kybern-{renew.timer,address.socket}
 rm -f /etc/systemd/networkd.conf.d/kybern.conf /etc/systemd/network/05-kybern.network /var/lib/systemd/timers/stamp-kybern-renew.timer
 rm -f /etc/needrestart/conf.d/kybern.conf
 for command in kybern kybern-store kybern-master kybern-node; do
@@ -26,10 +28,18 @@ for command in kybern kybern-store kybern-master kybern-node; do
 done
 # systemd does not run in images and containers.
 [ ! -d /run/systemd/system ] || systemctl daemon-reload
-rm -rf "$PREFIX" "$PREFIX.previous"
+for folder in "$PREFIX" "$PREFIX.previous"; do
+  # KYBERN_PREFIX may name a folder that holds other things, such as /usr/local.
+  if [ -f "$folder/pyvenv.cfg" ] && ! ls -A "$folder" | grep -qvxE 'bin|include|lib|lib64|share|pyvenv\.cfg|pip\.conf|\.gitignore|settings(\.new)?'; then
+    rm -rf --one-file-system "$folder"
+  elif [ -e "$folder" ]; then
+    echo "$folder stays: it holds more than Kybern's virtual environment."
+  fi
+done
 if [ "${1-}" = --purge ]; then
-  rm -rf /etc/kybern /var/lib/kybern
-  echo "Removed, with configuration and data. Docker and its settings stay."
+  # `kybern reset` has removed Kybern's own files, and named what else is in these folders.
+  rmdir /etc/kybern /var/lib/kybern 2>/dev/null || true
+  echo "Removed, with its configuration and data. Files that Kybern did not create stay, and so does Docker."
 else
   echo "Removed. /etc/kybern and /var/lib/kybern are still there; --purge removes them too."
 fi

@@ -1,3 +1,9 @@
-"""Code shared by all of Kybern: API kinds, the wire contract, clients and small utilities."""
+"""The API, clients and utilities that the daemons share, and above them the `kybern` command and its libraries.
 
-__version__ = "0.1.0"
+The counterpart of Kubernetes' staging repositories (apimachinery, client-go, component-base) and of kubeadm.
+"""
+
+from kybern.version import RELEASE
+
+# `kybern.version.version()` has the commit too.
+__version__ = RELEASE

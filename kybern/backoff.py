@@ -6,6 +6,12 @@ import random
 from dataclasses import dataclass
 
 
+def delay(attempt: int, base: float, cap: float, factor: float = 2.0) -> float:
+    """Seconds to wait, without jitter: `base * factor ** attempt`, at most `cap`. Attempts count from 0."""
+    # Bounded exponent: 2.0 ** 1100 is an OverflowError, and a peer can be away for days.
+    return min(cap, base * factor ** min(attempt, 64))
+
+
 @dataclass
 class Backoff:
     """Exponential backoff with jitter: `base`, then `factor` times as much each time, at most `cap` seconds.
@@ -23,8 +29,7 @@ class Backoff:
 
     def next(self) -> float:
         """Count one more failure and return the seconds to wait for."""
-        # Bounded exponent: 2.0 ** 1100 is an OverflowError, and a peer can be away for days.
-        wait = min(self.cap, self.base * self.factor ** min(self.failures, 64))
+        wait = delay(self.failures, self.base, self.cap, self.factor)
         self.failures += 1
         rng = self.rng or random
         return wait * (1.0 - self.jitter * rng.random())

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Coroutine
 from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol, TypeVar
 
@@ -108,20 +108,3 @@ def rfc3339_micro(moment: datetime) -> str:
 def seconds_until(moment: datetime, clock: Clock) -> float:
     """Seconds from now to `moment`; negative when it has passed."""
     return (moment - clock.now()).total_seconds()
-
-
-_UNITS: Mapping[str, float] = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
-
-
-def parse_duration(text: str) -> float:
-    """Seconds in a duration such as `1h30m`, `10s` or `500ms`.
-
-    Raises:
-        ValueError: when the text is not such a duration.
-    """
-    import re  # noqa: PLC0415 - only configuration needs it
-
-    parts = re.findall(r"(\d+(?:\.\d+)?)(ms|s|m|h)", text)
-    if not parts or "".join(n + u for n, u in parts) != text:
-        raise ValueError(f"{text!r} is not a duration (write it like 10s, 500ms or 1h30m)")
-    return sum(float(number) * _UNITS[unit] for number, unit in parts)

@@ -11,17 +11,19 @@ import errno
 import fcntl
 import gc
 import logging
+import math
 import os
 import resource
 import signal
 import socket
 import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
-import uvloop
-
-from kybern import logs
+from kybern import logs, stalls
+from kybern.event_loop import EventLoop
+from kybern.tasks import spawn
 
 log = logging.getLogger(__name__)
 
@@ -34,9 +36,11 @@ os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 EXIT_CONFIG = 78
 EXIT_FAILURE = 1
 # Seconds after which a daemon that is waiting for its peers reports that it has started.
-_PATIENCE = 5.0
+_WAITING_NOTICE_DELAY = 5.0
+# CPU seconds from which a full collection counts as long, and seconds after which frozen objects are walked again.
+_LONG_COLLECTION, _THAW_INTERVAL = 0.1, 86_400.0
 # File errors that are temporary, or go away once space is freed.
-_PASSING = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE})
+_TRANSIENT_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE})
 
 
 class StartupError(Exception):
@@ -77,18 +81,18 @@ class Daemon:
         log.info("ready %s", status)
 
     @contextlib.asynccontextmanager
-    async def waiting(self, what: str) -> AsyncIterator[None]:
+    async def waiting(self, dependency: str) -> AsyncIterator[None]:
         """Wait for peers; after a few seconds, log what is awaited and let systemd continue.
 
         `systemctl start` on the first of three masters would otherwise hang until a second one is started.
         """
 
-        async def tell() -> None:
-            await asyncio.sleep(_PATIENCE)
-            notify(f"READY=1\nSTATUS=waits for {what}")
-            log.warning("not ready yet: waits for %s", what)
+        async def report_waiting() -> None:
+            await asyncio.sleep(_WAITING_NOTICE_DELAY)
+            notify(f"READY=1\nSTATUS=waits for {dependency}")
+            log.warning("not ready yet: waits for %s", dependency)
 
-        task = asyncio.create_task(tell(), name="waiting")
+        task = spawn(report_waiting(), name="waiting")
         try:
             yield
         finally:
@@ -103,31 +107,69 @@ class Daemon:
         """Wait for SIGTERM or `stop`, and feed systemd's watchdog from the loop meanwhile.
 
         The loop itself feeds it: a loop that hangs for the unit's WatchdogSec is a daemon that must be restarted.
+        Shorter stalls are logged.
         """
         interval = int(os.environ.get("WATCHDOG_USEC", "0")) / 1e6 / 2 or None
-        while not self.stopping.is_set():
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(interval):
-                    await self.stopping.wait()
-            notify("WATCHDOG=1")
+        with stalls.monitored():
+            while not self.stopping.is_set():
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(interval):
+                        await self.stopping.wait()
+                notify("WATCHDOG=1")
         notify("STOPPING=1")
 
 
-def tune_collector() -> None:
+def tune_gc() -> None:
     """Make the cycle collector run less often; call it once everything is imported.
 
     Caches hold many objects and no cycles. With Python's thresholds, walking them takes a fifth of a busy master's CPU.
     """
     gc.freeze()
     # Above what some hundred requests in flight hold, so that their objects are freed before they are ever walked.
-    gc.set_threshold(100_000, 5, 5)
+    # The other two are low, so that no collection has to walk much more than the last one.
+    gc.set_threshold(50_000, 1, 1)
+    gc.callbacks.append(_long_collections.observe)
+
+
+class _LongCollections:
+    """Freezes what has survived a long collection, so that pauses stay short however large the heap grows.
+
+    A master with 5,000 nodes holds millions of objects, and walking all would outlast its leader's Lease. Frozen
+    objects are still freed by reference counting; only cycles among them stay, until `thaw_gc` or the next day.
+    """
+
+    def __init__(self) -> None:
+        self._began = 0.0
+        # When frozen objects are walked again; never while nothing has been frozen here.
+        self.thaw_at = math.inf
+
+    def observe(self, phase: str, info: dict[str, int]) -> None:
+        if info["generation"] < 2:
+            return
+        if phase == "start":
+            if time.monotonic() >= self.thaw_at:
+                self.thaw_at = math.inf
+                gc.unfreeze()
+            self._began = time.thread_time()
+        elif time.thread_time() - self._began > _LONG_COLLECTION:
+            gc.freeze()
+            self.thaw_at = min(self.thaw_at, time.monotonic() + _THAW_INTERVAL)
+
+
+_long_collections = _LongCollections()
+
+
+def thaw_gc() -> None:
+    """Let the next full collection walk frozen objects too; call it when a large structure with cycles is dropped."""
+    if _long_collections.thaw_at < math.inf:
+        _long_collections.thaw_at = 0.0
 
 
 def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str, log_format: logs.LogFormat) -> int:
     """Run a daemon's coroutine on uvloop until it returns; the result is the process's exit code."""
     journal = "JOURNAL_STREAM" in os.environ
     logs.setup(log_level, log_format, journal=journal)
-    _allow_files()
+    _raise_nofile_limit()
 
     async def supervise() -> None:
         daemon = Daemon(name)
@@ -137,14 +179,14 @@ def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str,
         await main(daemon)
 
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=EventLoop) as runner:
             runner.run(supervise())
     except StartupError as error:
         return fail(name, error)
     except BaseExceptionGroup as group:
-        startup, rest = group.split(StartupError)
-        if startup is not None and rest is None:
-            return fail(name, _first(startup))
+        startup, other_errors = group.split(StartupError)
+        if startup is not None and other_errors is None:
+            return fail(name, _first_error(startup))
         log.critical("%s ends because of an error that it does not know how to survive", name, exc_info=group)
         return EXIT_FAILURE
     except Exception:
@@ -153,7 +195,7 @@ def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str,
     return 0
 
 
-def _allow_files() -> None:
+def _raise_nofile_limit() -> None:
     """Raise the limit on open files from 1,024 to the hard limit.
 
     The soft limit is that low for the sake of programs that use select(2), as Go's runtime knows too. A store whose
@@ -170,17 +212,17 @@ def fail(name: str, error: StartupError) -> int:
     return EXIT_FAILURE if error.retry else EXIT_CONFIG
 
 
-def require_root(what: str) -> None:
+def require_root(action: str) -> None:
     """Refuse to go on without root.
 
     Raises:
         StartupError: when the effective user is not root.
     """
     if os.geteuid() != 0:
-        raise StartupError(f"{what} needs root: run it with sudo, or as the systemd unit does")
+        raise StartupError(f"{action} needs root: run it with sudo, or as the systemd unit does")
 
 
-def hold(folder: Path, name: str = "lock") -> int:
+def lock_data_dir(folder: Path, name: str = "lock") -> int:
     """Lock a data directory, creating it if needed, until the returned descriptor is closed.
 
     The lock is on the file `name` in it.
@@ -193,7 +235,7 @@ def hold(folder: Path, name: str = "lock") -> int:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
-        raise unusable(folder, error) from error
+        raise data_dir_error(folder, error) from error
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
@@ -202,22 +244,22 @@ def hold(folder: Path, name: str = "lock") -> int:
         raise StartupError(text, retry=True) from error
     except OSError as error:
         os.close(descriptor)
-        raise unusable(folder, error) from error
+        raise data_dir_error(folder, error) from error
     return descriptor
 
 
-def unusable(folder: Path, error: OSError) -> StartupError:
+def data_dir_error(folder: Path, error: OSError) -> StartupError:
     """The error for an unusable data directory; retryable if the disk is merely full."""
     text = f"cannot use the data directory {folder}: {error.strerror or error}"
     if error.filename is not None and Path(os.fsdecode(error.filename)) != folder:
         text += f" ({os.fsdecode(error.filename)})"
-    if error.errno not in _PASSING:
+    if error.errno not in _TRANSIENT_ERRNOS:
         return StartupError(text)
-    what = "room there" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "room for more open files (ulimit -n)"
-    return StartupError(f"{text}; make {what}: nothing is lost, and the next start goes on", retry=True)
+    remedy = "room there" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "room for more open files (ulimit -n)"
+    return StartupError(f"{text}; make {remedy}: nothing is lost, and the next start goes on", retry=True)
 
 
-def _first(group: BaseExceptionGroup[StartupError]) -> StartupError:
+def _first_error(group: BaseExceptionGroup[StartupError]) -> StartupError:
     for error in group.exceptions:
-        return _first(error) if isinstance(error, BaseExceptionGroup) else error
+        return _first_error(error) if isinstance(error, BaseExceptionGroup) else error
     raise AssertionError("an exception group is never empty")

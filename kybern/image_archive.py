@@ -10,7 +10,7 @@ import tarfile
 from collections.abc import Iterable, Mapping, Sequence
 
 # Maps `uname -m` names to image architectures.
-_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 
 
 def image_archive(references: Sequence[str], layer: bytes, config: Mapping[str, object]) -> bytes:
@@ -20,13 +20,13 @@ def image_archive(references: Sequence[str], layer: bytes, config: Mapping[str, 
     References are in full: `docker.io/kybern/busybox:1`.
     """
     machine = platform.machine()
-    described = {
-        "architecture": _ARCHITECTURES.get(machine, machine),
+    image_config = {
+        "architecture": ARCHITECTURES.get(machine, machine),
         "os": "linux",
         "config": dict(config),
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{_digest(layer)}"]},
     }
-    document = json.dumps(described, sort_keys=True).encode()
+    document = json.dumps(image_config, sort_keys=True).encode()
     names = (f"{_digest(document)}.json", f"{_digest(layer)}/layer.tar")
     manifest = [{"Config": names[0], "RepoTags": list(references), "Layers": [names[1]]}]
     out = io.BytesIO()
@@ -48,21 +48,21 @@ def config_of(instructions: Iterable[str]) -> dict[str, object]:
     env: list[str] = []
     labels: dict[str, str] = {}
     for line in instructions:
-        word, _, rest = line.partition(" ")
-        match word:
+        keyword, _, argument = line.partition(" ")
+        match keyword:
             case "CMD":
-                config["Cmd"] = json.loads(rest)
+                config["Cmd"] = json.loads(argument)
             case "ENTRYPOINT":
-                config["Entrypoint"] = json.loads(rest)
+                config["Entrypoint"] = json.loads(argument)
             case "ENV":
-                env.append(rest)
+                env.append(argument)
             case "EXPOSE":
-                config["ExposedPorts"] = {f"{rest}/tcp": {}}
+                config["ExposedPorts"] = {f"{argument}/tcp": {}}
             case "LABEL":
-                name, _, value = rest.partition("=")
+                name, _, value = argument.partition("=")
                 labels[name] = value
             case "USER":
-                config["User"] = rest
+                config["User"] = argument
             case _:
                 raise ValueError(f"{line!r} is not a supported instruction")
     return config | {"Env": env, "Labels": labels}

@@ -1,11 +1,13 @@
-"""System calls that not every Python has: portable builds, such as conda-forge's, are compiled for old systems."""
+"""Interfaces of Linux that Python lacks, or has only in some builds: conda-forge's are compiled for old systems."""
 
 from __future__ import annotations
 
 import os
+import re
 import signal
 import tempfile
 from collections.abc import Callable
+from pathlib import Path
 from typing import BinaryIO
 
 
@@ -14,6 +16,14 @@ def memory_file(name: str) -> BinaryIO:
     if hasattr(os, "memfd_create"):
         return os.fdopen(os.memfd_create(name, os.MFD_CLOEXEC), "w+b")
     return tempfile.TemporaryFile(prefix=name, dir="/dev/shm")
+
+
+def mount_points() -> list[Path]:
+    """Where something is mounted, in the order of mounting. It touches none of them, so a dead share cannot hang it."""
+    # Not splitlines(): the kernel does not escape a carriage return.
+    lines = Path("/proc/self/mountinfo").read_bytes().split(b"\n")[:-1]
+    escaped = (line.split(b" ", 5)[4] for line in lines)
+    return [Path(os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda m: bytes([int(m[1], 8)]), point))) for point in escaped]
 
 
 def signal_if(pid: int, number: int, is_ours: Callable[[], bool]) -> bool:

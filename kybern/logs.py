@@ -30,8 +30,8 @@ class TextFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Format a record as one line, followed by any traceback."""
         at = time.strftime("%H:%M:%S", time.localtime(record.created)) + f".{int(record.msecs):03d}"
-        facts = "".join(f" {k}={v}" for k, v in _data(record).items())
-        line = f"{at} {record.levelname:<7} {record.name}: {record.getMessage()}{facts}"
+        fields = "".join(f" {k}={v}" for k, v in _data(record).items())
+        line = f"{at} {record.levelname:<7} {record.name}: {record.getMessage()}{fields}"
         if record.exc_info:
             line += "\n" + self.formatException(record.exc_info)
         if self._journal:
@@ -50,37 +50,37 @@ class JsonFormatter(logging.Formatter):
             "level": record.levelname,
             "logger": record.name,
             "message": record.getMessage(),
-            **{k: _plain(v) for k, v in _data(record).items()},
+            **{k: _json_value(v) for k, v in _data(record).items()},
         }
         if record.exc_info:
             entry["exception"] = self.formatException(record.exc_info)
         return msgspec.json.encode(entry).decode()
 
 
-class Seldom:
+class RateLimitedLevel:
     """Rate-limits a recurring warning, such as for a rejected client that retries every second.
 
     The level is WARNING at most once every `seconds`, and DEBUG in between. `now` is a clock in seconds.
     """
 
     # Bounds memory if a peer keeps inventing names.
-    _MOST = 256
+    _MAX_KEYS = 256
 
     def __init__(self, now: Callable[[], float], seconds: float = 60.0) -> None:
         self._now = now
         self._seconds = seconds
         # In the order logged.
-        self._said: dict[str, float] = {}
+        self._logged_at: dict[str, float] = {}
 
-    def level(self, what: str) -> int:
-        """The level to log `what` with now."""
+    def level(self, key: str) -> int:
+        """The level to log `key` with now."""
         now = self._now()
-        if now - self._said.get(what, float("-inf")) < self._seconds:
+        if now - self._logged_at.get(key, float("-inf")) < self._seconds:
             return logging.DEBUG
-        self._said.pop(what, None)
-        self._said[what] = now
-        if len(self._said) > self._MOST:
-            del self._said[next(iter(self._said))]
+        self._logged_at.pop(key, None)
+        self._logged_at[key] = now
+        if len(self._logged_at) > self._MAX_KEYS:
+            del self._logged_at[next(iter(self._logged_at))]
         return logging.WARNING
 
 
@@ -101,5 +101,5 @@ def _data(record: logging.LogRecord) -> dict[str, Any]:
     return data if isinstance(data, dict) else {}
 
 
-def _plain(value: Any) -> Any:
+def _json_value(value: Any) -> Any:
     return value if isinstance(value, str | int | float | bool | None) else str(value)

@@ -1,6 +1,6 @@
-"""Certificate authorities, issuing, and certificate identities.
+"""Certificate authorities (CAs), issuing, and certificate identities.
 
-Two authorities per cluster: `ca` for the API (masters, nodes, people) and `store-ca` for the store's members and its
+Two CAs per cluster: `ca` for the API (masters, nodes, people) and `store-ca` for the store's members and its
 clients (the masters), so that a node's credentials give no access to the store. Keys are EC P-256: small and quick to
 check.
 """
@@ -8,7 +8,6 @@ check.
 from __future__ import annotations
 
 import ipaddress
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -20,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from kybern import atomic_file
 from kybern.daemon import StartupError
 
 # Groups that certificates name in O=. The first and the third are Kubernetes' own names.
@@ -29,7 +29,7 @@ GROUP_NODES = "system:nodes"
 NODE_USER_PREFIX = "system:node:"
 MASTER_USER_PREFIX = "system:kybern:master:"
 
-_SKEW = timedelta(minutes=5)
+_CLOCK_SKEW = timedelta(minutes=5)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +51,7 @@ class KeyPair:
 
     def write(self, cert: Path, key: Path) -> None:
         """Write both files; the key is readable only by its owner."""
-        write_private(key, self.key_pem)
-        cert.parent.mkdir(parents=True, exist_ok=True)
-        cert.write_bytes(self.cert_pem)
+        atomic_file.write_all({key: (self.key_pem, 0o600), cert: (self.cert_pem, 0o644)})
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +62,7 @@ class Identity:
     groups: tuple[str, ...] = ()
 
 
-def new_authority(name: str, now: datetime, *, years: int = 10) -> KeyPair:
+def new_ca(name: str, now: datetime, *, years: int = 10) -> KeyPair:
     """Create a self-signed CA that can only sign leaf certificates."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -72,7 +70,7 @@ def new_authority(name: str, now: datetime, *, years: int = 10) -> KeyPair:
     cert = (
         _builder(subject, subject, key.public_key(), now, timedelta(days=365 * years))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(sign_certificates=True), critical=True)
+        .add_extension(_key_usage(sign_certificates=True), critical=True)
         .add_extension(identifier, critical=False)
         .sign(key, hashes.SHA256())
     )
@@ -80,7 +78,7 @@ def new_authority(name: str, now: datetime, *, years: int = 10) -> KeyPair:
 
 
 def issue(
-    authority: KeyPair,
+    ca: KeyPair,
     identity: Identity,
     now: datetime,
     *,
@@ -101,37 +99,37 @@ def issue(
         u for u, on in ((ExtendedKeyUsageOID.SERVER_AUTH, server), (ExtendedKeyUsageOID.CLIENT_AUTH, client)) if on
     ]
     builder = (
-        _builder(subject, authority.cert.subject, key.public_key(), now, lifetime)
+        _builder(subject, ca.cert.subject, key.public_key(), now, lifetime)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(sign_certificates=False), critical=True)
+        .add_extension(_key_usage(sign_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key()), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key()), critical=False)
     )
     if hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName([_general_name(h) for h in hosts]), critical=False)
-    return KeyPair(builder.sign(authority.key, hashes.SHA256()), key)
+    return KeyPair(builder.sign(ca.key, hashes.SHA256()), key)
 
 
 def sign(
-    authority: KeyPair, request: x509.CertificateSigningRequest, now: datetime, *, lifetime: timedelta, server: bool
+    ca: KeyPair, request: x509.CertificateSigningRequest, now: datetime, *, lifetime: timedelta, server: bool
 ) -> bytes:
     """Sign a request's subject and key, and for a server its names. Returns PEM."""
     usage = ExtendedKeyUsageOID.SERVER_AUTH if server else ExtendedKeyUsageOID.CLIENT_AUTH
     builder = (
-        _builder(request.subject, authority.cert.subject, request.public_key(), now, lifetime)
+        _builder(request.subject, ca.cert.subject, request.public_key(), now, lifetime)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(sign_certificates=False), critical=True)
+        .add_extension(_key_usage(sign_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key()), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key()), critical=False)
     )
     if server:
         names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         builder = builder.add_extension(names, critical=False)
-    return builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    return builder.sign(ca.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
-def load_pair(cert: Path, key: Path) -> KeyPair:
-    """Read an authority or a certificate with its key.
+def load_key_pair(cert: Path, key: Path) -> KeyPair:
+    """Read a CA or a certificate with its key.
 
     Raises:
         StartupError: when a file cannot be read, is not PEM, or the two do not match.
@@ -144,7 +142,7 @@ def load_pair(cert: Path, key: Path) -> KeyPair:
     except ValueError as error:
         raise StartupError(f"{cert} or {key} is not a PEM certificate with its key: {error}") from error
     if not isinstance(private, ec.EllipticCurvePrivateKey):
-        raise StartupError(f"{key} is not an EC key; Kybern's authorities issue EC P-256 keys")
+        raise StartupError(f"{key} is not an EC key; Kybern's CAs issue EC P-256 keys")
     if private.public_key() != public.public_key():
         raise StartupError(f"{key} is not the key of {cert}")
     return KeyPair(public, private)
@@ -165,25 +163,26 @@ def load_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def check_files(cert: Path, key: Path, ca: Path, now: datetime) -> Identity:
-    """Check a daemon's own certificate before it serves: readable, currently valid, signed by its authority.
+    """Check a daemon's own certificate before it serves: readable, currently valid, signed by its CA.
 
     Raises:
         StartupError: naming the file and what is wrong with it.
     """
-    pair = load_pair(cert, key)
+    pair = load_key_pair(cert, key)
     # There are two during a CA rotation.
-    authorities = load_certificates(ca)
-    by = [one for one in authorities if _issued(one, pair.cert)]
-    if not by:
-        raise StartupError(f"the certificate {cert} was not issued by the authority in {ca}")
-    for name, one in ((cert, pair.cert), (ca, by[0])):
-        if one.not_valid_after_utc <= now:
+    cas = load_certificates(ca)
+    issuers = [certificate for certificate in cas if _is_issued_by(certificate, pair.cert)]
+    if not issuers:
+        raise StartupError(f"the certificate {cert} was not issued by the CA in {ca}")
+    for name, certificate in ((cert, pair.cert), (ca, issuers[0])):
+        if certificate.not_valid_after_utc <= now:
             raise StartupError(
-                f"the certificate {name} expired at {one.not_valid_after_utc:%Y-%m-%d %H:%M} UTC; issue a new one"
+                f"the certificate {name} expired at {certificate.not_valid_after_utc:%Y-%m-%d %H:%M} UTC; "
+                "issue a new one"
             )
-        if one.not_valid_before_utc > now:
+        if certificate.not_valid_before_utc > now:
             raise StartupError(
-                f"the certificate {name} is valid only from {one.not_valid_before_utc:%Y-%m-%d %H:%M} UTC on; "
+                f"the certificate {name} is valid only from {certificate.not_valid_before_utc:%Y-%m-%d %H:%M} UTC on; "
                 "is this host's clock right?"
             )
     return identity_of(pair.cert)
@@ -230,24 +229,14 @@ def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     )
 
 
-def write_private(path: Path, data: bytes) -> None:
-    """Write a file that only its owner can read, from the moment it is created."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    temporary = path.with_name(path.name + ".new")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)
-    temporary.replace(path)
-
-
 def utc_now() -> datetime:
     """The wall clock; for command-line tools, which have no clock passed in."""
     return datetime.now(UTC)
 
 
-def _issued(authority: x509.Certificate, cert: x509.Certificate) -> bool:
+def _is_issued_by(ca: x509.Certificate, cert: x509.Certificate) -> bool:
     try:
-        cert.verify_directly_issued_by(authority)
+        cert.verify_directly_issued_by(ca)
     except Exception:  # the library raises what its backend does, and each means no
         return False
     return True
@@ -263,12 +252,12 @@ def _builder(
         .public_key(public_key)
         .serial_number(x509.random_serial_number())
         # Backdate to allow for clock skew.
-        .not_valid_before(now - _SKEW)
+        .not_valid_before(now - _CLOCK_SKEW)
         .not_valid_after(now + lifetime)
     )
 
 
-def _usage(*, sign_certificates: bool) -> x509.KeyUsage:
+def _key_usage(*, sign_certificates: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=True,
         content_commitment=False,

@@ -8,7 +8,6 @@ store snapshot save`, `etcdctl snapshot save` and scheduled backups all write th
 from __future__ import annotations
 
 import hashlib
-import os
 import re
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
@@ -16,17 +15,17 @@ from pathlib import Path
 
 import msgspec
 
-BLOCK = 512
-DIGEST = 32
+BLOCK_SIZE = 512
+DIGEST_SIZE = 32
 
-_PORTION = 1 << 20
+_CHUNK_SIZE = 1 << 20
 # A valid header is a few dozen bytes.
-_MOST_HEAD = 4096
-_TIME = "%Y%m%dT%H%M%SZ"
-_NAME = re.compile(r"^store-(?P<member>.+)-(?P<time>\d{8}T\d{6}Z)-(?P<revision>\d+)\.snapshot$")
+_MAX_HEADER_BYTES = 4096
+_TIME_FORMAT = "%Y%m%dT%H%M%SZ"
+_BACKUP_NAME = re.compile(r"^store-(?P<member>.+)-(?P<time>\d{8}T\d{6}Z)-(?P<revision>\d+)\.snapshot$")
 
 
-class BadSnapshot(Exception):  # noqa: N818 - said of the file
+class InvalidSnapshotError(Exception):
     """A file is not a usable snapshot. `hint` may suggest a fix."""
 
     def __init__(self, message: str, hint: str = "") -> None:
@@ -34,7 +33,7 @@ class BadSnapshot(Exception):  # noqa: N818 - said of the file
         self.hint = hint
 
 
-class Head(msgspec.Struct, frozen=True):
+class SnapshotHeader(msgspec.Struct, frozen=True):
     """A snapshot's header. `keys` is the key count, `compacted` the oldest readable revision.
 
     `level` is the source group's level; any version that supports it can restore the file.
@@ -47,23 +46,23 @@ class Head(msgspec.Struct, frozen=True):
     level: int = 1
 
 
-class Seal:
+class ChecksumTrailer:
     """Checksums a file as it is written, and produces its trailer."""
 
     def __init__(self) -> None:
         self._digest = hashlib.sha256()
         self._size = 0
 
-    def add(self, portion: bytes) -> None:
+    def add(self, chunk: bytes) -> None:
         """Add the next bytes to the checksum."""
-        self._digest.update(portion)
-        self._size += len(portion)
+        self._digest.update(chunk)
+        self._size += len(chunk)
 
     def end(self) -> bytes:
         """The trailer: padding and checksum."""
-        fill = bytes(-self._size % BLOCK)
-        self._digest.update(fill)
-        return fill + self._digest.digest()
+        padding = bytes(-self._size % BLOCK_SIZE)
+        self._digest.update(padding)
+        return padding + self._digest.digest()
 
 
 class Backup(msgspec.Struct, frozen=True):
@@ -86,32 +85,32 @@ def verify(path: Path) -> str:
     try:
         size = path.stat().st_size
         if path.is_dir():
-            raise BadSnapshot(f"{path} is a folder; name a file in it")
-        if size <= DIGEST or size % BLOCK != DIGEST:
-            raise BadSnapshot(
-                f"{path} is not a whole snapshot: {size} bytes are not blocks of {BLOCK} and a checksum",
-                "take another copy: it is truncated, or was not written by `snapshot save`",
+            raise InvalidSnapshotError(f"{path} is a folder; name a file in it")
+        if size <= DIGEST_SIZE or size % BLOCK_SIZE != DIGEST_SIZE:
+            raise InvalidSnapshotError(
+                f"{path} is not a whole snapshot: {size} bytes are not blocks of {BLOCK_SIZE} and a checksum",
+                "take another snapshot: it is truncated, or was not written by `snapshot save`",
             )
         with path.open("rb") as file:
-            left = size - DIGEST
-            while left:
-                portion = file.read(min(_PORTION, left))
-                if not portion:
-                    raise BadSnapshot(f"{path} became shorter while it was read")
-                digest.update(portion)
-                left -= len(portion)
-            said = file.read(DIGEST)
+            remaining = size - DIGEST_SIZE
+            while remaining:
+                chunk = file.read(min(_CHUNK_SIZE, remaining))
+                if not chunk:
+                    raise InvalidSnapshotError(f"{path} became shorter while it was read")
+                digest.update(chunk)
+                remaining -= len(chunk)
+            stored_digest = file.read(DIGEST_SIZE)
     except OSError as error:
-        raise BadSnapshot(f"cannot read {path}: {error.strerror or error}") from error
-    if said != digest.digest():
-        raise BadSnapshot(
-            f"{path} was changed: its SHA-256 is {digest.hexdigest()[:16]}..., it says {said.hex()[:16]}...",
-            "take another copy; this one must not be restored",
+        raise InvalidSnapshotError(f"cannot read {path}: {error.strerror or error}") from error
+    if stored_digest != digest.digest():
+        raise InvalidSnapshotError(
+            f"{path} was changed: its SHA-256 is {digest.hexdigest()[:16]}..., it says {stored_digest.hex()[:16]}...",
+            "take another snapshot; this one must not be restored",
         )
-    return said.hex()
+    return stored_digest.hex()
 
 
-def portions(path: Path) -> Iterator[bytes]:
+def read_chunks(path: Path) -> Iterator[bytes]:
     """Read a file in chunks, including padding and checksum.
 
     Raises:
@@ -119,13 +118,13 @@ def portions(path: Path) -> Iterator[bytes]:
     """
     try:
         with path.open("rb") as file:
-            while portion := file.read(_PORTION):
-                yield portion
+            while chunk := file.read(_CHUNK_SIZE):
+                yield chunk
     except OSError as error:
-        raise BadSnapshot(f"cannot read {path}: {error.strerror or error}") from error
+        raise InvalidSnapshotError(f"cannot read {path}: {error.strerror or error}") from error
 
 
-def read_head(path: Path) -> Head:
+def read_header(path: Path) -> SnapshotHeader:
     """Read a file's header without verifying the checksum.
 
     Raises:
@@ -134,51 +133,45 @@ def read_head(path: Path) -> Head:
     try:
         with path.open("rb") as file:
             length = int.from_bytes(file.read(4), "big")
-            if not 0 < length <= _MOST_HEAD:
-                raise BadSnapshot(f"{path} is not of kybern-store", "`etcdctl snapshot status` reads etcd's")
-            return msgspec.msgpack.decode(file.read(length), type=Head)
+            if not 0 < length <= _MAX_HEADER_BYTES:
+                raise InvalidSnapshotError(f"{path} is not of kybern-store", "`etcdctl snapshot status` reads etcd's")
+            return msgspec.msgpack.decode(file.read(length), type=SnapshotHeader)
     except OSError as error:
-        raise BadSnapshot(f"cannot read {path}: {error.strerror or error}") from error
+        raise InvalidSnapshotError(f"cannot read {path}: {error.strerror or error}") from error
     except msgspec.MsgspecError as error:
-        raise BadSnapshot(f"{path} is not a snapshot that this version knows: {error}") from error
+        raise InvalidSnapshotError(f"{path} is not a snapshot that this version knows: {error}") from error
 
 
 def backup_name(member: str, time: datetime, revision: int) -> str:
     """The file name for a scheduled backup; names sort by time."""
-    return f"store-{member}-{time.astimezone(UTC).strftime(_TIME)}-{revision}.snapshot"
+    return f"store-{member}-{time.astimezone(UTC).strftime(_TIME_FORMAT)}-{revision}.snapshot"
 
 
-def backups(folder: Path, member: str = "") -> list[Backup]:
+def list_backups(folder: Path, member: str = "") -> list[Backup]:
     """The scheduled backups in a folder, oldest first, optionally for one member.
 
     Raises:
         OSError: when the folder cannot be read.
     """
-    return sorted(_named(folder.iterdir(), member), key=lambda backup: (backup.time, backup.revision, backup.file))
+    return sorted(
+        _parse_backups(folder.iterdir(), member), key=lambda backup: (backup.time, backup.revision, backup.file)
+    )
 
 
-def _named(paths: Iterable[Path], member: str) -> Iterator[Backup]:
+def member_of(name: str) -> str:
+    """The member whose scheduled backup has this file name; empty for any other name."""
+    return match["member"] if (match := _BACKUP_NAME.match(name)) else ""
+
+
+def _parse_backups(paths: Iterable[Path], member: str) -> Iterator[Backup]:
     for path in paths:
-        match = _NAME.match(path.name)
+        match = _BACKUP_NAME.match(path.name)
         if match is None or member not in ("", match["member"]):
             continue
         try:
-            time = datetime.strptime(match["time"], _TIME).replace(tzinfo=UTC)
+            time = datetime.strptime(match["time"], _TIME_FORMAT).replace(tzinfo=UTC)
             size = path.stat().st_size
         except (ValueError, FileNotFoundError):
             # Invalid timestamp, or deleted since the listing.
             continue
         yield Backup(str(path), match["member"], time, int(match["revision"]), size)
-
-
-def sync_folder(path: Path) -> None:
-    """Fsync a folder.
-
-    Raises:
-        OSError: when that fails.
-    """
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

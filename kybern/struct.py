@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, dataclass_transform
+from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
 
 import msgspec
+
+T = TypeVar("T")
 
 if TYPE_CHECKING:
     # msgspec declares its metaclass a dataclass transform that is not frozen by default, so type checkers want
@@ -22,3 +24,10 @@ else:
 
         def __init_subclass__(cls, **options: Any) -> None:
             super().__init_subclass__(**options)
+
+
+def replace(struct: T, **fields: object) -> T:
+    """A copy with other values in these fields: `msgspec.structs.replace` for a `Frozen`, which type checkers know."""
+    untyped: Any = struct
+    copy: T = msgspec.structs.replace(untyped, **fields)
+    return copy

@@ -25,8 +25,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 # How long before expiry to warn, and how often.
-_NEAR = timedelta(days=30)
-_AGAIN = timedelta(days=1)
+_EXPIRY_WARNING_PERIOD = timedelta(days=30)
+_EXPIRY_WARNING_INTERVAL = timedelta(days=1)
 
 # A change marker per file; None for a missing file.
 Stamp = tuple[tuple[int, int, int] | None, ...]
@@ -37,7 +37,7 @@ def stamp(tls: Tls) -> Stamp:
     return tuple(_file_stamp(path) for path in (tls.cert, tls.key, tls.ca))
 
 
-class Renewed(Generic[T]):
+class CertificateReloader(Generic[T]):
     """Caches what `make` builds from the most recent valid certificate files. Thread-safe.
 
     The certificate and key are separate files, so they briefly mismatch during rotation, and an operator may install
@@ -55,51 +55,51 @@ class Renewed(Generic[T]):
         self._make = make
         self._clock = clock or SystemClock()
         # Stamp before reading, so that a concurrent change is seen next time.
-        self._made_of = self._complained_of = stamp(tls)
+        self._loaded_stamp = self._warned_stamp = stamp(tls)
         self._value = make()
         certificate = load_certificates(tls.cert)[0]
         self._identity = identity_of(certificate)
-        self._until, self._near = _end(certificate)
+        self._expiry, self._next_warning = _expiry_and_warning_time(certificate)
 
     def get(self) -> T:
         """The value for the most recent valid files."""
         now = stamp(self._tls)
-        if now != self._made_of:
+        if now != self._loaded_stamp:
             try:
-                self._value = self._remade()
+                self._value = self._reload()
             except StartupError as error:
-                if now != self._complained_of:
-                    self._complained_of = now
+                if now != self._warned_stamp:
+                    self._warned_stamp = now
                     log.warning("the certificate was not renewed, the previous one is still in use: %s", error)
             else:
-                self._made_of = self._complained_of = now
-        self._complain_of_its_end()
+                self._loaded_stamp = self._warned_stamp = now
+        self._warn_of_expiry()
         return self._value
 
-    def _remade(self) -> T:
+    def _reload(self) -> T:
         path = self._tls.cert
         certificate = load_certificates(path)[0]
-        until = certificate.not_valid_after_utc
-        if until <= self._clock.now():
-            raise StartupError(f"that in {path} expired at {until:%Y-%m-%d %H:%M} UTC")
+        expiry = certificate.not_valid_after_utc
+        if expiry <= self._clock.now():
+            raise StartupError(f"that in {path} expired at {expiry:%Y-%m-%d %H:%M} UTC")
         if (identity := identity_of(certificate)) != self._identity:
             raise StartupError(
                 f"{path} is for {identity.name!r} ({', '.join(identity.groups)}) now, not for "
                 f"{self._identity.name!r} ({', '.join(self._identity.groups)}); restart the daemon if that is intended"
             )
         value = self._make()
-        self._until, self._near = _end(certificate)
-        log.info("the certificate in %s was renewed; it is valid until %s UTC", path, f"{until:%Y-%m-%d %H:%M}")
+        self._expiry, self._next_warning = _expiry_and_warning_time(certificate)
+        log.info("the certificate in %s was renewed; it is valid until %s UTC", path, f"{expiry:%Y-%m-%d %H:%M}")
         return value
 
-    def _complain_of_its_end(self) -> None:
-        if (now := self._clock.now()) < self._near:
+    def _warn_of_expiry(self) -> None:
+        if (now := self._clock.now()) < self._next_warning:
             return
-        self._near = now + _AGAIN
+        self._next_warning = now + _EXPIRY_WARNING_INTERVAL
         log.warning(
             "the certificate in %s expires at %s UTC; see `kybern certs renew --help`",
             self._tls.cert,
-            f"{self._until:%Y-%m-%d %H:%M}",
+            f"{self._expiry:%Y-%m-%d %H:%M}",
         )
 
 
@@ -126,12 +126,12 @@ def server_context(
         _load(context, tls)
         return context
 
-    renewed = Renewed(tls, make, clock)
-    first = renewed.get()
+    reloader = CertificateReloader(tls, make, clock)
+    first = reloader.get()
 
     def choose(connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
         # OpenSSL calls this in every handshake, even without SNI.
-        if (newest := renewed.get()) is not first:
+        if (newest := reloader.get()) is not first:
             connection.context = newest
 
     # Only the initial context's callback is ever called.
@@ -154,23 +154,23 @@ def client_context(tls: Tls) -> ssl.SSLContext:
     return context
 
 
-def trusting(authorities: str, *, blind: bool = False) -> ssl.SSLContext:
+def context_trusting(ca_bundle: str, *, insecure_skip_verify: bool = False) -> ssl.SSLContext:
     """A client context that trusts the given CAs, or the host's if none are given.
 
     Like Go clients, it accepts intermediates without their root, and CAs that lack fields required by RFC 5280, as
     those generated by charts and scripts often do.
 
     Args:
-        authorities: Certificates in PEM.
-        blind: Do not verify the server's certificate at all.
+        ca_bundle: Certificates in PEM.
+        insecure_skip_verify: Do not verify the server's certificate at all.
 
     Raises:
-        ssl.SSLError: when the authorities cannot be read.
+        ssl.SSLError: when the CAs cannot be read.
     """
-    context = ssl.create_default_context(cadata=authorities or None)
+    context = ssl.create_default_context(cadata=ca_bundle or None)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    if blind:
+    if insecure_skip_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     return context
@@ -191,10 +191,10 @@ def _load(context: ssl.SSLContext, tls: Tls) -> None:
         raise StartupError(f"cannot read {tls.ca}: {error.strerror}") from error
 
 
-def _end(certificate: x509.Certificate) -> tuple[datetime, datetime]:
+def _expiry_and_warning_time(certificate: x509.Certificate) -> tuple[datetime, datetime]:
     """A certificate's expiry and when to start warning; a short-lived one must not warn from the start."""
-    until = certificate.not_valid_after_utc
-    return until, until - min(_NEAR, (until - certificate.not_valid_before_utc) / 3)
+    expiry = certificate.not_valid_after_utc
+    return expiry, expiry - min(_EXPIRY_WARNING_PERIOD, (expiry - certificate.not_valid_before_utc) / 3)
 
 
 def _file_stamp(path: Path) -> tuple[int, int, int] | None:

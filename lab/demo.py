@@ -13,24 +13,24 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kybern.cli import packaged
-from kybern.cli.tables import render
-from lab import lifecycle
+from kybern.cli.util.tables import render
+from kybern.host import package_data
+from lab.cluster import lifecycle
+from lab.cluster.state import Lab
 from lab.errors import LabError
+from lab.host.names import DEFAULT, Names
 from lab.kubectl import ensure_kubectl
-from lab.names import DEFAULT, Names
 from lab.progress import Progress
-from lab.state import Lab
 
-QUESTIONS = 40
+REQUEST_COUNT = 40
 NODE_PORT = 30080
 DNS_NAME = "hello.default.svc.cluster.local"
 # What the pods of examples/hello.yaml answer.
 _ANSWER = re.compile(r"hello \S+ from (?P<pod>\S+) on (?P<node>\S+)")
 # (`timeout`, not wget's -T: in Debian 12's busybox-static that one ends in a segmentation fault.)
-_ASK = f"""\
+_REQUEST_SCRIPT = f"""\
 n=0
-while [ $n -lt {QUESTIONS} ]; do
+while [ $n -lt {REQUEST_COUNT} ]; do
   timeout 5 wget -q -O - http://{DNS_NAME}/ || echo failed
   n=$((n+1))
 done
@@ -55,12 +55,12 @@ class Kubectl:
         command = [str(self.program), f"--kubeconfig={self.lab.kubeconfig}"]
         command += [f"--cache-dir={self.lab.folder / 'kubectl-cache'}", *arguments]
         try:
-            done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=timeout)
+            result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=timeout)
         except subprocess.TimeoutExpired as error:
             raise LabError(f"`kubectl {' '.join(arguments[:3])}` did not end within {timeout:.0f} s") from error
-        if done.returncode != 0:
-            raise LabError(f"`kubectl {' '.join(arguments[:3])}` failed: {' '.join(done.stderr.split())}")
-        return done.stdout
+        if result.returncode != 0:
+            raise LabError(f"`kubectl {' '.join(arguments[:3])}` failed: {' '.join(result.stderr.split())}")
+        return result.stdout
 
 
 def demo(names: Names, masters: int, nodes: int, progress: Progress, runtime: str = "") -> str:
@@ -74,7 +74,7 @@ def demo(names: Names, masters: int, nodes: int, progress: Progress, runtime: st
     lab = lifecycle.up(names, masters, nodes, progress, runtime=runtime)
     kubectl = Kubectl(program, lab)
     with progress.step("kubectl apply -f examples/hello.yaml"):
-        kubectl("apply", "-f", str(packaged.example()))
+        kubectl("apply", "-f", str(package_data.example()))
     with progress.step("waiting until it is rolled out"):
         kubectl("rollout", "status", "deployment/hello", "--timeout=180s")
     asker = f"asker-{secrets.token_hex(3)}"
@@ -83,24 +83,24 @@ def demo(names: Names, masters: int, nodes: int, progress: Progress, runtime: st
         kubectl("run", asker, "--image=kybern/busybox:1", "--restart=Never", "--command", "--", *waits)
         kubectl("wait", "--for=condition=Ready", f"pod/{asker}", "--timeout=60s")
     try:
-        with progress.step(f"asking {QUESTIONS} times by DNS name from a pod"):
-            by_name = count(kubectl("exec", asker, "--", "/bin/sh", "-c", _ASK).splitlines())
+        with progress.step(f"asking {REQUEST_COUNT} times by DNS name from a pod"):
+            by_name = count(kubectl("exec", asker, "--", "/bin/sh", "-c", _REQUEST_SCRIPT).splitlines())
     finally:
         kubectl("delete", "pod", asker, "--now", "--wait=false")
-    with progress.step(f"asking {QUESTIONS} times by NodePort from outside"):
-        by_port = count(ask_node_port([lab.subnet.host(n) for n in lab.file.nodes], QUESTIONS))
+    with progress.step(f"asking {REQUEST_COUNT} times by NodePort from outside"):
+        by_port = count(request_node_port([lab.subnet.host(n) for n in lab.file.nodes], REQUEST_COUNT))
     pods = kubectl("get", "pods", "--selector=app=hello", "--output=jsonpath={.items[*].metadata.name}").split()
     check(by_name, by_port, pods, lab.file.nodes)
-    return "\n".join((answers_table(by_name, by_port), "", times_table(progress), "", whats_next(names, lab)))
+    return "\n".join((answers_table(by_name, by_port), "", times_table(progress), "", next_steps(names, lab)))
 
 
 def count(lines: Iterable[str]) -> Answers:
     """Who answered how often, as (pod, node); what is no answer is counted as ("", "")."""
-    found: Answers = Counter()
+    answers: Answers = Counter()
     for line in lines:
         match = _ANSWER.search(line)
-        found[(match["pod"], match["node"]) if match else ("", "")] += 1
-    return found
+        answers[(match["pod"], match["node"]) if match else ("", "")] += 1
+    return answers
 
 
 def check(by_name: Answers, by_port: Answers, pods: Sequence[str], nodes: Sequence[str]) -> None:
@@ -109,10 +109,10 @@ def check(by_name: Answers, by_port: Answers, pods: Sequence[str], nodes: Sequen
     Raises:
         LabError: naming what is missing.
     """
-    for how, found in (("by DNS name", by_name), ("by NodePort", by_port)):
-        good = found.total() - found["", ""]
-        if good != QUESTIONS:
-            raise LabError(f"{QUESTIONS - good} of {QUESTIONS} questions {how} got no answer")
+    for route, answers in (("by DNS name", by_name), ("by NodePort", by_port)):
+        good = answers.total() - answers["", ""]
+        if good != REQUEST_COUNT:
+            raise LabError(f"{REQUEST_COUNT - good} of {REQUEST_COUNT} questions {route} got no answer")
     everyone = by_name + by_port
     if silent := set(pods) - {pod for pod, _ in everyone}:
         raise LabError(f"pod {min(silent)} never answered")
@@ -133,7 +133,7 @@ def times_table(progress: Progress) -> str:
     return render([*rows, ("all", f"{progress.seconds:.1f}")])
 
 
-def whats_next(names: Names, lab: Lab) -> str:
+def next_steps(names: Names, lab: Lab) -> str:
     """What to type next."""
     name = "" if names.lab == DEFAULT else f" --name {names.lab}"
     node = lab.subnet.host(lab.file.nodes[0])
@@ -150,9 +150,9 @@ Next:
   kybern-lab down{name}"""
 
 
-def ask_node_port(addresses: Sequence[str], questions: int) -> list[str]:
+def request_node_port(addresses: Sequence[str], requests: int) -> list[str]:
     """Ask hello's NodePort on each address in turn; what was answered, or why not."""
-    return [_get(addresses[n % len(addresses)], NODE_PORT) for n in range(questions)]
+    return [_get(addresses[n % len(addresses)], NODE_PORT) for n in range(requests)]
 
 
 def _get(address: str, port: int) -> str:

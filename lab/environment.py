@@ -6,8 +6,8 @@ import shlex
 import sys
 from pathlib import Path
 
+from lab.cluster.state import Lab
 from lab.paths import kybern_home
-from lab.state import Lab
 
 
 def environment(lab: Lab) -> dict[str, str]:

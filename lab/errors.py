@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kybern.cli.errors import CliError
+from kybern.errors import UserError
 
 
-class LabError(CliError):
+class LabError(UserError):
     """An error that the user can fix. `hint` says how, and is printed on its own line."""

@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from typing import Annotated
 
 import msgspec
 import typer
 
-from kybern.cli.errors import invoke
-from lab import demo, environment, faults, lifecycle, names, network, state, status
+from kybern.cli.util.exit_codes import invoke
+from kybern.cli.util.options import global_options
+from lab import demo, environment
+from lab.cluster import daemons, faults, lifecycle, state, status
+from lab.cluster.leaders import LEADER, find_leader, leaders
+from lab.cluster.state import Lab
 from lab.errors import LabError
-from lab.leaders import LEADER, find_leader, leaders
+from lab.host import names, network
 from lab.progress import Progress, require_root
-from lab.state import Lab
 
 app = typer.Typer(
     help="Run a multi-host cluster on this machine: the real daemons, with a network namespace per host.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"]},
+    callback=global_options,
 )
 
 NameOption = Annotated[str, typer.Option("--name", help="Name of the lab. Labs are independent of each other.")]
@@ -73,7 +78,7 @@ def down(name: NameOption = names.DEFAULT) -> None:
         return
     counts = {"containers": removed.containers, "processes": removed.processes, "mounts": removed.mounts}
     counts |= {"cgroups": removed.cgroups, "namespaces and links": len(removed.network)}
-    typer.echo("Removed: " + ", ".join(f"{n} {what}" for what, n in counts.items() if n) + ".")
+    typer.echo("Removed: " + ", ".join(f"{n} {kind}" for kind, n in counts.items() if n) + ".")
 
 
 @app.command("status")
@@ -85,9 +90,9 @@ def show_status(
     if output not in ("table", "json"):
         raise LabError(f"--output {output}: must be table or json")
     lab = _open(name)
-    found = status.status(lab, leaders(lab))
-    typer.echo(msgspec.json.encode(found).decode() if output == "json" else status.table(found))
-    if not status.healthy(found):
+    statuses = status.status(lab, leaders(lab))
+    typer.echo(msgspec.json.encode(statuses).decode() if output == "json" else status.table(statuses))
+    if not status.healthy(statuses):
         raise typer.Exit(1)
 
 
@@ -109,6 +114,38 @@ def heal(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
     """Reconnect a host."""
     faults.heal(_open(name, "healing a host"), host)
     typer.echo(f"{host} is connected")
+
+
+@app.command()
+def pause(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
+    """Stop every process of a host, those in its containers too."""
+    faults.pause(_open(name, "pausing a host"), host)
+    typer.echo(f"{host} is paused; `kybern-lab resume {host}` continues it")
+
+
+@app.command()
+def resume(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
+    """Continue a paused host."""
+    faults.resume(_open(name, "resuming a host"), host)
+    typer.echo(f"{host} runs")
+
+
+@app.command()
+def reboot(
+    host: HostArgument,
+    off: Annotated[float, typer.Option(help="Seconds without power.", min=0, max=86400)] = 0,
+    name: NameOption = names.DEFAULT,
+) -> None:
+    """Cut a host's power and start it again. Only its files survive."""
+    lab = _open(name, "rebooting a host")
+    faults.power_off(lab, host)
+    try:
+        time.sleep(off)
+    finally:
+        faults.power_on(lab, host)
+    for daemon in daemons.daemons_of(lab, host):
+        daemons.wait_ready(lab, host, daemon)
+    typer.echo(f"{host} has rebooted")
 
 
 @app.command()
@@ -163,10 +200,10 @@ def exec(  # noqa: A001 - the command's name
 ) -> None:
     """Run a command on a host."""
     lab = _open(name, "entering a host")
-    words = command[1:] if command[:1] == ["--"] else command
-    if not words:
+    argv = command[1:] if command[:1] == ["--"] else command
+    if not argv:
         raise LabError("which command?", f"kybern-lab exec {host} -- COMMAND")
-    line = network.enter(lab.names, lab.check_host(host), *words)
+    line = network.enter(lab.names, lab.check_host(host), *argv)
     os.execvp(line[0], line)  # noqa: S606 - its exit code is ours
 
 
@@ -176,8 +213,8 @@ def _open(name: str, needs_root: str = "") -> Lab:
     return state.open_lab(names.check(name))
 
 
-def _root(what: str) -> None:
-    require_root(what, os.geteuid())
+def _root(action: str) -> None:
+    require_root(action, os.geteuid())
 
 
 def main() -> int:

@@ -45,11 +45,11 @@ class Progress:
         self._console.print(f"  {escape(text)}", style="dim", soft_wrap=True)
 
 
-def require_root(what: str, user: int) -> None:
+def require_root(action: str, user: int) -> None:
     """Check that the effective user may do this.
 
     Raises:
         LabError: when it is not root.
     """
     if user != 0:
-        raise LabError(f"{what} needs root: it creates network namespaces", "run it with sudo")
+        raise LabError(f"{action} needs root: it creates network namespaces", "run it with sudo")

@@ -1,6 +1,6 @@
 """Installs the programs of the system that are missing. Needs nothing but Python's own library: it runs first of all.
 
-python3 lab/system.py run|test|emulation
+python3 lab/system.py run|test|conformance|vm|emulation
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ PACKAGES: dict[str, dict[str, str]] = {
         "busybox": "busybox-static",
         "ip": "iproute2",
         "nsenter": "util-linux",
+        "mount": "mount",
         "etcdctl": "etcd-client",
         "nft": "nftables",
         "tail": "coreutils",
+        "haproxy": "haproxy",
     },
     # With its provider, without which it does not check the providers' settings.
     "test": {
@@ -33,7 +35,9 @@ PACKAGES: dict[str, dict[str, str]] = {
         "dig": "bind9-dnsutils",
         "mkfs.ext4": "e2fsprogs",
         "ptp": "containernetworking-plugins",
-        "haproxy": "haproxy",
+        "pebble": "pebble",
+        "restic": "restic",
+        "pg_ctlcluster": "postgresql",
         "prometheus": "prometheus",
         "wg": "wireguard-tools",
         "wireguard-go": "wireguard-go",
@@ -45,6 +49,15 @@ PACKAGES: dict[str, dict[str, str]] = {
         "vagrant": "vagrant vagrant-libvirt",
         "chromium": "chromium",
     },
+    # For tests/vm/run.sh.
+    "vm": {
+        "qemu-system-x86_64": "qemu-system-x86",
+        "mmdebstrap": "mmdebstrap",
+        "debugfs": "e2fsprogs",
+        "rsync": "rsync",
+    },
+    # For `make conformance`: the pause image's program is C.
+    "conformance": {"gcc": "gcc libc6-dev"},
     # For vagrant/emulate.sh.
     "emulation": {
         "vagrant": "vagrant vagrant-libvirt",
@@ -68,12 +81,12 @@ POLICY = Path("/usr/sbin/policy-rc.d")
 def missing(purposes: list[str]) -> list[str]:
     """The packages whose programs are not there."""
     path = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
-    wanted = {program: package for p in purposes for program, package in PACKAGES[p].items()}
-    absent = (packages for program, packages in wanted.items() if shutil.which(program, path=path) is None)
-    found = {package for packages in absent for package in packages.split()}
+    required = {program: package for p in purposes for program, package in PACKAGES[p].items()}
+    absent = (packages for program, packages in required.items() if shutil.which(program, path=path) is None)
+    missing_packages = {package for packages in absent for package in packages.split()}
     if {"run", "emulation"} & set(purposes) and not _has_venv():
-        found.add("python3-venv")
-    return sorted(found)
+        missing_packages.add("python3-venv")
+    return sorted(missing_packages)
 
 
 def install(packages: list[str]) -> int:
@@ -85,8 +98,8 @@ def install(packages: list[str]) -> int:
         print(f"installing {' '.join(packages)} needs root: run this with sudo", file=sys.stderr)
         return 1
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    held = not POLICY.exists()
-    if held:
+    added_policy = not POLICY.exists()
+    if added_policy:
         # The lab starts engines of its own; one that the package starts would be left behind by `make down`.
         POLICY.write_text("#!/bin/sh\nexit 101\n")
         POLICY.chmod(0o755)
@@ -105,7 +118,7 @@ def install(packages: list[str]) -> int:
                 return code
             print(f"✓ apt-get {command[0]} ({time.monotonic() - began:.1f} s)", file=sys.stderr, flush=True)
     finally:
-        if held:
+        if added_policy:
             POLICY.unlink()
     return 0
 

@@ -1,4 +1,4 @@
-"""What the two doors (REST and gRPC) and the in-process clients see of the API server: requests in, bytes out.
+"""What the REST and gRPC servers and the in-process clients see of the API server: requests in, bytes out.
 
 `Handlers` is implemented by `master.apiserver.handlers`. Objects leave as canonical JSON bytes with their
 resourceVersion spliced in. Every method raises `kybern.api.errors.StatusError` when the request is refused.
@@ -23,6 +23,8 @@ class User:
     uid: str = ""
     # What else authentication knows, by key.
     extra: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    # The names and addresses that the client's certificate is valid for, where the transport tells them.
+    certified_hosts: tuple[str, ...] = ()
 
 
 # Made by the API server itself; authorized for everything.
@@ -96,6 +98,10 @@ class WatchOptions:
     bookmarks: bool = False
     # WatchList: initial events, then a bookmark annotated `k8s.io/initial-events-end: "true"`.
     send_initial_events: bool = False
+    # Send only one of this many bookmarks.
+    bookmark_every: int = 1
+    # Of Nodes: leave out changes of nothing but the times of heartbeats.
+    skip_heartbeats: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +157,7 @@ class Backend:
 
 
 @dataclass(frozen=True, slots=True)
-class UsageQuestion:
+class UsageQuery:
     """Of what the use over time is wanted: all nodes or pods, those that the labels select, or one by its name."""
 
     # `nodes` or `pods`.
@@ -169,6 +175,14 @@ class Handlers(Protocol):
     @property
     def registry(self) -> Registry:
         """What is served now; custom resources come and go in it."""
+        ...
+
+    async def resolve(self, group: str, version: str, plural: str) -> Resource:
+        """The resource under a path as it is defined now, even if another server has just stored its definition.
+
+        Raises:
+            StatusError: 404 when there is none; 503 when this server is not synced.
+        """
         ...
 
     async def get(self, user: User, target: Target, *, resource_version: str = "") -> bytes:
@@ -249,7 +263,7 @@ class Handlers(Protocol):
         """
         ...
 
-    async def usage(self, user: User, question: UsageQuestion) -> bytes:
+    async def usage(self, user: User, question: UsageQuery) -> bytes:
         """What nodes or pods used over time, for those who may list their metrics.
 
         Raises:
@@ -274,7 +288,7 @@ class Authenticator(Protocol):
         ...
 
     async def impersonated(self, user: User, headers: Iterable[tuple[str, str]]) -> User:
-        """Whom a user's request is made for: himself, or whom the headers `Impersonate-...` name.
+        """The effective user of a request: the caller, or the user that the headers `Impersonate-...` name.
 
         Raises:
             StatusError: 400 when they name nobody, 403 when the user may not act as that one.
@@ -286,5 +300,5 @@ class Authenticator(Protocol):
         ...
 
 
-# Headers or metadata by lower-case name, as both doors hand them on.
+# Headers or metadata by lower-case name, as both servers hand them on.
 Headers = Mapping[str, str]

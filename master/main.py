@@ -3,44 +3,47 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import logging
 import sys
-from collections.abc import Coroutine, Iterable, Sequence
-from contextlib import AsyncExitStack, closing
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from kybern import daemon, pki
-from kybern.client.encrypted import EncryptedStore, Keyring
-from kybern.client.etcd import EtcdClient
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import Client
+from kybern.client.settings import SettingsFollower, restart_on_change
 from kybern.clock import SystemClock
 from kybern.config import authentication, encryption
+from kybern.config.live import LiveSettings
 from kybern.config.loading import load
-from kybern.config.models import MasterConfig
+from kybern.config.models import Cluster, MasterConfig
 from kybern.daemon import StartupError
+from kybern.errors import UserError
 from kybern.pki import KeyPair
-from master.apiserver.audit import AuditLog
-from master.apiserver.bootstrap import Bootstrap
-from master.apiserver.front_proxy import TrustedProxy
-from master.apiserver.grpc_server import grpc_server
-from master.apiserver.living import Registration
+from kybern.tasks import supervise
+from kybern.version import version
+from master.apiserver.bootstrap.controller import BootstrapController
+from master.apiserver.bootstrap.front_proxy import ClusterAuthenticationTrustController
+from master.apiserver.bootstrap.master_leases import MasterLease
+from master.apiserver.grpc.server import grpc_server
 from master.apiserver.local_client import LocalClient
-from master.apiserver.server import ApiServer
+from master.assembly import Api, after, until_stopped
 from master.auth import users
-from master.auth.tokens import load_signing_key
-from master.controllers.autoscaling.figures import nobody
+from master.controllers.autoscaling.metrics_client import no_metrics_api
 from master.controllers.main import check_controllers
-from master.joining.server import Joining
-from master.leading import CONTROLLERS, SCHEDULER, Leading
-from master.members import follow_members
-from master.rest.aggregation.extensions import Extensions
-from master.rest.aggregation.sweeping import sweep
+from master.heartbeats import Heartbeats
+from master.images.service import SERVICE_NAME as IMAGES_SERVICE
+from master.joining.server import JoinServer
+from master.leader_election import CONTROLLERS, READ_AT_START, SCHEDULER, LeaderElectedComponents
+from master.rest.aggregation.availability import AvailabilityController
+from master.rest.aggregation.namespace_cleanup import sweep
 from master.rest.server import RestServer
 from master.scheduler.profile import check_profiles
+from master.store_members import follow_members
+from master.workers.pool import worker_pool
 
 log = logging.getLogger(__name__)
 
@@ -51,6 +54,7 @@ APISERVER = "apiserver"
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the daemon; the result is the exit code."""
     parser = argparse.ArgumentParser(prog=NAME, description="Kybern's API server, scheduler and controllers.")
+    parser.add_argument("--version", action="version", version=f"{NAME} {version()}")
     parser.add_argument("--config", type=Path, default=Path("/etc/kybern/master.yaml"), help="default: %(default)s")
     options = parser.parse_args(arguments)
     try:
@@ -62,7 +66,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     async def run(process: daemon.Daemon) -> None:
         await serve(config, process)
 
-    daemon.tune_collector()
+    daemon.tune_gc()
     return daemon.run(NAME, run, log_level=config.log.level, log_format=config.log.format)
 
 
@@ -101,27 +105,22 @@ async def serve(config: MasterConfig, process: daemon.Daemon) -> None:
             client = GrpcClient(config.api_servers, config.client_tls)
             stack.push_async_callback(client.close)
             process.ready(f"{', '.join(config.components)} at {', '.join(config.api_servers)}")
-            await _until_stopped(process, [_leading(config, client, client)])
+            settings = LiveSettings(config.cluster)
+            follower = SettingsFollower(client, config.cluster, settings)
+            elected = after(follower.synced.wait, _run_leader_elected(config, settings, client, client))
+            await until_stopped(process, [follower.run(), elected])
 
 
 async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: AsyncExitStack) -> None:
-    key = load_signing_key(config.service_account_key)
-    store = EtcdClient(config.store, config.store_tls)
-    stack.push_async_callback(store.close)
-    kept = EncryptedStore(store, Keyring(encryption.read(config.encryption))) if config.encryption else store
-    issuers = authentication.read(config.authentication) if config.authentication is not None else ()
-    server = ApiServer(kept, cluster=config.cluster, signing_key=key, issuers=issuers)
-    own = LocalClient(server.handlers, users.APISERVER)
-    bootstrap = Bootstrap(own, store, config.cluster)
-    joining = Joining(config, own, SystemClock())
-    audit = stack.enter_context(closing(AuditLog(config.audit, SystemClock()))) if config.audit else None
-    rpc = grpc_server(server.handlers, config.grpc_address, config.tls, joining.services, audit)
+    pool = stack.enter_context(worker_pool(config)) if config.api_workers else None
+    api = Api(config, stack, pool.processes if pool is not None else None)
+    store, server, own, follower, rest, images = api.store, api.server, api.client, api.follower, api.rest, api.images
+    bootstrap = BootstrapController(own, store, config.cluster)
+    joining = JoinServer(config, own, SystemClock())
+    further = [*joining.services, IMAGES_SERVICE]
+    rpc = grpc_server(server.handlers, config.grpc_address, config.tls, further, api.audit, rest.queues)
+    images.serve(rpc)
     joining.serve_members(rpc)
-    rest = RestServer(
-        server.handlers, server.authenticator, config, server.ready,
-        ask_store=store.revision, lookup=server.lookup, client=own, audit=audit,
-    )  # fmt: skip
-    server.webhooks.post = rest.webhooks.post
     await rpc.start()
     stack.push_async_callback(rpc.stop)
     await rest.start()
@@ -131,86 +130,112 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
 
     async def announce() -> None:
         async with process.waiting(f"the store at {', '.join(config.store)}"):
-            await server.synced()
+            await follower.synced.wait()
+            if pool is not None:
+                await pool.ready.wait()
         await rpc.serving(True)
         await joining.serving()
         process.ready(f"REST on {config.rest_address}, gRPC on {config.grpc_address}")
 
+    keep_address = partial(_keep_virtual_address, config, own, server.ready, rest, joining)
     parts: list[Coroutine[Any, Any, None]] = [
-        server.run(),
+        *api.parts(),
         announce(),
-        Registration(store, config.name, config.rest_address).run(),
+        MasterLease(store, config.name, config.rest_address).run(),
         follow_members(store, joining.acquaint),
-        bootstrap.run(),
-        TrustedProxy(own, config.client_tls, server.lookup).run(),
+        after(server.synced, bootstrap.run()),
+        ClusterAuthenticationTrustController(own, config.client_tls, server.lookup).run(),
         joining.run(),
-        server.meter.run(rest.nodes.stats),
+        after(server.synced, supervise("pushed images", images.run)),
+        after(follower.synced.wait, restart_on_change(server.settings, ["virtual_address"], keep_address)),
+        server.scraper.run(rest.nodes.stats),
     ]
-    if rest.extensions is not None:
-        parts.append(rest.extensions.run())
+    if pool is not None:
+        parts.append(pool.run())
     if SCHEDULER in config.components or CONTROLLERS in config.components:
         scheduler = LocalClient(server.handlers, users.SCHEDULER)
         controllers = LocalClient(server.handlers, users.CONTROLLERS)
-        parts.append(_once(bootstrap.authorized, _leading(config, scheduler, controllers, rest.extensions)))
-    await _until_stopped(process, parts)
+        elected = partial(
+            _run_leader_elected,
+            config,
+            server.settings,
+            scheduler,
+            controllers,
+            rest.extensions,
+            server.handlers.heartbeats,
+        )
+
+        async def elect() -> None:
+            await bootstrap.authorized.wait()
+            # With the file's settings alone, controllers would take back what the stored ones gave.
+            await follower.synced.wait()
+            await elected()
+
+        parts.append(elect())
+    await until_stopped(process, parts)
 
 
-async def _once(event: asyncio.Event, part: Coroutine[Any, Any, None]) -> None:
-    """Run a component once an event is set."""
+async def _keep_virtual_address(
+    config: MasterConfig,
+    client: Client,
+    ready: Callable[[], bool],
+    rest: RestServer,
+    joining: JoinServer,
+    cluster: Cluster,
+) -> None:
     try:
-        await event.wait()
-    except asyncio.CancelledError:
-        part.close()
-        raise
-    await part
+        # An earlier address leads nowhere from now on.
+        await joining.record_virtual_address("", unless=cluster.virtual_address)
+    except UserError as error:
+        log.warning("cannot take an earlier virtual address out of this master's files: %s", error)
+    if cluster.virtual_address:
+        from master.virtual_address.keeper import MasterParts, keep  # noqa: PLC0415
+
+        parts = MasterParts(config, client, SystemClock(), ready, rest.also_at, joining.record_virtual_address)
+        await supervise("the virtual address", partial(keep, cluster.virtual_address, parts))
 
 
-def _leading(
-    config: MasterConfig, scheduler: Client, controllers: Client, extensions: Extensions | None = None
+def _run_leader_elected(
+    config: MasterConfig,
+    settings: LiveSettings,
+    scheduler: Client,
+    controllers: Client,
+    extensions: AvailabilityController | None = None,
+    heartbeats: Heartbeats | None = None,
 ) -> Coroutine[Any, Any, None]:
-    return Leading(
-        config.components,
-        config.name,
-        scheduler=scheduler,
-        controllers=controllers,
-        cluster=config.cluster,
-        clock=SystemClock(),
-        ca_pem=config.client_tls.ca.read_bytes(),
-        scheduling=config.scheduler,
-        controlling=config.controllers,
-        authority=lambda: authority_beside(config.client_tls.ca),
-        ask=partial(extensions.get, users.AUTOSCALER) if extensions is not None else nobody,
-        sweep=partial(sweep, extensions) if extensions is not None else None,
-    ).run()
+    def run(cluster: Cluster) -> Coroutine[Any, Any, None]:
+        return LeaderElectedComponents(
+            config.components,
+            config.name,
+            scheduler=scheduler,
+            controllers=controllers,
+            cluster=cluster,
+            clock=SystemClock(),
+            ca_pem=config.client_tls.ca.read_bytes(),
+            scheduling=config.scheduler,
+            controlling=config.controllers,
+            authority=lambda: load_ca_pair(config.client_tls.ca),
+            ask=partial(extensions.get, users.AUTOSCALER) if extensions is not None else no_metrics_api,
+            sweep=partial(sweep, extensions) if extensions is not None else None,
+            settings=settings,
+            node_tls=config.client_tls,
+            heartbeats=heartbeats,
+        ).run()
+
+    return restart_on_change(settings, READ_AT_START, run)
 
 
-def authority_beside(ca: Path) -> KeyPair | None:
-    """The authority of a certificate file whose key lies beside it (`ca.crt`, `ca.key`); None when there is none.
+def load_ca_pair(ca: Path) -> KeyPair | None:
+    """The CA of a certificate file whose key lies beside it (`ca.crt`, `ca.key`); None when there is none.
 
     Read each time: it may have been exchanged.
     """
     key = ca.with_suffix(".key")
     try:
-        return pki.load_pair(ca, key) if key.exists() else None
+        return pki.load_key_pair(ca, key) if key.exists() else None
     except StartupError as error:
         log.warning("certificates cannot be signed: %s", error)
         return None
-
-
-async def _until_stopped(process: daemon.Daemon, parts: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Run components concurrently; if one fails, the daemon exits."""
-    stopping = asyncio.create_task(process.run_until_stopped(), name="until-stopped")
-    tasks = [asyncio.create_task(part) for part in parts]
-    try:
-        waiting: set[asyncio.Task[None]] = {stopping, *tasks}
-        while not stopping.done():
-            done, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                task.result()
-    finally:
-        for task in (stopping, *tasks):
-            task.cancel()
-        await asyncio.gather(stopping, *tasks, return_exceptions=True)
 
 
 if __name__ == "__main__":

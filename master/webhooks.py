@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
 
 from kybern.api import errors
-from kybern.api.errors import StatusError
-
-Document = dict[str, Any]
+from kybern.api.errors import Reason, StatusError
+from kybern.document import Document
+from master.slow_backends import SlowBackends
 
 # Posts a document to the webhook of a `clientConfig`, with a timeout in seconds, and returns the response. Raises
 # StatusError if there is no response or it is not an object.
 Post = Callable[[Mapping[str, Any], Document, float], Awaitable[Document]]
 
-_CONVERSION_SECONDS = 30.0
+_CONVERSION_TIMEOUT = 30.0
+# The objects of one conversion request, in bytes. A long list would otherwise exceed the limit on responses.
+_CONVERSION_BATCH_BYTES = 3 * 1024 * 1024
 # The metadata that a conversion may change.
 _CHANGEABLE = ("labels", "annotations")
 
@@ -25,22 +30,28 @@ class Webhooks:
 
     def __init__(self) -> None:
         self.post: Post | None = None
+        self._backends = SlowBackends()
 
     async def call(self, config: Mapping[str, Any], body: Document, seconds: float) -> Document:
         """The answer of a webhook.
 
         Raises:
-            StatusError: when there is none.
+            StatusError: when there is none; 429 when it was not called because too many requests wait for it.
         """
         if self.post is None:
             raise errors.unavailable("this API server cannot call webhooks")
-        return await self.post(config, body, seconds)
+        service = config.get("service")
+        address = f"{service['namespace']}/{service['name']}" if service else urlsplit(config["url"]).netloc
+        with self._backends.calling(f"the webhook {address}"):
+            return await self.post(config, body, seconds)
 
-    async def convert(self, how: Mapping[str, Any], api_version: str, documents: list[Document]) -> list[Document]:
+    async def convert(
+        self, conversion: Mapping[str, Any], api_version: str, documents: list[Document]
+    ) -> list[Document]:
         """Custom resources in another API version, as the webhook of their definition has them.
 
         Args:
-            how: `spec.conversion` of the definition.
+            conversion: `spec.conversion` of the definition.
             api_version: The wanted version, `GROUP/VERSION`.
             documents: Objects of one kind.
 
@@ -50,44 +61,70 @@ class Webhooks:
         waiting = [d for d in documents if d.get("apiVersion") != api_version]
         if not waiting:
             return documents
-        webhook = how["webhook"]
-        known = [v for v in webhook["conversionReviewVersions"] if v in ("v1", "v1beta1")]
-        review = {"kind": "ConversionReview", "apiVersion": f"apiextensions.k8s.io/{known[0]}"}
-        request = {"uid": str(uuid.uuid4()), "desiredAPIVersion": api_version, "objects": waiting}
+        webhook = conversion["webhook"]
+        versions = [v for v in webhook["conversionReviewVersions"] if v in ("v1", "v1beta1")]
+        review = {"kind": "ConversionReview", "apiVersion": f"apiextensions.k8s.io/{versions[0]}"}
+        results: list[Document] = []
         try:
-            answer = await self.call(webhook["clientConfig"], {**review, "request": request}, _CONVERSION_SECONDS)
-            converted = iter(_converted(request, answer.get("response")))
-        except (StatusError, _UnusableError) as error:
+            for batch in _batches(waiting):
+                request = {"uid": str(uuid.uuid4()), "desiredAPIVersion": api_version, "objects": batch}
+                reply = await self.call(webhook["clientConfig"], {**review, "request": request}, _CONVERSION_TIMEOUT)
+                results += _converted(request, reply.get("response"))
+        except (StatusError, _InvalidResponseError) as error:
+            if isinstance(error, StatusError) and error.reason == Reason.TOO_MANY_REQUESTS:
+                raise
             kind = waiting[0].get("kind", "")
             raise errors.internal(f"conversion webhook for {api_version}, Kind={kind} failed: {error}") from None
+        converted = iter(results)
         return [d if d.get("apiVersion") == api_version else next(converted) for d in documents]
 
 
-class _UnusableError(Exception):
+def _batches(documents: list[Document]) -> Iterator[list[Document]]:
+    batch: list[Document] = []
+    size = 0
+    for document in documents:
+        batch.append(document)
+        if (size := size + len(msgspec.json.encode(document))) >= _CONVERSION_BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+class _InvalidResponseError(Exception):
     """A webhook's response is invalid; the message says why."""
 
 
 def _converted(request: Document, response: Any) -> list[Document]:
     """The converted objects of an answer, in the order of the request's."""
     if not isinstance(response, dict) or response.get("uid") != request["uid"]:
-        raise _UnusableError("the response has a missing or wrong uid")
-    result = response.get("result") or {}
+        raise _InvalidResponseError("the response has a missing or wrong uid")
+    result = response.get("result")
+    result = result if isinstance(result, dict) else {}
     if result.get("status") != "Success":
-        raise _UnusableError(str(result.get("message") or "it gives no reason"))
-    found = response.get("convertedObjects")
-    if not isinstance(found, list) or len(found) != len(request["objects"]):
-        raise _UnusableError(f"{len(request['objects'])} objects were sent, but a different number came back")
-    return [_same(old, new, request["desiredAPIVersion"]) for old, new in zip(request["objects"], found, strict=True)]
+        raise _InvalidResponseError(str(result.get("message") or "it gives no reason"))
+    converted_objects = response.get("convertedObjects")
+    if not isinstance(converted_objects, list) or len(converted_objects) != len(request["objects"]):
+        raise _InvalidResponseError(f"{len(request['objects'])} objects were sent, but a different number came back")
+    return [
+        _checked_object(old, new, request["desiredAPIVersion"])
+        for old, new in zip(request["objects"], converted_objects, strict=True)
+    ]
 
 
-def _same(old: Document, new: Any, api_version: str) -> Document:
+def _checked_object(old: Document, new: Any, api_version: str) -> Document:
     """The converted object, after checking that its identity is unchanged."""
     if not isinstance(new, dict) or not isinstance(new.get("metadata"), dict):
-        raise _UnusableError("a converted object has no metadata")
+        raise _InvalidResponseError("a converted object has no metadata")
     before, after = old.get("metadata") or {}, new["metadata"]
     if (new.get("apiVersion"), new.get("kind")) != (api_version, old.get("kind")):
-        raise _UnusableError(f"an object came back as {new.get('apiVersion')}, Kind={new.get('kind')}")
+        raise _InvalidResponseError(f"an object came back as {new.get('apiVersion')}, Kind={new.get('kind')}")
     if any(before.get(key) != after.get(key) for key in ("name", "namespace", "uid")):
-        raise _UnusableError("name, namespace and uid of an object must not change")
+        raise _InvalidResponseError("name, namespace and uid of an object must not change")
+    try:
+        for key in _CHANGEABLE:
+            msgspec.convert(after.get(key) or {}, dict[str, str])
+    except msgspec.ValidationError:
+        raise _InvalidResponseError("labels and annotations must be maps of strings") from None
     kept = {key: value for key, value in before.items() if key not in _CHANGEABLE}
     return {**new, "metadata": {**kept, **{key: after[key] for key in _CHANGEABLE if after.get(key)}}}

@@ -18,24 +18,36 @@ from kybern.client import kinds
 from kybern.client.grpc import GrpcClient
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client
+from kybern.client.settings import SettingsFollower
 from kybern.clock import Clock, SystemClock
+from kybern.config.live import LiveSettings
 from kybern.config.loading import load
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.config.models import DockerRuntime as DockerConfig
 from kybern.config.models import NodeConfig
+from kybern.config.settings import KEY, NODE_RESTART, configz
 from kybern.daemon import StartupError
 from kybern.key import Key
+from kybern.struct import replace
+from kybern.version import version
 from node.agent.agent import Agent
-from node.agent.gate import NetworkGate
-from node.agent.shutdown import agent_restarts, host_goes_down
-from node.agent.unwired import UnwiredPodNetwork
-from node.clearing import clear
-from node.masters import Masters
+from node.agent.images.cluster import ClusterImages
+from node.agent.network_gate import NetworkGate
+from node.agent.nodestatus.registration import NodeRegistration
+from node.agent.nodestatus.status import NetworkHealth
+from node.agent.shutdown import agent_is_restarting, host_is_shutting_down
+from node.backup.lazy import steps_on_demand
+from node.cleanup import clear
+from node.heartbeat import BackupHeartbeat
+from node.images.service import BlobService
+from node.masters import MasterDiscovery
+from node.netstack import NetworkStack
+from node.network.fake import UnwiredPodNetwork
 from node.network.interface import PodNetwork
-from node.network.main import NetworkStack
 from node.runtime.interface import Runtime
-from node.runtime.service import FollowedChange
-from node.serving.port import serving
+from node.serving.server import serving
+from node.serving.service import FollowedChange
+from node.serving.stats import Page
 
 NAME = "kybern-node"
 
@@ -43,6 +55,7 @@ NAME = "kybern-node"
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the daemon; the result is the exit code."""
     parser = argparse.ArgumentParser(prog=NAME, description="Kybern's node agent: pods, service routing, cluster DNS.")
+    parser.add_argument("--version", action="version", version=f"{NAME} {version()}")
     parser.add_argument("--config", type=Path, default=Path("/etc/kybern/node.yaml"), help="default: %(default)s")
     clearing = "instead of running: remove all pods, mounts and links that the agent made (`kybern reset` does this)"
     parser.add_argument("command", nargs="?", choices=["clear"], help=clearing)
@@ -57,7 +70,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return daemon.fail(NAME, error)
 
     async def run(process: daemon.Daemon) -> None:
-        with only_agent(config.data_dir):
+        with data_dir_lock(config.data_dir):
             await serve(config, process)
 
     return daemon.run(NAME, run, log_level=config.log.level, log_format=config.log.format)
@@ -69,7 +82,7 @@ async def clear_host(config: NodeConfig) -> int:
     Raises:
         StartupError: when an agent runs.
     """
-    with only_agent(config.data_dir):
+    with data_dir_lock(config.data_dir):
         runtime = runtime_of(config, SystemClock())
         try:
             problems = await clear(config, runtime, print)
@@ -89,22 +102,22 @@ def check(config: NodeConfig) -> None:
     if isinstance(config.runtime, DockerConfig | CriConfig) or config.network:
         daemon.require_root("running containers")
     identity = pki.check_files(config.tls.cert, config.tls.key, config.tls.ca, SystemClock().now())
-    wanted = pki.NODE_USER_PREFIX + config.name
-    if identity.name != wanted or pki.GROUP_NODES not in identity.groups:
+    expected_name = pki.NODE_USER_PREFIX + config.name
+    if identity.name != expected_name or pki.GROUP_NODES not in identity.groups:
         raise StartupError(
             f"the certificate {config.tls.cert} is that of {identity.name!r}, "
-            f"but this node's must be that of {wanted!r} in the group {pki.GROUP_NODES}"
+            f"but this node's must be that of {expected_name!r} in the group {pki.GROUP_NODES}"
         )
 
 
 @contextlib.contextmanager
-def only_agent(data_dir: Path) -> Iterator[None]:
+def data_dir_lock(data_dir: Path) -> Iterator[None]:
     """Hold the data directory: two agents on one would end each other's pods.
 
     Raises:
         StartupError: when the directory cannot be used, or another agent holds it.
     """
-    descriptor = daemon.hold(data_dir, "agent.lock")
+    descriptor = daemon.lock_data_dir(data_dir, "agent.lock")
     try:
         yield
     finally:
@@ -117,22 +130,46 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
     runtime = runtime_of(config, clock)
     client = GrpcClient(config.masters, config.tls)
     try:
+        base, settings = config.cluster, LiveSettings(config.cluster)
+        follower = SettingsFollower(client, base, settings, config.data_dir / KEY)
+        await follower.start(pinned=NODE_RESTART)
+        config = replace(config, cluster=settings.current)
+
+        async def settings_page() -> Page:
+            return Page("application/json", configz(base, settings.current))
+
         informers = Informers(client)
+        blobs = BlobService(config, clock)
         async with (
-            serving(config.agent_address, config.tls, runtime, client, clock, config.name) as service,
-            network_of(config, client, clock, informers) as network,
+            serving(
+                config.agent_address,
+                config.tls,
+                runtime,
+                client,
+                clock,
+                config.name,
+                freebind=config.network,
+                blobs=blobs,
+            ) as service,
+            network_of(config, client, clock, informers, settings) as network,
         ):
-            agent = Agent(config, client, clock, runtime, network.pods, informers, gate=network.gate)
+            images = ClusterImages(client, runtime, blobs)
+            agent = Agent(config, client, clock, runtime, network.pods, informers, gate=network.gate, images=images)
             network.follow(agent.pods)
+            network.report_to(agent.registration)
             service.routes = network.routes
+            service.volume_step = steps_on_demand(config.data_dir, runtime)
+            service.pages.add("configz", settings_page)
             service.pages.add_metrics("metrics", agent.metrics.volumes)
             service.pages.add_metrics("metrics/probes", agent.metrics.probes)
+            nodes = informers.of(kinds.NODES)
             node = _Node(
                 config,
                 agent,
                 network,
                 informers,
-                Masters(config.masters, config.data_dir, client, client.learn, clock),
+                MasterDiscovery(config.masters, config.data_dir, client, client.learn, clock, lambda: len(nodes)),
+                follower,
             )
             await node.run(process)
     finally:
@@ -144,14 +181,14 @@ def runtime_of(config: NodeConfig, clock: Clock) -> Runtime:
     """The runtime that the configuration names."""
     # Only the one that is used is loaded.
     if isinstance(config.runtime, DockerConfig):
-        from node.runtime.docker import DockerRuntime  # noqa: PLC0415
+        from node.runtime.docker.runtime import DockerRuntime  # noqa: PLC0415
 
         return DockerRuntime(config.runtime, clock=clock)
     if isinstance(config.runtime, CriConfig):
-        from node.runtime.cri import CriRuntime  # noqa: PLC0415
+        from node.runtime.cri.runtime import CriRuntime  # noqa: PLC0415
 
         return CriRuntime(config.runtime, clock=clock)
-    from node.runtime.fake import FakeRuntime  # noqa: PLC0415
+    from node.runtime.fake.runtime import FakeRuntime  # noqa: PLC0415
 
     return FakeRuntime(clock, config.runtime.start_seconds)
 
@@ -172,6 +209,15 @@ class Network:
         if self._stack is not None:
             self._stack.pods.follow(pods)
 
+    def report_to(self, registration: NodeRegistration) -> None:
+        """Put what the network observes into the node's conditions."""
+        stack = self._stack
+        if stack is not None:
+            stack.on_change = registration.check
+            registration.network_health = lambda: NetworkHealth(
+                stack.address_problem, stack.degraded, stack.proxy_problem
+            )
+
     def routes(self, service: Key) -> Sequence[FollowedChange]:
         """Since when the node follows a Service's endpoints."""
         return self._stack.proxier.following.of(service) if self._stack is not None else ()
@@ -188,13 +234,15 @@ class Network:
 
 
 @asynccontextmanager
-async def network_of(config: NodeConfig, client: Client, clock: Clock, informers: Informers) -> AsyncIterator[Network]:
+async def network_of(
+    config: NodeConfig, client: Client, clock: Clock, informers: Informers, settings: LiveSettings
+) -> AsyncIterator[Network]:
     """The network that the configuration asks for."""
     if not config.network:
         unwired = UnwiredPodNetwork(config.name, informers.of(kinds.NODES))
         yield Network(unwired, unwired.ready)
         return
-    stack = NetworkStack(config, client, clock, informers)
+    stack = NetworkStack(config, client, clock, informers, settings)
     try:
         yield Network(stack.pod_network, stack.ready, stack)
     finally:
@@ -207,25 +255,29 @@ class _Node:
     agent: Agent
     network: Network
     informers: Informers
-    masters: Masters
+    masters: MasterDiscovery
+    settings: SettingsFollower
 
     async def run(self, process: daemon.Daemon) -> None:
+        heartbeat = BackupHeartbeat(self.config, self.masters.addresses, SystemClock())
         async with asyncio.TaskGroup() as tasks:
             parts = [
                 tasks.create_task(self.informers.run(), name="informers"),
                 tasks.create_task(self.network.run(), name="network"),
                 tasks.create_task(self.agent.run(), name="agent"),
                 tasks.create_task(self.masters.run(), name="masters"),
+                tasks.create_task(self.settings.run(), name="settings"),
+                tasks.create_task(heartbeat.run(), name="backup-heartbeat"),
                 tasks.create_task(self._become_ready(process), name="readiness"),
             ]
             await process.run_until_stopped()
-            if await asyncio.to_thread(host_goes_down):
+            if await asyncio.to_thread(host_is_shutting_down):
                 # systemd allows this unit less time than pods may need.
                 wait = int((self.config.shutdown_grace_seconds + 10) * 1e6)
                 daemon.notify(f"EXTEND_TIMEOUT_USEC={wait}")
                 await self.agent.shut_down(lambda: daemon.notify("WATCHDOG=1"))
             else:
-                await self.agent.step_out(restarting=await asyncio.to_thread(agent_restarts))
+                await self.agent.extend_lease(restarting=await asyncio.to_thread(agent_is_restarting))
             for part in parts:
                 part.cancel()
 

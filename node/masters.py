@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from kybern import atomic_file
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.client.interface import Client
@@ -28,7 +29,9 @@ FILE = "masters.json"
 # Seconds between two looks, and for how long one that is not seen any more is still tried: a master that is down is no
 # endpoint, and comes back.
 _INTERVAL = 60.0
-_KEPT = 3600.0
+_ADDRESS_TTL = 3600.0
+# In a large cluster the interval grows, to keep to this many reads a second.
+_READS_PER_SECOND, _MAX_INTERVAL = 20, 250.0
 
 
 class _Address(msgspec.Struct):
@@ -43,21 +46,26 @@ class _Endpoints(msgspec.Struct):
     subsets: list[_Subset] = []
 
 
-def further(configured: Sequence[str], hosts: Iterable[str]) -> list[str]:
+def discovery_interval(nodes: int) -> float:
+    """Seconds between two looks, in a cluster of so many nodes."""
+    return min(max(_INTERVAL, nodes / _READS_PER_SECOND), _MAX_INTERVAL)
+
+
+def discovered_addresses(configured: Sequence[str], hosts: Iterable[str]) -> list[str]:
     """Where masters on `hosts` serve gRPC that are none of the configured ones, in order.
 
     Empty when the configured masters use different ports, because the port of the others is then unknown.
     """
-    known = [split(address) for address in configured]
-    ports = {port for _, port in known}
+    endpoints = [split(address) for address in configured]
+    ports = {port for _, port in endpoints}
     if len(ports) != 1:
         return []
-    new = sorted(set(hosts) - {host for host, _ in known})
+    new = sorted(set(hosts) - {host for host, _ in endpoints})
     port = ports.pop()
     return [f"[{h}]:{port}" if isinstance(ip_address(h), IPv6Address) else f"{h}:{port}" for h in new]
 
 
-class Masters:
+class MasterDiscovery:
     """Tells a client of masters that its configuration does not name. `learn` is given all of these each time."""
 
     def __init__(
@@ -67,27 +75,33 @@ class Masters:
         client: Client,
         learn: Callable[[Sequence[str]], Awaitable[None]],
         clock: Clock,
+        count_nodes: Callable[[], int] = lambda: 1,
     ) -> None:
+        self._count_nodes = count_nodes
         self._configured = configured
         self._file = data_dir / FILE
         self._client = client
         self._learn = learn
         self._clock = clock
         # When each was last an endpoint.
-        self._seen: dict[str, float] = {}
+        self._last_seen: dict[str, float] = {}
+
+    def addresses(self) -> list[str]:
+        """The configured masters and those that were discovered."""
+        return [*self._configured, *self._last_seen]
 
     async def run(self) -> None:
         """Poll until cancelled, starting with the masters that an earlier process saved."""
-        self._seen = dict.fromkeys(self._load(), self._clock.monotonic())
-        await self._learn(list(self._seen))
+        self._last_seen = dict.fromkeys(self._load(), self._clock.monotonic())
+        await self._learn(list(self._last_seen))
         while True:
             try:
-                await self.look()
+                await self.refresh()
             except (StatusError, msgspec.MsgspecError, ValueError) as error:
                 log.debug("the API's own endpoints cannot be read now: %s", error)
-            await asyncio.sleep(_INTERVAL)
+            await asyncio.sleep(discovery_interval(self._count_nodes()))
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Look once.
 
         Raises:
@@ -95,34 +109,32 @@ class Masters:
             ValueError, msgspec.MsgspecError: when what it says makes no sense.
         """
         document = await self._client.get(resources.ENDPOINTS, "kubernetes", "default")
-        found = msgspec.json.decode(document, type=_Endpoints)
-        hosts = [address.ip for subset in found.subsets for address in subset.addresses]
-        now, before = self._clock.monotonic(), sorted(self._seen)
-        self._seen |= dict.fromkeys(further(self._configured, hosts), now)
-        self._seen = {address: at for address, at in self._seen.items() if now - at < _KEPT}
-        if sorted(self._seen) != before:
-            log.info("masters that the configuration does not name: %s", ", ".join(sorted(self._seen)) or "none")
+        endpoints = msgspec.json.decode(document, type=_Endpoints)
+        hosts = [address.ip for subset in endpoints.subsets for address in subset.addresses]
+        now, before = self._clock.monotonic(), sorted(self._last_seen)
+        self._last_seen |= dict.fromkeys(discovered_addresses(self._configured, hosts), now)
+        self._last_seen = {address: at for address, at in self._last_seen.items() if now - at < _ADDRESS_TTL}
+        if sorted(self._last_seen) != before:
+            log.info("masters that the configuration does not name: %s", ", ".join(sorted(self._last_seen)) or "none")
             self._save()
         # Each time: in the middle of an exchange of the certificate nothing is learnt.
-        await self._learn(sorted(self._seen))
+        await self._learn(sorted(self._last_seen))
 
     def _load(self) -> list[str]:
         try:
-            found = msgspec.json.decode(self._file.read_bytes(), type=list[str])
-            for address in found:
+            saved = msgspec.json.decode(self._file.read_bytes(), type=list[str])
+            for address in saved:
                 split_literal(address)
         except FileNotFoundError:
             return []
         except (OSError, ValueError, msgspec.MsgspecError) as error:
             log.warning("%s cannot be read and will be rewritten: %s", self._file, error)
             return []
-        return [address for address in found if address not in self._configured]
+        return [address for address in saved if address not in self._configured]
 
     def _save(self) -> None:
         """For the next start; without it, that one knows those of the configuration."""
-        temporary = self._file.with_name(f".{self._file.name}.new")
         try:
-            temporary.write_bytes(msgspec.json.encode(sorted(self._seen)))
-            temporary.replace(self._file)
+            atomic_file.write(self._file, msgspec.json.encode(sorted(self._last_seen)), mode=0o644)
         except OSError as error:
             log.warning("%s cannot be written: %s", self._file, error)

@@ -20,6 +20,7 @@ from kybern import daemon, pki
 from kybern.clock import SystemClock
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig
+from kybern.version import version
 from store.server.core import GROUP_STORE
 from store.server.member import StoreMember
 
@@ -42,6 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         description="One member of Kybern's store: etcd v3 on a Raft group.",
         epilog=f"For offline commands, see {NAME} restore, recover or join --help.",
     )
+    parser.add_argument("--version", action="version", version=f"{NAME} {version()}")
     parser.add_argument("--config", type=Path, default=Path("/etc/kybern/store.yaml"), help="default: %(default)s")
     options = parser.parse_args(words)
     try:
@@ -76,8 +78,8 @@ def check(config: StoreConfig) -> None:
 async def serve(config: StoreConfig, process: daemon.Daemon) -> None:
     """Run a member until the process is asked to stop."""
     # Imported lazily: the services are tested without Raft.
-    from store.raft.datadir import is_joining  # noqa: PLC0415
     from store.raft.node import RaftNode  # noqa: PLC0415
+    from store.raft.storage.datadir import is_joining  # noqa: PLC0415
 
     if is_joining(config.data_dir):
         config = msgspec.structs.replace(config, initial_state="existing")  # type: ignore[type-var] # it is a struct

@@ -58,7 +58,9 @@ class Driver(csi_pb2_grpc.NodeServicer, registration_pb2_grpc.RegistrationServic
     async def NodeGetCapabilities(self, request: Any, context: Any) -> pb.NodeGetCapabilitiesResponse:  # noqa: N802
         stages = pb.NodeServiceCapability.RPC(type=pb.NodeServiceCapability.RPC.STAGE_UNSTAGE_VOLUME)
         grows = pb.NodeServiceCapability.RPC(type=pb.NodeServiceCapability.RPC.EXPAND_VOLUME)
-        return pb.NodeGetCapabilitiesResponse(capabilities=[pb.NodeServiceCapability(rpc=it) for it in (stages, grows)])
+        return pb.NodeGetCapabilitiesResponse(
+            capabilities=[pb.NodeServiceCapability(rpc=capability) for capability in (stages, grows)]
+        )
 
     async def NodeExpandVolume(self, request: Any, context: Any) -> pb.NodeExpandVolumeResponse:  # noqa: N802
         self.calls.append(("expand", request))

@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[1]
 # docs/consistency.md and docs/design are for contributors.
 PAGES = ("README.md", *sorted(f"docs/{p.name}" for p in ROOT.glob("docs/*.md") if p.name != "consistency.md"))
 _PROGRAM = (
-    r"(?:sudo|kybern|kybern-lab|kubectl|etcdctl|grpcurl|export|eval|cd|make|vagrant|curl|pip|systemctl|journalctl"
+    r"(?:sudo|kybern|kybern-lab|kubectl|etcdctl|grpcurl|export|eval|cd|make|vagrant|curl|pip|docker|systemctl|journalctl"
     r"|deploy/\w+\.sh)"
 )
 # In a list, a block is indented by three more.

@@ -46,12 +46,12 @@ def handed_out() -> range:
         OSError: when it leaves too few others.
     """
     first, last = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
-    found = range(first, last + 1)
-    if len(set(_PORTS).difference(found)) < 1000:
+    ephemeral_ports = range(first, last + 1)
+    if len(set(_PORTS).difference(ephemeral_ports)) < 1000:
         raise OSError(
             f"the kernel gives out the ports {first} to {last}: set net.ipv4.ip_local_port_range to a part of it"
         )
-    return found
+    return ephemeral_ports
 
 
 def _claim(port: int) -> bool:

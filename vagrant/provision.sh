@@ -18,8 +18,8 @@ hostname "$name"
 if [ "$role" = node ]; then
   deploy/install.sh --node "$source"
   # The images of examples/hello.yaml, which no registry has.
-  /opt/kybern/bin/python -P -m lab.images
+  /opt/kybern/bin/python -P -m kybern.host.example_images
 else
   deploy/install.sh "$source"
-  command -v kubectl >/dev/null || /opt/kybern/bin/python -P -m lab.kubectl /usr/local/bin
+  command -v kubectl >/dev/null || /opt/kybern/bin/python -P -m kybern.host.kubectl /usr/local/bin
 fi

@@ -11,23 +11,52 @@ import json
 import math
 from codecs import BOM_UTF8
 from collections.abc import Hashable, Iterable
+from itertools import islice
 from typing import Any
 
 import msgspec
 import yaml
 
 from kybern import manifest_yaml
-from kybern.api.errors import StatusError, bad_request
+from kybern.api.errors import MAX_CAUSES, StatusError, bad_request, too_large
 
 # Enough for the deepest schema that a definition may have, and safe for code that recurses through a document.
 MAX_DEPTH = 150
+# The values (scalars, lists and objects) of one body. The largest known definitions have a tenth of this.
+MAX_VALUES = manifest_yaml.MAX_VALUES
+# Characters of a key that a path in a message shows. A long key would be copied for every value below it.
+MAX_SHOWN_KEY = 320
+
+
+def count_values(text: bytes) -> int:
+    """The number of values in a JSON text, counted without building them. Whitespace in `[ ]` counts as one more."""
+    outside_strings = b"s".join(text.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2])
+    count = outside_strings.count
+    return 1 + count(b",") + count(b"{") + count(b"[") - count(b"{}") - count(b"[]")
+
+
+def has_more_values(text: bytes, limit: int) -> bool:
+    """Whether a JSON text has more than `limit` values."""
+    if len(text) < 2 * limit or text.count(b",") + text.count(b"{") + text.count(b"[") < limit:
+        return False
+    return count_values(text) > limit
+
+
+def too_many_values(limit: int = MAX_VALUES) -> StatusError:
+    """413: a body has too many values."""
+    return too_large(f"the body of the request has more than {limit:,} values")
 
 
 def check_depth(value: Any) -> None:
     """Raise a 400 for a value that is nested more than `MAX_DEPTH` levels deep."""
     level = [value] if isinstance(value, dict | list) else []
     for _ in range(MAX_DEPTH):
-        level = [v for it in level for v in (it.values() if type(it) is dict else it) if type(v) in (dict, list)]
+        level = [
+            v
+            for container in level
+            for v in (container.values() if type(container) is dict else container)
+            if type(v) in (dict, list)
+        ]
         if not level:
             return
     raise _too_deep()
@@ -53,8 +82,10 @@ def decode_json_value(body: bytes) -> Any:
     """Any JSON value, such as the list of operations of a JSON patch.
 
     Raises:
-        StatusError: 400 when the body is not JSON.
+        StatusError: 400 when the body is not JSON, 413 when it has too many values.
     """
+    if has_more_values(body, MAX_VALUES):
+        raise too_many_values()
     try:
         value = msgspec.json.decode(body.removeprefix(BOM_UTF8))
     except RecursionError:
@@ -87,6 +118,8 @@ def decode_yaml(body: bytes) -> tuple[dict[str, Any], list[str]]:
         loader = _Loader(body)
         # The round trip gives each alias its own copy.
         document = decode_json_value(msgspec.json.encode(loader.get_single_data()))
+    except manifest_yaml.TooManyValuesError:
+        raise too_many_values() from None
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         raise bad_request(f"the body of the request is not valid YAML: {error}") from None
     if not isinstance(document, dict):
@@ -117,9 +150,9 @@ def _duplicates(body: bytes, document: dict[str, Any]) -> list[str]:
     if msgspec.json.format(body, indent=-1) == msgspec.json.encode(document):
         return []
     # Escapes and numbers have several spellings, so a mismatch proves nothing yet.
-    found = _PairReader()
-    tree = json.loads(body, object_pairs_hook=found.read)
-    return list(_paths(tree, "")) if found.any else []
+    reader = _PairReader()
+    tree = json.loads(body, object_pairs_hook=reader.read)
+    return list(islice(_paths(tree, ""), MAX_CAUSES)) if reader.any else []
 
 
 class _Repeated(dict[str, Any]):
@@ -145,12 +178,16 @@ class _PairReader:
         return repeated
 
 
+def _member(path: str, key: str) -> str:
+    return f"{path}.{key[:MAX_SHOWN_KEY]}" if path else key[:MAX_SHOWN_KEY]
+
+
 def _paths(value: Any, path: str) -> Iterable[str]:
     if isinstance(value, _Repeated):
-        yield from (f"{path}.{key}" if path else key for key in value.keys_twice)
+        yield from (_member(path, key) for key in value.keys_twice)
     if isinstance(value, dict):
         for key, item in value.items():
-            yield from _paths(item, f"{path}.{key}" if path else key)
+            yield from _paths(item, _member(path, key))
     elif isinstance(value, list):
         for index, item in enumerate(value):
             yield from _paths(item, f"{path}[{index}]")
@@ -178,15 +215,15 @@ class _Loader(manifest_yaml.Loader):
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:
         """A mapping; remembers keys that occur twice."""
         # Overriding a key that `<<` brings in is not a duplicate.
-        own, seen = {key_node for key_node, _ in node.value}, set()
+        explicit_keys, seen = {key_node for key_node, _ in node.value}, set()
         self.flatten_mapping(node)
         result: dict[Hashable, Any] = {}
         for key_node, value_node in node.value:
             key = _text(self.construct_object(key_node, deep=True))
-            self._path.append(key)
-            if key in seen:
+            self._path.append(key[:MAX_SHOWN_KEY])
+            if key in seen and len(self.duplicates) < MAX_CAUSES:
                 self.duplicates.append(".".join(self._path))
-            if key_node in own:
+            if key_node in explicit_keys:
                 seen.add(key)
             result[key] = self.construct_object(value_node, deep=True)
             self._path.pop()

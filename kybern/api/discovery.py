@@ -6,11 +6,13 @@ Each comes in two forms: the plain lists, one document per group-version, and th
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import re
 from collections.abc import Iterable
 from typing import Any
 
-from kybern.api.kinds.kind import Registry, Resource, Subresource
+from kybern.api.kind import Registry, Resource, Subresource
 
 AGGREGATED_MEDIA_TYPE = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
 
@@ -62,8 +64,8 @@ def group(registry: Registry, name: str) -> dict[str, Any] | None:
 
 
 def _group(registry: Registry, name: str) -> dict[str, Any]:
-    listed = [{"groupVersion": f"{name}/{v}", "version": v} for v in versions(registry, name)]
-    return {"name": name, "versions": listed, "preferredVersion": listed[0]}
+    group_versions = [{"groupVersion": f"{name}/{v}", "version": v} for v in versions(registry, name)]
+    return {"name": name, "versions": group_versions, "preferredVersion": group_versions[0]}
 
 
 def resource_list(registry: Registry, group_name: str, version: str) -> dict[str, Any] | None:
@@ -97,9 +99,18 @@ def _entries(resource: Resource) -> Iterable[dict[str, Any]]:
         entry["shortNames"] = list(resource.short_names)
     if resource.categories:
         entry["categories"] = list(resource.categories)
+    if "watch" in resource.verbs and not resource.computed:
+        entry["storageVersionHash"] = _storage_version_hash(resource)
     yield entry
     for subresource in resource.subresources:
         yield _subresource_entry(resource, subresource)
+
+
+def _storage_version_hash(resource: Resource) -> str:
+    """It changes with the stored version, which tells storage migrators to rewrite the objects."""
+    stored = resource if resource.conversion is None else resource.conversion.stored
+    digest = hashlib.sha256(f"{stored.group}/{stored.version}/{stored.kind}".encode()).digest()
+    return base64.b64encode(digest[:8]).decode()
 
 
 def _subresource_entry(resource: Resource, subresource: Subresource) -> dict[str, Any]:

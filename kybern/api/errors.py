@@ -13,6 +13,7 @@ from typing import Any
 
 # The number of field errors in one response.
 MAX_CAUSES = 100
+_NOT_SYNCED = "ServerNotSynced"
 
 
 class Reason(StrEnum):
@@ -93,6 +94,11 @@ class StatusError(Exception):
         """Whether the same request may succeed when it is simply sent again later."""
         return self.code in (429, 500, 502, 503, 504)
 
+    @property
+    def not_synced(self) -> bool:
+        """Whether a server that is not synced has refused the request. It had no effect, so even a write may repeat."""
+        return self.code == 503 and any(cause.reason == _NOT_SYNCED for cause in self.causes)
+
     def document(self) -> dict[str, Any]:
         """The Kubernetes `Status` object."""
         details: dict[str, Any] = {}
@@ -106,7 +112,8 @@ class StatusError(Exception):
         metadata = {"continue": self.continue_token} if self.continue_token else {}
         status: dict[str, Any] = {"kind": "Status", "apiVersion": "v1", "metadata": metadata, "status": "Failure"}
         status["message"] = self.message
-        status["reason"] = str(self.reason)
+        if self.reason:
+            status["reason"] = str(self.reason)
         if details:
             status["details"] = details
         status["code"] = self.code
@@ -171,9 +178,10 @@ def method_not_allowed(verb: str, resource: str, group: str = "") -> StatusError
     return StatusError(405, Reason.METHOD_NOT_ALLOWED, message, "", group, resource)
 
 
-def already_exists(resource: str, group: str, name: str) -> StatusError:
+def already_exists(resource: str, group: str, name: str, *, being_deleted: bool = False) -> StatusError:
     """409: an object with that name already exists."""
     message = f'{_qualified(resource, group)} "{name}" already exists'
+    message = f"object is being deleted: {message}" if being_deleted else message
     return StatusError(409, Reason.ALREADY_EXISTS, message, name, group, resource)
 
 
@@ -247,6 +255,13 @@ def internal(message: str) -> StatusError:
 def unavailable(message: str, retry_after: int = 1) -> StatusError:
     """503: the server or one of its dependencies is unavailable."""
     return StatusError(503, Reason.SERVICE_UNAVAILABLE, message, retry_after=retry_after)
+
+
+def not_synced(why: str) -> StatusError:
+    """503: the server does not know enough to answer truthfully, and has not acted on the request."""
+    error = unavailable(f"this API server is not synced: {why}")
+    error.causes = (Cause("", why, _NOT_SYNCED),)
+    return error
 
 
 def timeout(message: str) -> StatusError:

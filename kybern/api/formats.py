@@ -7,10 +7,13 @@ import binascii
 import re
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, timedelta
-from ipaddress import IPv4Address, IPv6Address, ip_network
+from ipaddress import IPv4Address, IPv6Address
 from urllib.parse import urlsplit
 
-_GO_PART = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
+from kybern.api import names
+
+# Possessive, and never starting inside a number: a long row of digits would otherwise take cubic time.
+_GO_PART = re.compile(r"(?<!\d)(\d++\.?\d*+|\.\d++)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 _UNITS = {"ns": 1e-3, "us": 1, "µs": 1, "μs": 1, "ms": 1e3, "s": 1e6, "m": 6e7, "h": 3.6e9}
 _TIME = re.compile(r"\d{4}-\d\d-\d\d[Tt]\d\d:\d\d:\d\d(\.\d+)?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
 _DAY = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
@@ -33,7 +36,7 @@ def duration(text: str) -> timedelta:
     return -length if text.startswith("-") else length
 
 
-def moment(text: str) -> datetime:
+def parse_timestamp(text: str) -> datetime:
     """A time as RFC 3339 writes it.
 
     Raises:
@@ -45,7 +48,7 @@ def moment(text: str) -> datetime:
     return datetime.fromisoformat(re.sub(r"(\.\d{6})\d+", r"\1", text.upper()))
 
 
-def day(text: str) -> date:
+def parse_date(text: str) -> date:
     """A date, `2026-01-31`.
 
     Raises:
@@ -56,7 +59,7 @@ def day(text: str) -> date:
     return date.fromisoformat(text)
 
 
-def decoded(text: str) -> bytes:
+def decode_base64(text: str) -> bytes:
     """Decode a base64 string.
 
     Raises:
@@ -75,9 +78,8 @@ def _uri(text: str) -> None:
 
 
 def _network(text: str) -> None:
-    if "/" not in text:
+    if names.cidr(text):
         raise ValueError(text)
-    ip_network(text, strict=False)
 
 
 def _expression(pattern: str) -> Callable[[str], None]:
@@ -99,10 +101,10 @@ def _uuid(version: str) -> Callable[[str], None]:
 
 _LABEL = r"[0-9A-Za-z]([0-9A-Za-z-]{0,61}[0-9A-Za-z])?"
 _CHECKS: Mapping[str, Callable[[str], object]] = {
-    "byte": decoded,
-    "date": day,
-    "date-time": moment,
-    "datetime": moment,
+    "byte": decode_base64,
+    "date": parse_date,
+    "date-time": parse_timestamp,
+    "datetime": parse_timestamp,
     "duration": duration,
     "uri": _uri,
     "ipv4": IPv4Address,
@@ -126,7 +128,7 @@ _CHECKS: Mapping[str, Callable[[str], object]] = {
 }
 
 
-def fits(name: str, text: str) -> bool:
+def matches_format(name: str, text: str) -> bool:
     """Whether a text has the form of a name."""
     check = _CHECKS.get(name)
     if check is None:

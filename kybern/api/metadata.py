@@ -15,7 +15,7 @@ import msgspec
 
 from kybern.api import errors
 from kybern.api.errors import Cause, CauseType
-from kybern.api.kinds.kind import Part, Resource
+from kybern.api.kind import Part, Resource
 from kybern.clock import rfc3339
 
 # Letters and digits of made-up names: no vowels, no 0, 1, 3, so that no words and no look-alikes come out (Kubernetes'
@@ -60,8 +60,9 @@ def prepare_create(
     set_type(document, resource)
     metadata = document.setdefault("metadata", {})
     set_namespace(metadata, resource, namespace)
-    if metadata.pop("resourceVersion", ""):
+    if requested_version(metadata).isdecimal():
         raise errors.bad_request("resourceVersion should not be set on objects to be created")
+    metadata.pop("resourceVersion", None)
     for key in _SERVER_OWNED:
         metadata.pop(key, None)
     if not metadata.get("name"):
@@ -73,6 +74,8 @@ def prepare_create(
     metadata["creationTimestamp"] = rfc3339(now)
     if resource.has_generation:
         metadata["generation"] = 1
+    if (finalizer := resource.definition.protection) and finalizer not in metadata.get("finalizers", ()):
+        metadata["finalizers"] = [*metadata.get("finalizers", ()), finalizer]
     reset_status(document, resource)
 
 
@@ -103,11 +106,11 @@ def set_namespace(metadata: dict[str, Any], resource: Resource, namespace: str) 
     if not resource.namespaced:
         metadata.pop("namespace", None)
         return
-    stated = metadata.get("namespace") or namespace
-    if stated != namespace:
+    body_namespace = metadata.get("namespace") or namespace
+    if body_namespace != namespace:
         raise errors.bad_request(
             f"the namespace of the provided object does not match the namespace sent on the request "
-            f"({stated} is not {namespace})"
+            f"({body_namespace} is not {namespace})"
         )
     metadata["namespace"] = namespace
 
@@ -129,6 +132,9 @@ def qos_class(spec: Mapping[str, Any]) -> str:
     Guaranteed: every container limits CPU and memory and requests just that. BestEffort: no container says anything.
     """
     containers = [*(spec.get("containers") or ()), *(spec.get("initContainers") or ())]
+    if any((spec.get("resources") or {}).values()):
+        # What the pod states as a whole decides alone.
+        containers = [spec]
     guaranteed = True
     anything = False
     for container in containers:
@@ -172,20 +178,12 @@ def prepare_update(new: dict[str, Any], old: Mapping[str, Any], *, resource: Res
 def prepare_status_update(new: Mapping[str, Any], old: Mapping[str, Any], *, resource: Resource) -> dict[str, Any]:
     """The next state of an object after a status update; everything else stays unchanged.
 
-    Field managers and a resourceVersion, the caller's precondition, come from the client's document, and annotations
-    for most kinds.
+    Field managers and a resourceVersion, the caller's precondition, come from the client's document, and so does the
+    kind's `status_metadata`.
     """
     result = {key: value for key, value in old.items() if key != "status"}
     result["apiVersion"], result["kind"] = resource.api_version, resource.kind
-    metadata = result["metadata"] = dict(old["metadata"])
-    given = new.get("metadata") or {}
-    for key in ("resourceVersion", "managedFields"):
-        if key in given:
-            metadata[key] = given[key]
-    if resource.definition.status_annotations:
-        metadata.pop("annotations", None)
-        if given.get("annotations"):
-            metadata["annotations"] = given["annotations"]
+    result["metadata"] = _merged_metadata(new, old, resource.definition.status_metadata)
     if "status" in new:
         result["status"] = new["status"]
     return result
@@ -194,13 +192,28 @@ def prepare_status_update(new: Mapping[str, Any], old: Mapping[str, Any], *, res
 def prepare_part_update(new: Mapping[str, Any], old: Mapping[str, Any], part: Part) -> dict[str, Any]:
     """The next state of an object after an update of one `Part`; everything else stays unchanged.
 
-    Field managers and a resourceVersion come from the client's document.
+    Field managers, a resourceVersion and the part's metadata come from the client's document.
     """
     result: dict[str, Any] = copy_json(dict(old))
-    given = new.get("metadata") or {}
-    result["metadata"] |= {key: given[key] for key in ("resourceVersion", "managedFields") if key in given}
+    result["metadata"] = _merged_metadata(new, result, part.metadata)
     part.take(result, new)
     return result
+
+
+def _merged_metadata(new: Mapping[str, Any], old: Mapping[str, Any], writable: tuple[str, ...]) -> dict[str, Any]:
+    metadata, sent = dict(old["metadata"]), new.get("metadata") or {}
+    metadata |= {key: sent[key] for key in ("resourceVersion", "managedFields") if key in sent}
+    for key in writable:
+        if sent.get(key):
+            metadata[key] = sent[key]
+        elif metadata.get(key):
+            del metadata[key]
+    return metadata
+
+
+def requested_version(metadata: Mapping[str, Any]) -> str:
+    """The resourceVersion that a write is conditional on; empty for none. It is a number, and zero stands for none."""
+    return str(metadata.get("resourceVersion") or "").lstrip("0")
 
 
 def _carry_over(metadata: dict[str, Any], before: Mapping[str, Any]) -> None:
@@ -220,7 +233,10 @@ def bump_generation(new: dict[str, Any], old: Mapping[str, Any], resource: Resou
     if not resource.has_generation:
         return
     before = int(old["metadata"].get("generation") or 0)
-    new["metadata"]["generation"] = before + 1 if _desired(new) != _desired(old) else max(before, 1)
+    changed = _desired(new) != _desired(old)
+    for key in resource.definition.generation_metadata:
+        changed = changed or (new["metadata"].get(key) or {}) != (old["metadata"].get(key) or {})
+    new["metadata"]["generation"] = before + 1 if changed else max(before, 1)
 
 
 def _desired(document: Mapping[str, Any]) -> dict[str, Any]:

@@ -6,10 +6,11 @@ service names. Names repeat, so the answers are cached.
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Callable
 from functools import lru_cache, wraps
+
+from kybern.api import ip
 
 _LABEL = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 _SUBDOMAIN = rf"{_LABEL}(\.{_LABEL})*"
@@ -32,14 +33,14 @@ LABEL_LENGTH = 63
 SUBDOMAIN_LENGTH = 253
 FILE_NAME_LENGTH = 255
 # Longer strings are never valid names and must not fill the caches.
-_MOST_CACHED = 512
+_MAX_CACHED_LENGTH = 512
 
 Rule = Callable[[str], tuple[str, ...]]
 
 
-def derived(name: str, suffix: str, most: int = SUBDOMAIN_LENGTH) -> str:
+def derived(name: str, suffix: str, max_length: int = SUBDOMAIN_LENGTH) -> str:
     """A name followed by a suffix. If that is too long, the name is shortened: the suffix makes the result unique."""
-    room = most - len(suffix)
+    room = max_length - len(suffix)
     return (name if len(name) <= room else name[:room].rstrip("-.")) + suffix
 
 
@@ -51,7 +52,7 @@ def _cached(size: int) -> Callable[[Rule], Rule]:
 
         @wraps(rule)
         def check(value: str) -> tuple[str, ...]:
-            return remembered(value) if len(value) <= _MOST_CACHED else rule(value)
+            return remembered(value) if len(value) <= _MAX_CACHED_LENGTH else rule(value)
 
         return check
 
@@ -59,8 +60,8 @@ def _cached(size: int) -> Callable[[Rule], Rule]:
 
 
 def _explain(rule: str, expression: str, *examples: str) -> str:
-    shown = ",  or ".join(f"'{e}'" for e in examples)
-    return f"{rule} (e.g. {shown}, regex used for validation is '{expression}')"
+    quoted = ",  or ".join(f"'{e}'" for e in examples)
+    return f"{rule} (e.g. {quoted}, regex used for validation is '{expression}')"
 
 
 _LABEL_RULE = _explain(
@@ -201,19 +202,39 @@ def percent(value: str) -> tuple[str, ...]:
 @_cached(4096)
 def ip_address(value: str) -> tuple[str, ...]:
     """An IPv4 or IPv6 address."""
-    try:
-        ipaddress.ip_address(value)
-    except ValueError:
+    if ip.parse_address(value) is None:
         return ("must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",)
-    # A zone only has meaning on one host.
-    return ("must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",) if "%" in value else ()
+    return ()
+
+
+@_cached(4096)
+def endpoint_ip(value: str) -> tuple[str, ...]:
+    """An address that means the same on every host: endpoints and external IPs."""
+    address = ip.parse_address(value)
+    if address is None:
+        return ip_address(value)
+    return (problem,) if (problem := ip.special_purpose(address)) else ()
+
+
+def canonical_ip(value: str) -> tuple[str, ...]:
+    """An address in its one canonical spelling, so that it can be compared as text."""
+    address = ip.parse_address(value)
+    if address is None:
+        return ip_address(value)
+    return () if str(address) == value else (f'must be in canonical form ("{address}")',)
 
 
 @_cached(1024)
 def cidr(value: str) -> tuple[str, ...]:
     """A network such as `10.9.8.0/24`."""
-    try:
-        ipaddress.ip_interface(value)
-    except ValueError:
+    if ip.parse_cidr(value) is None or not value.rpartition("/")[2].isdecimal():
         return ("must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",)
-    return () if "/" in value else ("must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",)
+    return ()
+
+
+def canonical_cidr(value: str) -> tuple[str, ...]:
+    """A network without host bits, in its canonical spelling."""
+    network = ip.parse_cidr(value)
+    if network is None:
+        return cidr(value)
+    return () if str(network) == value else (f'must be in canonical form ("{network}")',)

@@ -1,7 +1,7 @@
 """Reads Kubernetes' Protobuf request bodies (`application/vnd.kubernetes.protobuf`) into documents.
 
 A body is `k8s`, a zero byte and an envelope (`runtime.Unknown`: apiVersion, kind, raw message). The messages are
-decoded straight from the wire by a table of field numbers, `kybern/api/data/protobuf.json`; per field it holds
+decoded straight from the wire by a table of field numbers, which `kybern.api.data.generate` writes; per field it holds
 the number, the type, and at most one of three marks:
 
 - `inline`: the field's own fields belong to the parent in JSON (a Volume's source, a Probe's action);
@@ -18,6 +18,7 @@ import math
 import re
 import struct
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -26,7 +27,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from kybern.api import quantity
+from kybern.api import decoding, quantity
 from kybern.api.errors import bad_request
 from kybern.clock import rfc3339, rfc3339_micro
 
@@ -34,23 +35,41 @@ MEDIA_TYPE = "application/vnd.kubernetes.protobuf"
 
 _MAGIC = b"k8s\0"
 # How deep messages may be nested; no kind of Kubernetes comes near it.
-_MOST_DEPTH = 64
+_MAX_DEPTH = 64
+# Fields on the wire outnumber JSON's values: Go's encoder writes zero values, and three fields for a map's entry.
+_MAX_FIELDS = 2 * decoding.MAX_VALUES
+# How many more fields the body that is being decoded may have.
+_fields_left: ContextVar[int] = ContextVar("fields_left", default=_MAX_FIELDS)
 
 
 def decode_protobuf(body: bytes) -> dict[str, Any]:
     """The document in a Protobuf body.
 
     Raises:
-        StatusError: 400 when the body is not such an envelope, is damaged, or holds a kind that has no table.
+        StatusError: 400 when the body is not such an envelope, is damaged, or holds a kind that has no table;
+            413 when it has too many values.
     """
+    token = _fields_left.set(_MAX_FIELDS)
     try:
         return _envelope(body)
-    except _DamagedError as error:
+    except _MalformedError as error:
         raise bad_request(f"the body of the request is not valid Kubernetes Protobuf: {error}") from None
+    finally:
+        _fields_left.reset(token)
+
+
+def _count(fields: int) -> None:
+    left = _fields_left.get() - fields
+    if left < 0:
+        raise decoding.too_many_values()
+    _fields_left.set(left)
 
 
 def message_name(api_version: str, kind: str) -> str | None:
     """The name in the table of the message of a kind; None when it has none."""
+    if (api_version, kind) == ("policy/v1beta1", "Eviction"):
+        # The one beta kind that Kubernetes still takes, for older tools that drain nodes. Its fields are the same.
+        api_version = "policy/v1"
     group, _, version = api_version.rpartition("/")
     name = f"{group.partition('.')[0] or 'core'}.{version}.{kind}"
     if name in _table():
@@ -60,7 +79,7 @@ def message_name(api_version: str, kind: str) -> str | None:
     return shared if shared in _table() else None
 
 
-class _DamagedError(Exception):
+class _MalformedError(Exception):
     """Malformed wire data; the message has the details."""
 
 
@@ -70,32 +89,33 @@ _TYPE_META, _RAW, _CONTENT_ENCODING, _CONTENT_TYPE = 1, 2, 3, 4
 
 def _envelope(body: bytes, depth: int = 0) -> dict[str, Any]:
     if body[:4] != _MAGIC:
-        raise _DamagedError("it does not begin with the bytes 'k8s\\0'")
+        raise _MalformedError("it does not begin with the bytes 'k8s\\0'")
     parts = {number: data for number, wire, data in _fields(body[4:]) if wire == 2}
     type_meta = _decode(_message("runtime.TypeMeta"), parts.get(_TYPE_META, b""), depth)
     api_version, kind = type_meta.get("apiVersion", ""), type_meta.get("kind", "")
     raw = parts.get(_RAW, b"")
     if parts.get(_CONTENT_ENCODING):
-        raise _DamagedError(f"content encoding {_text(parts[_CONTENT_ENCODING], depth)!r} is not supported")
+        raise _MalformedError(f"content encoding {_text(parts[_CONTENT_ENCODING], depth)!r} is not supported")
     if parts.get(_CONTENT_TYPE) == b"application/json":
         return {"apiVersion": api_version, "kind": kind, **_json_object(raw)}
     name = message_name(api_version, kind)
     if name is None:
-        raise _DamagedError(f"kind {kind!r} in {api_version!r} is not known")
+        raise _MalformedError(f"kind {kind!r} in {api_version!r} is not known")
     return {"apiVersion": api_version, "kind": kind, **_decode(_message(name), raw, depth + 1)}
 
 
 def _json(raw: bytes) -> Any:
+    _count(2 * decoding.count_values(raw))
     try:
         return msgspec.json.decode(raw)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise _DamagedError(f"embedded JSON: {error}") from None
+        raise _MalformedError(f"embedded JSON: {error}") from None
 
 
 def _json_object(raw: bytes) -> dict[str, Any]:
     value = _json(raw)
     if not isinstance(value, dict):
-        raise _DamagedError("embedded JSON must be an object")
+        raise _MalformedError("embedded JSON must be an object")
     return value
 
 
@@ -199,10 +219,10 @@ def _map_entry(read: Reader, wire: int) -> Reader:
 
     def entry(data: bytes, depth: int) -> tuple[str, Any]:
         key, value = "", zero
-        for number, found, item in _fields(data):
+        for number, item_wire, item in _fields(data):
             if number == 1:
                 key = _text(item, depth)
-            elif number == 2 and found == wire:
+            elif number == 2 and item_wire == wire:
                 value = item
         return key, read(value, depth)
 
@@ -221,7 +241,7 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
     value = shift = 0
     while True:
         if at >= len(data) or shift > 63:
-            raise _DamagedError("a number is cut off or too long")
+            raise _MalformedError("a number is cut off or too long")
         byte = data[at]
         at += 1
         value |= (byte & 0x7F) << shift
@@ -237,13 +257,13 @@ def _fields(data: bytes) -> list[tuple[int, int, Any]]:
     """The fields on the wire: number, wire type, integer or bytes."""
     result: list[tuple[int, int, Any]] = []
     at, end = 0, len(data)
-    while at < end:
+    while at < end and len(result) <= _MAX_FIELDS:
         tag, at = (data[at], at + 1) if data[at] < 0x80 else _varint(data, at)
         wire = tag & 7
         if wire == 2:
             length, at = _varint(data, at)
             if length > end - at:
-                raise _DamagedError("a field is cut off")
+                raise _MalformedError("a field is cut off")
             result.append((tag >> 3, 2, data[at : at + length]))
             at += length
         elif wire == 0:
@@ -253,15 +273,16 @@ def _fields(data: bytes) -> list[tuple[int, int, Any]]:
             result.append((tag >> 3, wire, data[at : at + _FIXED[wire]]))
             at += _FIXED[wire]
             if at > end:
-                raise _DamagedError("a field is cut off")
+                raise _MalformedError("a field is cut off")
         else:
-            raise _DamagedError(f"wire type {wire} is not used")
+            raise _MalformedError(f"wire type {wire} is not used")
+    _count(len(result))
     return result
 
 
 def _decode(message: _Message, data: bytes, depth: int) -> dict[str, Any]:
-    if depth > _MOST_DEPTH:
-        raise _DamagedError("messages are nested too deeply")
+    if depth > _MAX_DEPTH:
+        raise _MalformedError("messages are nested too deeply")
     slots, always = message
     result: dict[str, Any] = {}
     for number, wire, raw in _fields(data):
@@ -291,10 +312,11 @@ def _decode(message: _Message, data: bytes, depth: int) -> dict[str, Any]:
 def _packed(slot: _Slot, wire: int, raw: Any, result: dict[str, Any]) -> None:
     """Repeated integers may come as one field that holds all of them."""
     if not (slot.repeated and slot.wire == 0 and wire == 2):
-        raise _DamagedError(f"field {slot.name!r} has the wrong type")
+        raise _MalformedError(f"field {slot.name!r} has the wrong type")
     values = result.setdefault(slot.name, [])
     at = 0
     while at < len(raw):
+        _count(1)
         value, at = _varint(raw, at)
         values.append(slot.read(value, 0))
 
@@ -306,7 +328,7 @@ def _text(data: Any, _: int) -> str:
     try:
         return str(data, "utf-8")
     except (UnicodeDecodeError, TypeError) as error:
-        raise _DamagedError(f"a string is not UTF-8: {error}") from None
+        raise _MalformedError(f"a string is not UTF-8: {error}") from None
 
 
 def _bytes(data: bytes, _: int) -> str:
@@ -333,7 +355,7 @@ def _quantity(data: bytes, depth: int) -> str:
             try:
                 return quantity.canonical(text) if text else "0"
             except ValueError as error:
-                raise _DamagedError(f"{text!r}: {error}") from None
+                raise _MalformedError(f"{text!r}: {error}") from None
     return "0"
 
 
@@ -342,12 +364,12 @@ def _int_or_string(data: bytes, depth: int) -> int | str:
     if values.get(1, 0) == 0:
         number = values.get(2, 0)
         if not isinstance(number, int):
-            raise _DamagedError("an IntOrString has an unknown type")
+            raise _MalformedError("an IntOrString has an unknown type")
         return _int32(number, depth)
     return _text(values.get(3, b""), depth)
 
 
-def _moment(data: bytes) -> datetime | None:
+def _timestamp(data: bytes) -> datetime | None:
     if not data:
         return None
     values = {number: value for number, wire, value in _fields(data) if wire == 0}
@@ -355,16 +377,16 @@ def _moment(data: bytes) -> datetime | None:
         whole = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=_int64(values.get(1, 0)))
         return whole.replace(microsecond=values.get(2, 0) // 1000)
     except (OverflowError, ValueError):
-        raise _DamagedError("a time is out of range") from None
+        raise _MalformedError("a time is out of range") from None
 
 
 def _time(data: bytes, _: int) -> str | None:
-    moment = _moment(data)
+    moment = _timestamp(data)
     return rfc3339(moment) if moment is not None else None
 
 
 def _micro_time(data: bytes, _: int) -> str | None:
-    moment = _moment(data)
+    moment = _timestamp(data)
     return rfc3339_micro(moment) if moment is not None else None
 
 
@@ -402,8 +424,8 @@ def _embedded(data: bytes, depth: int) -> dict[str, Any] | None:
     if not raw:
         return None
     if raw[:4] == _MAGIC:
-        if depth > _MOST_DEPTH:
-            raise _DamagedError("messages are nested too deeply")
+        if depth > _MAX_DEPTH:
+            raise _MalformedError("messages are nested too deeply")
         return _envelope(raw, depth + 1)
     return _json_object(raw)
 
@@ -411,7 +433,7 @@ def _embedded(data: bytes, depth: int) -> dict[str, Any] | None:
 def _double(data: bytes, _: int) -> float:
     value: float = struct.unpack("<d", data)[0]
     if not math.isfinite(value):
-        raise _DamagedError("a number is not finite")
+        raise _MalformedError("a number is not finite")
     return int(value) if value.is_integer() and abs(value) < 2**53 else value
 
 
@@ -423,8 +445,8 @@ def _schema_or(kind: str, otherwise: bool | None) -> Reader:
     """Messages of two fields that stand for either: a schema, or what may be written in its place."""
 
     def read(data: bytes, depth: int) -> Any:
-        both = _decode(_message(f"apiextensions.v1.JSONSchemaPropsOr{kind}"), data, depth)
-        return both.get("schema", next(iter(both.values()), otherwise))
+        union = _decode(_message(f"apiextensions.v1.JSONSchemaPropsOr{kind}"), data, depth)
+        return union.get("schema", next(iter(union.values()), otherwise))
 
     return read
 

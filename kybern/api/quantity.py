@@ -14,18 +14,19 @@ _SUFFIXES: dict[str, Decimal] = {
     "Ei": Decimal(2**60),
 }  # fmt: skip
 
-_FORM = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(?:([eE][+-]?\d+)|(Ki|Mi|Gi|Ti|Pi|Ei|[numkMGTPE]?))", re.ASCII)
+# Possessive: backtracking over a long row of digits would take quadratic time.
+_FORM = re.compile(r"([+-]?(?:\d++\.?\d*+|\.\d++))(?:([eE][+-]?\d++)|(Ki|Mi|Gi|Ti|Pi|Ei|[numkMGTPE]?))", re.ASCII)
 
 
 # The largest quantity; Kubernetes clamps larger ones to it.
-_LARGEST = Decimal(2**63 - 1)
+_MAX_VALUE = Decimal(2**63 - 1)
 # The precision of arithmetic: enough for the largest number in the smallest unit.
 _EXACT = Context(prec=40)
 _NANO = Decimal("1e-9")
 
 
 # Longer texts must not fill the cache.
-_MOST_CACHED = 64
+_MAX_CACHED_LENGTH = 64
 
 
 def parse(text: str) -> Decimal:
@@ -34,7 +35,7 @@ def parse(text: str) -> Decimal:
     Raises:
         ValueError: when the text is not a quantity.
     """
-    return _remembered(text) if len(text) <= _MOST_CACHED else _parse(text)
+    return _parse_cached(text) if len(text) <= _MAX_CACHED_LENGTH else _parse(text)
 
 
 def _parse(text: str) -> Decimal:
@@ -48,14 +49,14 @@ def _parse(text: str) -> Decimal:
         raise ValueError("the exponent of the quantity is out of range") from None
     # Compared by exponents first, so that 1e999999999 costs nothing.
     size = value.copy_abs()
-    if size > _LARGEST:
-        return _LARGEST if value > 0 else -_LARGEST
+    if size > _MAX_VALUE:
+        return _MAX_VALUE if value > 0 else -_MAX_VALUE
     if 0 < size < _NANO:
         return _NANO if value > 0 else -_NANO
     return value
 
 
-_remembered = lru_cache(maxsize=4096)(_parse)
+_parse_cached = lru_cache(maxsize=4096)(_parse)
 
 
 def of(value: str | int | float | None) -> Decimal:
@@ -93,12 +94,12 @@ def canonical(text: str | int | float) -> str:
     Raises:
         ValueError: when a string is not a quantity.
     """
-    written = str(text)
-    value = parse(written)
+    spelling = str(text)
+    value = parse(spelling)
     if value == 0:
         return "0"
     sign, value = ("-", value.copy_negate()) if value < 0 else ("", value)
-    if written.endswith("i") and value >= 1024 and value == value.to_integral_value():
+    if spelling.endswith("i") and value >= 1024 and value == value.to_integral_value():
         return sign + _binary(int(value))
     return sign + _decimal(value, _EXPONENTS if _written_with_exponent(text) else _DECIMALS)
 

@@ -5,8 +5,11 @@ Each kind is defined in `kybern.api.kinds`, in the module of its API group.
 
 from __future__ import annotations
 
+from kybern.api.kind import ALL_VERBS, SCALE, STATUS, Kind, Registry, Resource, Subresource
 from kybern.api.kinds import (
-    admission,
+    admissionregistration,
+    apiextensions,
+    apiregistration,
     apps,
     authentication,
     authorization,
@@ -14,27 +17,23 @@ from kybern.api.kinds import (
     batch,
     certificates,
     coordination,
-    core,
-    core_limits,
-    core_volumes,
-    core_workloads,
-    devices,
     discovery,
     events,
-    extensions,
     flowcontrol,
     metrics,
-    migration,
     networking,
     policy,
     rbac,
-    registration,
+    resource,
     scheduling,
     storage,
+    storagemigration,
 )
+from kybern.api.kinds.apiextensions import CUSTOM_RESOURCE_DEFINITIONS
 from kybern.api.kinds.apps import DEPLOYMENTS, REPLICA_SETS
 from kybern.api.kinds.coordination import LEASES
-from kybern.api.kinds.core import (
+from kybern.api.kinds.core import limits, objects, volumes, workloads
+from kybern.api.kinds.core.objects import (
     CONFIG_MAPS,
     ENDPOINTS,
     EVENTS,
@@ -46,8 +45,6 @@ from kybern.api.kinds.core import (
     SERVICES,
 )
 from kybern.api.kinds.discovery import ENDPOINT_SLICES
-from kybern.api.kinds.extensions import CUSTOM_RESOURCE_DEFINITIONS
-from kybern.api.kinds.kind import ALL_VERBS, SCALE, STATUS, Kind, Registry, Resource, Subresource
 from kybern.api.kinds.networking import INGRESS_CLASSES, INGRESSES, NETWORK_POLICIES
 
 __all__ = [
@@ -58,9 +55,10 @@ __all__ = [
 ]  # fmt: skip
 
 _GROUPS = (
-    core, core_limits, core_volumes, core_workloads, admission, apps, authentication, authorization, autoscaling, batch,
-    certificates, coordination, devices, discovery, events, extensions, flowcontrol, metrics, migration, networking,
-    policy, rbac, registration, scheduling, storage,
+    objects, limits, volumes, workloads, admissionregistration, apps, authentication, authorization, autoscaling, batch,
+    certificates, coordination, resource, discovery, events, apiextensions, flowcontrol, metrics,
+    storagemigration, networking,
+    policy, rbac, apiregistration, scheduling, storage,
 )  # fmt: skip
 
 BUILT_IN: tuple[Resource, ...] = tuple(resource for group in _GROUPS for resource in group.SERVED)

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
 from kybern.api import names
+
+# The length of a selector's text; as much as a request's URL holds.
+MAX_TEXT_LENGTH = 32 * 1024
+# Up to this many requirements are simply tried in turn.
+_FEW = 8
 
 
 class Operator(StrEnum):
@@ -59,10 +64,18 @@ class Selector:
     """All of its requirements must be met; without any it matches everything."""
 
     requirements: tuple[Requirement, ...] = ()
+    _index: _Index | None = field(default=None, init=False, repr=False, compare=False)
 
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Whether a set of labels (or fields) meets every requirement."""
-        return all(r.matches(labels) for r in self.requirements)
+        if len(self.requirements) <= _FEW:
+            return all(r.matches(labels) for r in self.requirements)
+        # Most objects fail at once, and many selectors are matched too seldom to be worth an index.
+        if not all(r.matches(labels) for r in self.requirements[:_FEW]):
+            return False
+        index = self._index or _Index(self.requirements)
+        object.__setattr__(self, "_index", index)
+        return index.matches(labels)
 
     @property
     def empty(self) -> bool:
@@ -70,9 +83,35 @@ class Selector:
         return not self.requirements
 
 
+class _Index:
+    """Many requirements, merged by key, so that a match costs no more than the object has labels."""
+
+    def __init__(self, requirements: Iterable[Requirement]) -> None:
+        # Only `notin` and `!` hold for an absent key.
+        self._needed: set[str] = set()
+        self._by_key: dict[str, list[Requirement]] = {}
+        alike: dict[tuple[str, Operator], list[Requirement]] = {}
+        for requirement in requirements:
+            alike.setdefault((requirement.key, requirement.operator), []).append(requirement)
+        for (key, operator), group in alike.items():
+            if operator not in (Operator.NOT_IN, Operator.DOES_NOT_EXIST):
+                self._needed.add(key)
+            merged = group
+            if operator not in (Operator.GREATER, Operator.LESS):
+                merge = frozenset.intersection if operator is Operator.IN else frozenset.union
+                merged = [Requirement(key, operator, merge(*(r.values for r in group)))]
+            self._by_key.setdefault(key, []).extend(merged)
+
+    def matches(self, labels: Mapping[str, str]) -> bool:
+        if not all(key in labels for key in self._needed):
+            return False
+        keys = labels if len(labels) < len(self._by_key) else self._by_key
+        return all(r.matches(labels) for key in keys for r in self._by_key.get(key, ()))
+
+
 EVERYTHING = Selector()
 
-_TOKEN = re.compile(r"\s*(?:(?P<word>[A-Za-z0-9_./\-]+)|(?P<sign>==|!=|=|!|>|<|\(|\)|,))\s*")
+_TOKEN = re.compile(r"\s*+(?:(?P<word>[A-Za-z0-9_./\-]+)|(?P<sign>==|!=|=|!|>|<|\(|\)|,))\s*")
 
 
 def parse_labels(text: str) -> Selector:
@@ -81,6 +120,7 @@ def parse_labels(text: str) -> Selector:
     Raises:
         ValueError: when the text does not follow the syntax, or a key or value cannot be one; the message says where.
     """
+    _check_length(text)
     return Selector(tuple(_parse_requirements(_tokens(text), text))) if text.strip() else EVERYTHING
 
 
@@ -90,17 +130,23 @@ def parse_fields(text: str, supported: Iterable[str] | None = None) -> Selector:
     Raises:
         ValueError: when a term is not of that form, or names a path that is not in `supported`.
     """
+    _check_length(text)
     requirements = []
     for term in _split_terms(text):
-        match = re.fullmatch(r"\s*([^=!]+?)\s*(==|=|!=)(.*)", term, re.DOTALL)
+        match = re.fullmatch(r"([^=!]+)(==|=|!=)(.*)", term, re.DOTALL)
         if match is None:
             raise ValueError(f"invalid selector: {text!r}; can't understand {term!r}")
-        path, sign, value = match.groups()
+        path, sign, value = match[1].strip(), match[2], match[3]
         if supported is not None and path not in supported:
             raise ValueError(f"field label not supported: {path}")
         operator = Operator.NOT_IN if sign == "!=" else Operator.IN
         requirements.append(Requirement(path, operator, frozenset((_unescape(value),))))
     return Selector(tuple(requirements))
+
+
+def _check_length(text: str) -> None:
+    if len(text) > MAX_TEXT_LENGTH:
+        raise ValueError(f"invalid selector: it has more than {MAX_TEXT_LENGTH:,} characters")
 
 
 _EXPRESSIONS: Mapping[str, Operator] = {

@@ -11,9 +11,9 @@ from typing import Any
 from kybern.api import cel
 from kybern.api.cel import CompileError, Declared
 from kybern.api.custom.structural import EMBEDDED, PRESERVES
-from kybern.api.kinds.kind import Resource
+from kybern.api.kind import Resource
 from kybern.api.schema import definitions
-from kybern.api.validation.expressions import VARIABLES
+from kybern.api.validation.admission.expressions import VARIABLES
 
 JsonSchema = Mapping[str, Any]
 
@@ -64,13 +64,13 @@ def _types(schema: JsonSchema, parents: tuple[str, ...]) -> JsonSchema:
         return _DYNAMIC if name in parents else _types(definitions.read(name), (*parents, name))
     kind = schema.get("type")
     if isinstance(kind, list):
-        kind = next(it for it in kind if it != "null")
+        kind = next(member for member in kind if member != "null")
     if kind == "array":
         return {"type": kind, "items": _types(schema.get("items") or {}, parents)}
     if isinstance(values := schema.get("additionalProperties"), Mapping):
         return {"type": kind, "additionalProperties": _types(values, parents)}
     if schema.get("properties") and not schema.get(PRESERVES):
         fields = {**schema["properties"], **(_COMMON_FIELDS if schema.get(EMBEDDED) else {})}
-        return {"type": "object", "properties": {name: _types(it, parents) for name, it in fields.items()}}
+        return {"type": "object", "properties": {name: _types(member, parents) for name, member in fields.items()}}
     # Policies see plain JSON: a time is a string, and a `number` may be an int or a double.
     return {"type": kind} if kind in ("string", "integer", "boolean") else _DYNAMIC

@@ -1,4 +1,4 @@
-"""The `kybern` command.
+"""The `kybern` command, the top layer; the counterpart of `kubeadm`, `etcdctl` and `kompose`.
 
 gRPC's own log lines are silenced, since the commands report failures themselves. gRPC reads the variable on import,
 so it must be set first.

@@ -12,46 +12,42 @@ from typing import Any
 
 import typer
 
-from kybern.cli.errors import invoke
+from kybern.cli.util.exit_codes import invoke
+from kybern.cli.util.options import global_options
 
 _HELP = "Set up and maintain a Kybern cluster."
-# The module in kybern.cli for each command and command group, in the order of
-# `kybern --help`.
+# The module in kybern.cli.commands for each command, in the order of `kybern --help`. A group has its own name.
 _COMMANDS = {
-    "install": "installing", "up": "up", "upgrade": "upgrading", "reset": "reset", "why": "why", "apply": "compose",
-    "delete": "compose", "dashboard": "dashboard", "simulate": "simulate", "timeline": "timeline", "init": "founding",
+    "install": "install", "up": "up", "upgrade": "upgrade", "reset": "reset", "why": "why", "apply": "compose",
+    "delete": "compose", "dashboard": "dashboard", "simulate": "simulate", "timeline": "timeline", "init": "init",
     "status": "status",
 }  # fmt: skip
-_GROUPS = {
-    "join": "joins", "certs": "certs", "master": "masters", "store": "store", "backup": "backup", "token": "tokens",
-    "encryption": "encryption",
-}  # fmt: skip
+_GROUPS = ("config", "image", "join", "certs", "master", "store", "backup", "volume", "token", "encryption")
 
 
 def application(command: str = "") -> typer.Typer:
     """The application with only this command, or with all commands if the name is unknown."""
-    made = typer.Typer(
+    app = typer.Typer(
         help=_HELP,
         no_args_is_help=True,
         pretty_exceptions_enable=False,
         # Other modes keep the line breaks in a docstring's second paragraph.
         rich_markup_mode="markdown",
         context_settings={"help_option_names": ["-h", "--help"]},
-        # Without it the only command would be the program itself.
-        callback=lambda: None,
+        callback=global_options,
     )
-    known = command in _COMMANDS or command in _GROUPS
+    is_known = command in _COMMANDS or command in _GROUPS
     for name, module in _COMMANDS.items():
-        if not known or name == command:
-            made.command()(_found(module, name))
-    for name, module in _GROUPS.items():
-        if not known or name == command:
-            made.add_typer(_found(module, name), name=name)
-    return made
+        if not is_known or name == command:
+            app.command()(_import_command(module, name))
+    for name in _GROUPS:
+        if not is_known or name == command:
+            app.add_typer(_import_command(name, name), name=name)
+    return app
 
 
-def _found(module: str, name: str) -> Any:
-    return getattr(import_module(f"kybern.cli.{module}"), name)
+def _import_command(module: str, name: str) -> Any:
+    return getattr(import_module(f"kybern.cli.commands.{module}"), name)
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -65,7 +61,7 @@ def main() -> int:
 
 
 def __getattr__(name: str) -> Any:
-    """`app`: the whole program."""
+    """`app`: the whole program, as version 0.1.0 offers it."""
     if name == "app":
         return application()
     raise AttributeError(name)

@@ -4,7 +4,7 @@ It uses only the standard library, since it runs from the new version's wheel, w
 
     PYTHONPATH=kybern-X.whl /opt/kybern/bin/python -m kybern.cli.replacing kybern-X.whl
 
-Early versions left the authorities' keys on the first master. The others fetch them here, once it has been upgraded.
+Version 0.1.0 (c6ea0a7) left the CA keys on the first master. The others fetch them here, once it has been upgraded.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ ETC = Path("/etc/kybern")
 UNITS = Path("/etc/systemd/system")
 # In dependency order.
 KINDS = ("store", "master", "node")
-_PATIENCE = 180.0
+_RESTART_TIMEOUT = 180.0
 # A subfolder of the saved version; `install.sh` uses the same name.
 _SETTINGS = "settings"
 
 
-class Failed(Exception):  # noqa: N818 - of the upgrade
+class UpgradeError(Exception):
     """The new version is not installed, or does not serve."""
 
 
@@ -40,43 +40,49 @@ def replace(wheel: Path, prefix: Path) -> None:
     Raises:
         Failed: when that does not work, after rolling back.
     """
-    kept = keep(prefix)
+    if not (prefix / "pyvenv.cfg").exists():
+        # A rollback replaces the whole prefix.
+        raise UpgradeError(f"{prefix} is not a virtual environment of Kybern's own; install with deploy/install.sh")
+    previous = save_previous(prefix)
     try:
         _install(wheel, prefix)
         restart(prefix)
-    except (Failed, subprocess.CalledProcessError) as error:
-        print(f"restoring the old version: {_said(error)}", file=sys.stderr, flush=True)
-        _bring_back(kept, prefix)
+    except (UpgradeError, subprocess.CalledProcessError) as error:
+        print(f"restoring the old version: {_describe_error(error)}", file=sys.stderr, flush=True)
+        _roll_back(previous, prefix)
         restart(prefix)
-        raise Failed(f"the old version is running again; {_said(error)}") from error
-    shutil.rmtree(kept)
+        raise UpgradeError(f"the old version is running again; {_describe_error(error)}") from error
+    # pip syncs nothing: a power cut must not find the new version unwritten and the old one gone.
+    os.sync()
+    shutil.rmtree(previous)
 
 
-def keep(prefix: Path) -> Path:
+def save_previous(prefix: Path) -> Path:
     """Save the installed version with its settings and units, since it may not start with newer ones.
 
     If `install.sh` has already installed the new version, it has also saved the old one.
     """
-    kept = prefix.with_name(f"{prefix.name}.previous")
-    if not (kept / _SETTINGS).is_dir():
-        shutil.rmtree(kept, ignore_errors=True)
+    previous = prefix.with_name(f"{prefix.name}.previous")
+    if not (previous / _SETTINGS).is_dir():
+        shutil.rmtree(previous, ignore_errors=True)
         # Hard links are enough: pip replaces files instead of rewriting them.
-        shutil.copytree(prefix, kept, symlinks=True, copy_function=os.link)
+        shutil.copytree(prefix, previous, symlinks=True, copy_function=os.link)
         # Renamed only when complete.
-        partly = kept / f"{_SETTINGS}.new"
-        partly.mkdir()
+        staging = previous / f"{_SETTINGS}.new"
+        staging.mkdir()
         for path in (*ETC.glob("*.yaml"), *UNITS.glob("kybern-*")):
-            shutil.copy2(path, partly)
-        partly.rename(kept / _SETTINGS)
-    return kept
+            shutil.copy2(path, staging)
+        os.sync()
+        staging.rename(previous / _SETTINGS)
+    return previous
 
 
-def _bring_back(kept: Path, prefix: Path) -> None:
-    for path in (kept / _SETTINGS).iterdir():
+def _roll_back(previous: Path, prefix: Path) -> None:
+    for path in (previous / _SETTINGS).iterdir():
         shutil.copy2(path, ETC if path.suffix == ".yaml" else UNITS)
-    shutil.rmtree(kept / _SETTINGS)
+    shutil.rmtree(previous / _SETTINGS)
     shutil.rmtree(prefix)
-    kept.rename(prefix)
+    previous.rename(prefix)
     subprocess.run(["systemctl", "daemon-reload"], check=False, capture_output=True)
 
 
@@ -90,15 +96,15 @@ def restart(prefix: Path) -> None:
         if not (ETC / f"{kind}.yaml").exists():
             continue
         print(f"restarting kybern-{kind}", flush=True)
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _RESTART_TIMEOUT
         command = ["systemctl", "restart", f"kybern-{kind}"]
         try:
-            subprocess.run(command, check=True, capture_output=True, text=True, timeout=_PATIENCE)
+            subprocess.run(command, check=True, capture_output=True, text=True, timeout=_RESTART_TIMEOUT)
         except subprocess.TimeoutExpired as error:
-            raise Failed(f"kybern-{kind} is not ready after {_PATIENCE:.0f} s") from error
+            raise UpgradeError(f"kybern-{kind} is not ready after {_RESTART_TIMEOUT:.0f} s") from error
         while problem := _problem(prefix, kind):
             if time.monotonic() > deadline:
-                raise Failed(f"kybern-{kind} does not serve: {problem}")
+                raise UpgradeError(f"kybern-{kind} does not serve: {problem}")
             time.sleep(1)
 
 
@@ -110,17 +116,17 @@ def own_name(kind: str) -> str:
 
 def _problem(prefix: Path, kind: str) -> str:
     """Why this host's daemon of a kind does not serve; empty when it does."""
-    done = subprocess.run(
+    result = subprocess.run(
         [prefix / "bin" / "kybern", "status", "-o", "json"], capture_output=True, text=True, check=False
     )
     try:
-        rows = json.loads(done.stdout)["daemons"]
+        rows = json.loads(result.stdout)["daemons"]
     except (ValueError, KeyError):
-        return done.stderr.strip() or "`kybern status` says nothing"
-    own = [row for row in rows if (row["kind"], row["name"]) == (kind, own_name(kind))]
-    if not own:
+        return result.stderr.strip() or "`kybern status` says nothing"
+    local_rows = [row for row in rows if (row["kind"], row["name"]) == (kind, own_name(kind))]
+    if not local_rows:
         return "the cluster does not know it"
-    return "" if own[0]["state"] == "Serving" else own[0]["detail"] or own[0]["state"]
+    return "" if local_rows[0]["state"] == "Serving" else local_rows[0]["detail"] or local_rows[0]["state"]
 
 
 def _install(wheel: Path, prefix: Path) -> None:
@@ -141,7 +147,9 @@ def _install(wheel: Path, prefix: Path) -> None:
         except subprocess.CalledProcessError as error:
             # It serves without them, as it did before.
             remedy = "upgrade the first master, then run `kybern certs renew --authority` here"
-            print(f"note: this master cannot issue certificates yet: {remedy} ({_said(error)})", file=sys.stderr)
+            print(
+                f"note: this master cannot issue certificates yet: {remedy} ({_describe_error(error)})", file=sys.stderr
+            )
     _run(kybern, "install", *(["--node"] if (ETC / "node.yaml").exists() else []))
 
 
@@ -150,7 +158,7 @@ def _run(*command: str) -> None:
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, umask=0o022)
 
 
-def _said(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     if isinstance(error, subprocess.CalledProcessError):
         return " ".join((error.stderr or "").split()[-40:]) or str(error)
     return str(error)
@@ -162,7 +170,7 @@ def main(arguments: Sequence[str]) -> int:
     os.environ.pop("PYTHONPATH", None)
     try:
         replace(Path(arguments[0]).absolute(), Path(sys.prefix))
-    except Failed as error:
+    except UpgradeError as error:
         print(f"kybern upgrade: {error}", file=sys.stderr)
         return 1
     return 0

@@ -2,27 +2,32 @@
 
 A controller declares what it watches, maps changes to keys, and reconciles one key at a time. The runtime gives each
 key to only one worker, waits until the caches have seen the controller's own writes, and retries on errors.
+Namespaces take turns and have their own workers, so a slow key holds up only its namespace.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, ClassVar, TypeVar
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types.base import Object
-from kybern.client.acting import ActingClient, LeadershipLost
-from kybern.client.events import EventRecorder
+from kybern.client.events import WARNING, EventRecorder
+from kybern.client.fenced import FencedClient, LeadershipLostError
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client, Fence
 from kybern.client.kinds import Kind
+from kybern.client.metrics import QueueMetrics
 from kybern.client.queue import WorkQueue
 from kybern.clock import Clock, SystemClock
+from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
 from kybern.key import Key
 
@@ -34,7 +39,15 @@ T = TypeVar("T", bound=Object)
 # what the informer watches.
 CACHE_WAIT = 5.0
 # Minimum requeue delay; a rounding remainder would otherwise cause a busy loop.
-SHORTEST = 0.01
+MIN_REQUEUE_DELAY = 0.01
+# The most keys that one controller reconciles at once, over all namespaces.
+MAX_WORKERS = 64
+# The longest backoff of a key that keeps asking to be requeued at once, in seconds.
+_MAX_IMMEDIATE_BACKOFF = 5.0
+# A worker hands the event loop on after this many seconds or keys.
+_TIME_SLICE, _KEYS_PER_SLICE = 0.005, 64
+# Seconds between two checks of a key whose objects cannot be decoded.
+_UNDECODABLE_RETRY = 30.0
 
 
 @dataclass
@@ -47,16 +60,23 @@ class ControllerContext:
     clock: Clock = field(default_factory=SystemClock)
     rng: random.Random = field(default_factory=random.Random)
     fence: Callable[[], Fence] | None = None
+    live: LiveSettings | None = None
 
-    def acting(self, name: str) -> ActingClient:
+    @cached_property
+    def settings(self) -> LiveSettings:
+        """The settings in force. `cluster` is what they were when the term began."""
+        return self.live or LiveSettings(self.cluster)
+
+    def acting(self, name: str) -> FencedClient:
         """A client whose writes carry the component's name and the leader's fence."""
-        return ActingClient(self.client, name, self.fence)
+        return FencedClient(self.client, name, self.fence)
 
 
 class Controller(ABC):
     """Subclasses set `name`, call `watch` in their `__init__`, and implement `reconcile`."""
 
     name: ClassVar[str]
+    # Keys of one namespace that are reconciled at once. With 1, all keys are reconciled one after the other.
     workers: ClassVar[int] = 4
     cache_wait: ClassVar[float] = CACHE_WAIT
 
@@ -65,9 +85,18 @@ class Controller(ABC):
         self.clock = context.clock
         self.client = context.acting(self.name)
         self.events = EventRecorder(self.client, self.name, context.clock)
-        self.queue: WorkQueue[Key] = WorkQueue(rng=context.rng)
+        self.queue: WorkQueue[Key] = WorkQueue(
+            rng=context.rng,
+            # A cluster-scoped object is a group of its own.
+            group=lambda key: key.namespace or key.name,
+            max_per_group=self.workers,
+            max_active=1 if self.workers == 1 else max(MAX_WORKERS, 2 * self.workers),
+            metrics=QueueMetrics(self.name),
+        )
         self._informers: list[Informer[Any]] = []
         self._endings: list[Callable[[], None]] = []
+        # Reconciled whenever the cluster's settings change.
+        self.settings_key: Key | None = None
 
     def watch(
         self,
@@ -76,11 +105,13 @@ class Controller(ABC):
         *,
         facts: Callable[[T], object] | None = None,
         delay: float = 0.0,
+        required: bool = True,
     ) -> Informer[T]:
         """Watch a kind, and reconcile the keys that `keys` returns for each changed object.
 
         The default is the object's own key. `keys` is called for both the old and the new state. If `facts` is given,
-        changes that do not affect its result are ignored. Changes are batched for `delay` seconds.
+        changes that do not affect its result are ignored. Changes are batched for `delay` seconds. The controller
+        does not wait for a kind that is not `required`, so its cache may be empty or stale.
         """
         informer = self.context.informers.of(kind)
         concerned = keys or (lambda changed: (changed.key,))
@@ -94,7 +125,8 @@ class Controller(ABC):
                         self.queue.add_after(key, delay)
 
         self._endings.append(informer.on_change(on_change))
-        self._informers.append(informer)
+        if required:
+            self._informers.append(informer)
         return informer
 
     def read(self, kind: Kind[T]) -> Informer[T]:
@@ -107,8 +139,8 @@ class Controller(ABC):
     async def reconcile(self, key: Key) -> float | None:
         """Move the object one step towards its desired state. Must be idempotent.
 
-        Returns the seconds after which to requeue the key, or None. Raises StatusError if a write is rejected; the
-        runtime then retries.
+        Returns the seconds after which to requeue the key, or None; zero or less requeues it with backoff. Raises
+        StatusError if a write is rejected; the runtime then retries.
         """
 
     def close(self) -> None:
@@ -125,38 +157,71 @@ class Controller(ABC):
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.events.run(), name=f"{self.name}-events")
-                for number in range(self.workers):
-                    tasks.create_task(self._work(), name=f"{self.name}-{number}")
+                if self.settings_key is not None:
+                    tasks.create_task(self._follow_settings(self.settings_key), name=f"{self.name}-settings")
+                while True:
+                    tasks.create_task(self._work(await self.queue.get()), name=f"{self.name}-worker")
         finally:
             self.queue.close()
 
-    async def _work(self) -> None:
+    async def _follow_settings(self, key: Key) -> None:
+        seen = self.context.settings.current
         while True:
-            key = await self.queue.get()
-            try:
-                await self._caught_up()
-                again = await self.reconcile(key)
-            except LeadershipLost:
-                # Leadership is lost; this task is about to be cancelled.
-                log.info("%s: %s not reconciled, this process no longer leads", self.name, key)
-            except StatusError as error:
-                wait = self.queue.retry(key)
-                # Conflicts are normal with optimistic concurrency.
-                level = logging.DEBUG if error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS) else logging.WARNING
-                log.log(level, "%s: %s: %s; trying again in %.2f s", self.name, key, error, wait)
-            except Exception:
-                wait = self.queue.retry(key)
-                log.exception("%s: %s failed; trying again in %.2f s", self.name, key, wait)
-            else:
-                self.queue.forget(key)
-                if again is not None:
-                    self.queue.add_after(key, max(again, SHORTEST) if again > 0 else 0.0)
-            finally:
-                self.queue.done(key)
+            self.queue.add(key)
+            seen = await self.context.settings.changed(seen)
 
-    async def _caught_up(self) -> None:
+    async def _work(self, first: Key) -> None:
+        """Process keys for one time slice. Most need no write, and would otherwise never yield."""
+        deadline = self.clock.monotonic() + _TIME_SLICE
+        await self._process(first)
+        for _ in range(_KEYS_PER_SLICE):
+            if self.clock.monotonic() > deadline or (key := self.queue.get_nowait()) is None:
+                return
+            await self._process(key)
+
+    async def _process(self, key: Key) -> None:
+        try:
+            await self._caught_up(key)
+            self._requeue(key, _UNDECODABLE_RETRY if self._has_undecodable(key) else await self.reconcile(key))
+        except LeadershipLostError:
+            # Leadership is lost; this task is about to be cancelled.
+            log.info("%s: %s not reconciled, this process no longer leads", self.name, key)
+        except StatusError as error:
+            wait = self.queue.retry(key)
+            # Conflicts are normal with optimistic concurrency.
+            level = logging.DEBUG if error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS) else logging.WARNING
+            log.log(level, "%s: %s: %s; trying again in %.2f s", self.name, key, error, wait)
+        except Exception:
+            wait = self.queue.retry(key)
+            log.exception("%s: %s failed; trying again in %.2f s", self.name, key, wait)
+        finally:
+            self.queue.done(key)
+
+    def _requeue(self, key: Key, delay: float | None) -> None:
+        if delay is not None and (delay <= 0 or math.isnan(delay)):
+            self.queue.retry(key, cap=_MAX_IMMEDIATE_BACKOFF)
+            return
+        self.queue.forget(key)
+        if delay is not None:
+            self.queue.add_after(key, max(delay, MIN_REQUEUE_DELAY))
+
+    def _has_undecodable(self, key: Key) -> bool:
+        """Whether the key's object, or one that it controls, is missing from a cache because it cannot be decoded.
+
+        Reconciling would take it for deleted: a ReplicaSet would replace such pods without end.
+        """
         for informer in self._informers:
-            await self.client.resolve(informer.kind.resource)
+            for item in informer.undecodable.values():
+                owner = item.controller
+                if item.namespace == key.namespace and key.name in (item.name, owner and owner.name):
+                    text = f"{key} is not reconciled, because this object cannot be decoded; the log names the field"
+                    self.events.record(item, "FailedDecode", text, type=WARNING)
+                    return True
+        return False
+
+    async def _caught_up(self, key: Key) -> None:
+        for informer in self._informers:
+            await self.client.resolve(informer.kind.resource, key.namespace)
             revision = self.client.written.get(informer.kind.resource, 0)
             if informer.revision < revision:
                 try:

@@ -59,7 +59,7 @@ def sealed_with(value: bytes) -> str:
 def seal(key: Key, where: bytes, value: bytes) -> bytes:
     """Encrypt a value, bound to its store key."""
     head, salt = _MARK + f"{key.algorithm}:{key.name}:".encode(), os.urandom(_SALT)
-    derived = _derived(key, where, salt)
+    derived = _derive_key(key, where, salt)
     if key.algorithm != "aescbc":
         return head + salt + _aead(key, derived).encrypt(_NONCE, value, head + where)
     padder = padding.PKCS7(_BLOCK * 8).padder()
@@ -74,29 +74,29 @@ def unseal(keys: Iterable[Key], where: bytes, value: bytes) -> bytes:
         return value
     algorithm, name, rest = value.removeprefix(_MARK).split(b":", 2)
     head, salt, body = value[: len(value) - len(rest)], rest[:_SALT], rest[_SALT:]
-    known = [k for k in keys if (k.algorithm.encode(), k.name.encode()) == (algorithm, name)]
-    for key in known:
+    matching = [k for k in keys if (k.algorithm.encode(), k.name.encode()) == (algorithm, name)]
+    for key in matching:
         try:
-            return _opened(key, _derived(key, where, salt), head + where, body)
+            return _decrypt(key, _derive_key(key, where, salt), head + where, body)
         except (InvalidTag, InvalidSignature, ValueError):
             continue
-    shown = f'the key "{name.decode(errors="replace")}" ({algorithm.decode(errors="replace")})'
-    if not known:
-        return _UNREADABLE + f"it is encrypted with {shown}, which the encryption configuration lacks".encode()
-    return _UNREADABLE + f"{shown} does not decrypt it: it was changed, or belongs to another object".encode()
+    description = f'the key "{name.decode(errors="replace")}" ({algorithm.decode(errors="replace")})'
+    if not matching:
+        return _UNREADABLE + f"it is encrypted with {description}, which the encryption configuration lacks".encode()
+    return _UNREADABLE + f"{description} does not decrypt it: it was changed, or belongs to another object".encode()
 
 
-def _opened(key: Key, derived: bytes, bound: bytes, body: bytes) -> bytes:
+def _decrypt(key: Key, derived: bytes, bound: bytes, body: bytes) -> bytes:
     if key.algorithm != "aescbc":
         return _aead(key, derived).decrypt(_NONCE, body, bound)
-    body, told = body[:-_MAC], body[-_MAC:]
-    _mac(derived, bound + body).verify(told)
+    body, signature = body[:-_MAC], body[-_MAC:]
+    _mac(derived, bound + body).verify(signature)
     decryptor = Cipher(algorithms.AES(derived[:32]), modes.CBC(derived[32:48])).decryptor()
     unpadder = padding.PKCS7(_BLOCK * 8).unpadder()
     return unpadder.update(decryptor.update(body) + decryptor.finalize()) + unpadder.finalize()
 
 
-def _derived(key: Key, where: bytes, salt: bytes) -> bytes:
+def _derive_key(key: Key, where: bytes, salt: bytes) -> bytes:
     length = 80 if key.algorithm == "aescbc" else 32
     info = b"kybern " + key.algorithm.encode() + b" " + where
     return HKDF(hashes.SHA256(), length, salt, info).derive(key.secret)
@@ -171,8 +171,8 @@ class EncryptedStore(StoreClient):
 
     @override
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
-        found = await self._store.range(start, end, limit=limit, revision=revision)
-        return replace(found, items=[self._plain(pair) for pair in found.items])
+        result = await self._store.range(start, end, limit=limit, revision=revision)
+        return replace(result, items=[self._plain(pair) for pair in result.items])
 
     @override
     async def txn(

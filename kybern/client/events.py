@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
@@ -27,17 +27,20 @@ log = logging.getLogger(__name__)
 NORMAL = "Normal"
 WARNING = "Warning"
 
-_QUEUED = 1000
-_REMEMBERED = 4096
+_MAX_QUEUED = 1000
+_MAX_CACHED_EVENTS = 4096
 # Seconds between two events of a busy component.
 _TRICKLE = 1.0
 # The limit for Normal events with the same object and reason, and the period that it applies to. A ReplicaSet would
 # otherwise cost a second write for every pod that it creates.
 _BURST, _BURST_SECONDS = 25, 10.0
+# Events are sent one by one. When one takes this many seconds (a slow webhook), other namespaces go on without it.
+_SLOW_SEND = 1.0
+_MAX_SENDERS, _MAX_BACKLOG = 16, _MAX_QUEUED
 
 
 @dataclass
-class _Seen:
+class _CachedEvent:
     name: str
     namespace: str
     count: int
@@ -56,8 +59,10 @@ class EventRecorder:
         self._component = component
         self._host = host
         self._clock = clock
-        self._queue: asyncio.Queue[dict[str, Any]] = asyncio.Queue(_QUEUED)
-        self._seen: OrderedDict[str, _Seen] = OrderedDict()
+        self._queue: asyncio.Queue[dict[str, Any]] = asyncio.Queue(_MAX_QUEUED)
+        # By namespace, while one of its events is being sent.
+        self._backlogs: dict[str, deque[dict[str, Any]]] = {}
+        self._seen: OrderedDict[str, _CachedEvent] = OrderedDict()
         self._recent: Counter[tuple[str, str, str]] = Counter()
         self._recent_until = 0.0
 
@@ -95,16 +100,32 @@ class EventRecorder:
 
     async def run(self) -> None:
         """Send events until cancelled."""
-        while True:
-            event = await self._queue.get()
-            if self._busy() and self._queue.qsize() < _QUEUED // 2:
-                await asyncio.sleep(_TRICKLE)
-            try:
-                await self._send(event)
-            except StatusError as error:
-                log.debug("event %s dropped: %s", event["reason"], error)
-                if error.transient:
-                    await asyncio.sleep(1.0)
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                event = await self._queue.get()
+                if self._busy() and self._queue.qsize() < _MAX_QUEUED // 2:
+                    await asyncio.sleep(_TRICKLE)
+                namespace = event["involvedObject"].get("namespace", "")
+                if namespace in self._backlogs:
+                    self._backlogs[namespace].append(event)
+                    continue
+                self._backlogs[namespace] = deque([event], _MAX_BACKLOG)
+                sender = tasks.create_task(self._send_backlog(namespace), name=f"{self._component}-event-sender")
+                await asyncio.wait([sender], timeout=_SLOW_SEND if len(self._backlogs) < _MAX_SENDERS else None)
+
+    async def _send_backlog(self, namespace: str) -> None:
+        backlog = self._backlogs[namespace]
+        try:
+            while backlog:
+                event = backlog.popleft()
+                try:
+                    await self._send(event)
+                except StatusError as error:
+                    log.debug("event %s dropped: %s", event["reason"], error)
+                    if error.transient:
+                        await asyncio.sleep(1.0)
+        finally:
+            del self._backlogs[namespace]
 
     async def _send(self, event: dict[str, Any]) -> None:
         at: datetime = event.pop("at")
@@ -119,7 +140,7 @@ class EventRecorder:
             except StatusError as error:
                 if error.reason != Reason.NOT_FOUND:
                     raise
-                del self._seen[identity]
+                self._seen.pop(identity, None)
         await self._create(event, identity, at)
 
     async def _create(self, event: dict[str, Any], identity: str, at: datetime) -> None:
@@ -140,8 +161,8 @@ class EventRecorder:
             **event,
         }
         await self._client.create(resources.EVENTS, document, namespace)
-        self._seen[identity] = _Seen(name, namespace, 1, at)
-        while len(self._seen) > _REMEMBERED:
+        self._seen[identity] = _CachedEvent(name, namespace, 1, at)
+        while len(self._seen) > _MAX_CACHED_EVENTS:
             self._seen.popitem(last=False)
 
     def _identity(self, event: dict[str, Any]) -> str:

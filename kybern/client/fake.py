@@ -29,9 +29,8 @@ from kybern.client.interface import (
     WriteOptions,
 )
 from kybern.clock import Clock, LoopClock, rfc3339
+from kybern.document import Document
 from kybern.key import Key
-
-Document = dict[str, Any]
 
 
 @dataclass
@@ -88,8 +87,8 @@ class FakeClient(Client):
 
     def read(self, resource: Resource, name: str, namespace: str = "") -> Document | None:
         """The object as it is stored, or None."""
-        found = self._objects.get((resource, Key(namespace, name)))
-        return None if found is None else _copy(found)
+        stored = self._objects.get((resource, Key(namespace, name)))
+        return None if stored is None else _copy(stored)
 
     def all(self, resource: Resource) -> list[Document]:
         """Every stored object of a resource, in order of creation."""
@@ -114,8 +113,8 @@ class FakeClient(Client):
     @override
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:
         await self._enter("get")
-        found = self._find(resource, Key(namespace, name))
-        return _encode(_scale(found) if subresource == "scale" else found)
+        stored = self._find(resource, Key(namespace, name))
+        return _encode(_scale(stored) if subresource == "scale" else stored)
 
     @override
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
@@ -286,10 +285,10 @@ class FakeClient(Client):
             raise self._failures.popleft()[1]
 
     def _find(self, resource: Resource, key: Key) -> Document:
-        found = self._objects.get((resource, key))
-        if found is None:
+        stored = self._objects.get((resource, key))
+        if stored is None:
             raise errors.not_found(resource.plural, resource.group, key.name)
-        return found
+        return stored
 
     def _bind(self, resource: Resource, key: Key, binding: Document) -> bytes:
         old = self._find(resource, key)
@@ -309,7 +308,9 @@ class FakeClient(Client):
             raise errors.modified(resource.plural, resource.group, key.name)
         if subresource == "status":
             changed = _copy(old)
-            changed["status"] = new.get("status")
+            changed["status"] = new.get("status") or {}
+            if "annotations" in resource.definition.status_metadata and new["metadata"].get("annotations"):
+                changed["metadata"]["annotations"] = new["metadata"]["annotations"]
             new = changed
         elif subresource in ("finalize", "scale"):
             changed = _copy(old)
@@ -395,11 +396,13 @@ class _Selection:
         return self._labels.matches(meta.get("labels") or {}) and self._fields.matches(paths)
 
     def event(self, change: _Change) -> WatchEvent:
-        was = change.old is not None and self.matches(change.old)
+        matched_before = change.old is not None and self.matches(change.old)
         now = change.type is not EventType.DELETED and self.matches(change.new)
         if now:
-            return WatchEvent(EventType.MODIFIED if was else EventType.ADDED, _encode(change.new), change.revision)
-        if was:
+            return WatchEvent(
+                EventType.MODIFIED if matched_before else EventType.ADDED, _encode(change.new), change.revision
+            )
+        if matched_before:
             return WatchEvent(EventType.DELETED, _encode(change.new), change.revision)
         return WatchEvent(EventType.BOOKMARK, b"", change.revision)
 

@@ -2,21 +2,23 @@
 
 Level-triggered: a handler learns that an object is different now, not what happened in between. After an error the
 informer watches again from where it was; when that revision is no longer kept it lists again and reports the
-differences.
+differences. An object that cannot be decoded, or a handler or index function that raises, affects no other object.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
+import math
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Generic, TypeVar
 
 import msgspec
 
 from kybern.api.errors import Reason, StatusError
-from kybern.api.types.base import Object
+from kybern.api.types.base import Object, ObjectMeta, decode
 from kybern.backoff import Backoff
 from kybern.client.interface import Client, EventType, WatchEvent
 from kybern.client.kinds import Kind
@@ -28,6 +30,20 @@ T = TypeVar("T", bound=Object)
 
 # Called with the old and new object; one is None for a creation or deletion.
 Handler = Callable[[T | None, T | None], None]
+
+# A list is decoded in steps of this many bytes, between which other tasks run.
+_DECODE_STEP_BYTES = 1 << 20
+# Likewise, handlers are told of this many objects at a time. 150,000 at once would cost a leader its Lease.
+_APPLY_STEP = 500
+
+
+class _Name(msgspec.Struct):
+    name: str = ""
+    namespace: str = ""
+
+
+class _Named(msgspec.Struct):
+    metadata: _Name
 
 
 class Informer(Generic[T]):
@@ -47,6 +63,10 @@ class Informer(Generic[T]):
         self.revision = 0
         # Whether the last failure was that the API server does not know the kind.
         self.unserved = False
+        # Why the cache is not being kept up to date; None while it is, and before the first attempt.
+        self.error: Exception | None = None
+        # The metadata of objects that exist but do not fit the view. The cache keeps their last good state, if any.
+        self.undecodable: dict[Key, Object] = {}
         self._client = client
         self._selection = {"namespace": namespace, "labels": labels, "fields": fields}
         self._backoff = backoff or Backoff(base=0.2, cap=5.0)
@@ -99,7 +119,7 @@ class Informer(Generic[T]):
         """
         self._handlers = [*self._handlers, handler]
         for current in list(self._objects.values()):
-            handler(None, current)
+            self._notify(handler, None, current)
 
         def end() -> None:
             # Copy the list: a handler may unsubscribe during dispatch.
@@ -120,55 +140,88 @@ class Informer(Generic[T]):
 
     async def run(self) -> None:
         """List and watch until cancelled."""
+        relist = not self.has_synced
+        # When the last immediate relist began: a watch that expires again at once must not cause a busy loop.
+        relisted_at = -math.inf
+        loop = asyncio.get_running_loop()
         while True:
             try:
-                if not self.has_synced:
+                if relist:
                     await self._list()
+                    relist = False
                 await self._watch()
             except StatusError as error:
-                await self._recover(error)
-            except msgspec.ValidationError as error:
-                # An object that breaks its own schema is a fault of the server; do not spin on it.
-                log.warning("cannot read %s: %s", self.kind, error)
-                await asyncio.sleep(self._backoff.next())
-
-    async def _recover(self, error: StatusError) -> None:
-        self.unserved = error.reason == Reason.NOT_FOUND
-        if error.reason in (Reason.EXPIRED, Reason.GONE):
-            log.info("%s: the watch's revision %d is gone, listing again", self.kind, self.revision)
-            with contextlib.suppress(StatusError):
-                await self._list()
-                return
-        wait = self._backoff.next()
-        log.info("%s: %s; trying again in %.1f s", self.kind, error, wait)
-        await asyncio.sleep(wait)
+                self.unserved = error.reason == Reason.NOT_FOUND
+                if error.reason in (Reason.EXPIRED, Reason.GONE):
+                    log.info("%s: the watch's revision %d is gone, listing again", self.kind, self.revision)
+                    relist = True
+                    if loop.time() - relisted_at > self._backoff.cap:
+                        relisted_at = loop.time()
+                        continue
+                self.error = error
+            except Exception as error:
+                log.exception("%s: listing or watching failed", self.kind)
+                self.error, relist = error, True
+            wait = self._backoff.next()
+            log.info("%s: %s; trying again in %.1f s", self.kind, self.error, wait)
+            await asyncio.sleep(wait)
 
     async def _list(self) -> None:
         result = await self._client.list(self.kind.resource, **self._selection)
-        fresh = {o.key: o for o in map(self.kind.read, result.items)}
-        for key in [k for k in self._objects if k not in fresh]:
-            self._replace(key, None)
-        for key, new in fresh.items():
+        fresh: dict[Key, T] = {}
+        undecodable: dict[Key, Object] = {}
+        size = 0
+        for document in result.items:
+            if (item := self._decode(document, undecodable)) is not None:
+                fresh[item.key] = item
+            if (size := size + len(document)) > _DECODE_STEP_BYTES:
+                size = 0
+                await asyncio.sleep(0)
+        self.undecodable = undecodable
+        gone = [(key, None) for key in self._objects if key not in fresh and key not in undecodable]
+        for number, (key, new) in enumerate(itertools.chain(gone, fresh.items()), 1):
             old = self._objects.get(key)
-            if old is None or old.metadata.resource_version != new.metadata.resource_version:
+            if old is None or new is None or old.metadata.resource_version != new.metadata.resource_version:
                 self._replace(key, new)
+            if number % _APPLY_STEP == 0:
+                await asyncio.sleep(0)
+        self.error = None
         self._synced.set()
         await self._advance(result.revision)
 
     async def _watch(self) -> None:
         selection: dict[str, Any] = self._selection
         async for events in self._client.watch(self.kind.resource, **selection, since=self.revision):
-            self._backoff.reset()
-            for event in events:
-                self._apply(event)
+            # An empty batch only says that the watch has started; it may still fail on its first object.
             if events:
+                self._backoff.reset()
+                self.error = None
+                for event in events:
+                    self._apply(event)
                 await self._advance(events[-1].revision)
 
     def _apply(self, event: WatchEvent) -> None:
         if event.type is EventType.BOOKMARK:
             return
-        current = self.kind.read(event.object)
-        self._replace(current.key, None if event.type is EventType.DELETED else current)
+        undecodable: dict[Key, Object] = {}
+        current = self._decode(event.object, undecodable)
+        deleted = event.type is EventType.DELETED
+        if current is None and not deleted:
+            self.undecodable |= undecodable
+            return
+        for key in undecodable if current is None else (current.key,):
+            self.undecodable.pop(key, None)
+            self._replace(key, None if deleted else current)
+
+    def _decode(self, document: bytes, undecodable: dict[Key, Object]) -> T | None:
+        """The view of a document; None, with its metadata added to `undecodable`, if it does not fit."""
+        try:
+            return self.kind.read(document)
+        except (ValueError, msgspec.MsgspecError, RecursionError) as error:
+            item = _metadata_only(document)
+            log.warning("%s: cannot decode %s: %s", self.kind, item.key, error)
+            undecodable[item.key] = item
+            return None
 
     def _replace(self, key: Key, new: T | None) -> None:
         old = self._objects.pop(key, None) if new is None else self._objects.get(key)
@@ -182,7 +235,14 @@ class Informer(Generic[T]):
             for name in self._indexers:
                 self._index_add(name, key, new)
         for handler in self._handlers:
+            self._notify(handler, old, new)
+
+    def _notify(self, handler: Handler[T], old: T | None, new: T | None) -> None:
+        try:
             handler(old, new)
+        except Exception:
+            changed = new or old
+            log.exception("%s: an event handler failed for %s", self.kind, changed and changed.key)
 
     async def _advance(self, revision: int) -> None:
         if revision > self.revision:
@@ -190,17 +250,34 @@ class Informer(Generic[T]):
             async with self._progress:
                 self._progress.notify_all()
 
+    def _index_values(self, name: str, current: T) -> Iterable[str]:
+        try:
+            return tuple(self._indexers[name](current))
+        except Exception:
+            log.exception("%s: the index %s leaves out %s", self.kind, name, current.key)
+            return ()
+
     def _index_add(self, name: str, key: Key, current: T) -> None:
-        for value in self._indexers[name](current):
+        for value in self._index_values(name, current):
             self._indices[name].setdefault(value, {})[key] = current
 
     def _index_remove(self, name: str, key: Key, old: T) -> None:
         index = self._indices[name]
-        for value in self._indexers[name](old):
+        for value in self._index_values(name, old):
             if (entries := index.get(value)) is not None:
                 entries.pop(key, None)
                 if not entries:
                     del index[value]
+
+
+def _metadata_only(document: bytes) -> Object:
+    """As much of a document's metadata as can be decoded."""
+    with contextlib.suppress(ValueError, msgspec.MsgspecError, RecursionError):
+        return decode(document, Object)
+    with contextlib.suppress(ValueError, msgspec.MsgspecError, RecursionError):
+        named = msgspec.json.decode(document, type=_Named).metadata
+        return Object(metadata=ObjectMeta(name=named.name, namespace=named.namespace))
+    return Object()
 
 
 class Informers:

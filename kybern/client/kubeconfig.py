@@ -30,6 +30,8 @@ class Access:
     key: bytes = b""
     token: str = ""
     insecure: bool = False
+    # Whether to ignore `HTTPS_PROXY`.
+    direct: bool = False
 
 
 def default_files(fallback: Path | None = None) -> list[Path]:
@@ -47,17 +49,17 @@ def read_access(files: Sequence[Path], context: str = "") -> Access:
     Raises:
         KubeconfigError: no file can be read, or a field is missing or wrong.
     """
-    found = [(f, _read(f)) for f in files if f.exists()]
-    if not found:
+    configs = [(f, _read(f)) for f in files if f.exists()]
+    if not configs:
         where = ", ".join(map(str, files))
         raise KubeconfigError(f"there is no kubeconfig at {where}: set KUBECONFIG, as for kubectl")
-    first = found[0][0]
-    name = context or next((str(d["current-context"]) for _, d in found if d.get("current-context")), "")
+    first = configs[0][0]
+    name = context or next((str(d["current-context"]) for _, d in configs if d.get("current-context")), "")
     if not name:
         raise KubeconfigError(f"{first}: current-context is not set")
-    _, chosen = _named(found, "contexts", "context", name)
-    cluster_file, cluster = _named(found, "clusters", "cluster", str(chosen.get("cluster", "")))
-    user_file, user = _named(found, "users", "user", str(chosen.get("user", "")))
+    _, chosen = _named(configs, "contexts", "context", name)
+    cluster_file, cluster = _named(configs, "clusters", "cluster", str(chosen.get("cluster", "")))
+    user_file, user = _named(configs, "users", "user", str(chosen.get("user", "")))
     if not cluster.get("server"):
         raise KubeconfigError(f"{cluster_file}: cluster {chosen.get('cluster')}: server is not set")
     if "exec" in user or "auth-provider" in user:
@@ -89,13 +91,13 @@ def _read(file: Path) -> Mapping[str, Any]:
     return document
 
 
-def _named(found: _Files, plural: str, singular: str, name: str) -> tuple[Path, Mapping[str, Any]]:
+def _named(configs: _Files, plural: str, singular: str, name: str) -> tuple[Path, Mapping[str, Any]]:
     """The entry of that name, and the file that it is in."""
-    for file, document in found:
+    for file, document in configs:
         for entry in document.get(plural) or ():
             if isinstance(entry, dict) and entry.get("name") == name and isinstance(entry.get(singular), dict):
                 return file, entry[singular]
-    raise KubeconfigError(f"{found[0][0]}: there is no {singular} {name!r}")
+    raise KubeconfigError(f"{configs[0][0]}: there is no {singular} {name!r}")
 
 
 def _bytes(file: Path, entry: Mapping[str, Any], field: str) -> bytes:

@@ -19,7 +19,7 @@ from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Lease
 from kybern.api.types.base import decode
-from kybern.client.acting import LeadershipLost
+from kybern.client.fenced import LeadershipLostError
 from kybern.client.interface import Client, Fence
 from kybern.clock import Clock, rfc3339_micro
 from kybern.key import Key
@@ -39,10 +39,10 @@ class Leadership:
         """The fence for this term.
 
         Raises:
-            LeadershipLost: when the lease may have passed to another by now.
+            LeadershipLostError: when the lease may have passed to another by now.
         """
         if self._clock.monotonic() >= self._until:
-            raise LeadershipLost
+            raise LeadershipLostError
         return self._fence
 
     @property
@@ -77,7 +77,7 @@ class LeaderElector:
             leadership = await self._campaign()
             log.info("%s leads %s", self._identity, self._lease)
             try:
-                await self._reign(leadership, lead)
+                await self._lead(leadership, lead)
             finally:
                 await self._release()
             log.info("%s no longer leads %s", self._identity, self._lease)
@@ -85,11 +85,11 @@ class LeaderElector:
     async def _campaign(self) -> Leadership:
         while True:
             with contextlib.suppress(StatusError):
-                if (leadership := await self._try()) is not None:
+                if (leadership := await self._try_acquire()) is not None:
                     return leadership
             await asyncio.sleep(self._renew)
 
-    async def _try(self) -> Leadership | None:
+    async def _try_acquire(self) -> Leadership | None:
         before = self._clock.monotonic()
         lease = await self._read()
         if lease is None:
@@ -97,7 +97,8 @@ class LeaderElector:
             return self._begin(document, before)
         version = lease.metadata.resource_version
         if self._seen[0] != version:
-            self._seen = (version, before)
+            # After the read: the holder may have renewed while it was under way.
+            self._seen = (version, self._clock.monotonic())
         held = lease.spec.holder_identity not in ("", self._identity)
         if held and before < self._seen[1] + (lease.spec.lease_duration_seconds or self._duration):
             return None
@@ -114,9 +115,9 @@ class LeaderElector:
         fence = Fence(self._lease.namespace, self._lease.name, int(self._version))
         return Leadership(fence, self._clock, before + self._duration - self._margin)
 
-    async def _reign(self, leadership: Leadership, lead: Callable[[Leadership], Awaitable[None]]) -> None:
+    async def _lead(self, leadership: Leadership, lead: Callable[[Leadership], Awaitable[None]]) -> None:
         work = asyncio.ensure_future(lead(leadership))
-        keeper = asyncio.ensure_future(self._keep(leadership))
+        keeper = asyncio.ensure_future(self._renew_loop(leadership))
         try:
             await asyncio.wait({work, keeper}, return_when=asyncio.FIRST_COMPLETED)
             if work.done() and not work.cancelled():
@@ -126,7 +127,7 @@ class LeaderElector:
                 task.cancel()
             await asyncio.gather(work, keeper, return_exceptions=True)
 
-    async def _keep(self, leadership: Leadership) -> None:
+    async def _renew_loop(self, leadership: Leadership) -> None:
         """Keep renewing; return when renewals have failed for too long."""
         while True:
             await asyncio.sleep(min(self._renew, max(leadership.remaining, 0.0)))
@@ -140,13 +141,13 @@ class LeaderElector:
             except TimeoutError:
                 continue
             except StatusError as error:
-                if error.reason == Reason.CONFLICT and not await self._still_ours():
+                if error.reason == Reason.CONFLICT and not await self._is_holder():
                     return
                 continue
             self._version = decode(document, Lease).metadata.resource_version
             leadership.extend(before + self._duration - self._margin)
 
-    async def _still_ours(self) -> bool:
+    async def _is_holder(self) -> bool:
         """After a conflict: an earlier renewal may have been stored although its answer was lost."""
         with contextlib.suppress(StatusError):
             lease = await self._read()

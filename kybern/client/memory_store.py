@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from kybern.client.store import (
     Change,
-    Compacted,
+    CompactedError,
     Compare,
     Delete,
     Get,
@@ -21,8 +21,8 @@ from kybern.client.store import (
     Put,
     RangeResult,
     StoreClient,
-    StoreRefused,
-    StoreUnavailable,
+    StoreRefusedError,
+    StoreUnavailableError,
     Target,
     TxnResult,
     WatchBatch,
@@ -49,7 +49,7 @@ class MemoryStore(StoreClient):
     # --- for tests
 
     def set_down(self, down: bool) -> None:
-        """Simulate lost quorum: calls raise StoreUnavailable and open watches end."""
+        """Simulate lost quorum: calls raise StoreUnavailableError and open watches end."""
         self._down = down
         self._wake()
 
@@ -69,7 +69,7 @@ class MemoryStore(StoreClient):
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
         await self._enter()
         if revision and revision <= self._compacted - 1:
-            raise Compacted(self._compacted)
+            raise CompactedError(self._compacted)
         view = self._keys if revision in (0, self._revision) else self._at(revision)
         keys = [start] if end is None else list(view.irange(start, None if end == b"\0" else end, (True, False)))
         items = [view[k] for k in keys if k in view]
@@ -84,7 +84,7 @@ class MemoryStore(StoreClient):
         succeeded = all(self._holds(c) for c in compares)
         for operation in then if succeeded else otherwise:
             if isinstance(operation, Put) and operation.lease and operation.lease not in self._leases:
-                raise StoreRefused("requested lease not found")
+                raise StoreRefusedError("requested lease not found")
         revision = self._revision + 1
         changes: list[Change] = []
         reads: list[KeyValue | None] = []
@@ -103,16 +103,16 @@ class MemoryStore(StoreClient):
     async def watch(self, start: bytes, end: bytes, *, since: int) -> AsyncIterator[WatchBatch]:
         await self._enter()
         if since < self._compacted - 1:
-            raise Compacted(self._compacted)
+            raise CompactedError(self._compacted)
         waker = asyncio.Event()
         self._wakers.add(waker)
         try:
             sent = since
             while True:
                 if self._down:
-                    raise StoreUnavailable("the store is down")
+                    raise StoreUnavailableError("the store is down")
                 if sent < self._compacted - 1:
-                    raise Compacted(self._compacted)
+                    raise CompactedError(self._compacted)
                 news = self._history[bisect_right(self._history, sent, key=_revision_of) :]
                 changes = [c for c in news if c.value.key >= start and (end == b"\0" or c.value.key < end)]
                 sent = self._revision
@@ -160,19 +160,19 @@ class MemoryStore(StoreClient):
     async def _enter(self) -> None:
         await asyncio.sleep(0)
         if self._down:
-            raise StoreUnavailable("the store is down")
+            raise StoreUnavailableError("the store is down")
 
     def _holds(self, compare: Compare) -> bool:
-        found = self._keys.get(compare.key)
+        stored = self._keys.get(compare.key)
         match compare.target:
             case Target.VALUE:
-                return found is not None and found.value == compare.expected
+                return stored is not None and stored.value == compare.expected
             case Target.VERSION:
-                return (found.version if found else 0) == compare.expected
+                return (stored.version if stored else 0) == compare.expected
             case Target.CREATE_REVISION:
-                return (found.create_revision if found else 0) == compare.expected
+                return (stored.create_revision if stored else 0) == compare.expected
             case Target.MOD_REVISION:
-                return (found.mod_revision if found else 0) == compare.expected
+                return (stored.mod_revision if stored else 0) == compare.expected
 
     def _put(self, key: bytes, value: bytes, lease: int, revision: int) -> Change:
         old = self._keys.get(key)

@@ -5,22 +5,28 @@ For commands that act as the user, from any machine where kubectl works. Daemons
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import os
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Iterator, Mapping
 from typing import Any, Self
 
 import aiohttp
 from yarl import URL
 
 from kybern.api import errors
+from kybern.client.http_proxy import proxy_for
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.linux import memory_file
 
-_CONNECT_SECONDS = 10.0
-_SECONDS = 60.0
+_CONNECT_TIMEOUT = 10.0
+_REQUEST_TIMEOUT = 60.0
+# Seconds for which an upload may make no progress. After its last byte, a node syncs it to disk.
+_STALL_TIMEOUT = 300.0
+# Seconds for which a request is repeated while the server is not synced.
+_NOT_SYNCED_TIMEOUT = 10.0
 
 
 def context_of(access: Access) -> ssl.SSLContext:
@@ -60,7 +66,7 @@ class Api:
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
-        self._session = _session(_SECONDS)
+        self._session = aiohttp.ClientSession()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -68,7 +74,7 @@ class Api:
             await self._session.close()
             self._session = None
 
-    async def get(self, path: str, query: Mapping[str, str], seconds: float = _SECONDS) -> Any:
+    async def get(self, path: str, query: Mapping[str, str], seconds: float = _REQUEST_TIMEOUT) -> Any:
         """GET a document.
 
         Raises:
@@ -83,37 +89,82 @@ class Api:
         query: Mapping[str, str],
         body: bytes | None = None,
         media_type: str = "application/json",
-        seconds: float = _SECONDS,
+        seconds: float = _REQUEST_TIMEOUT,
     ) -> bytes:
-        """Send a request and return the JSON response body.
+        """Send a request and return the JSON response body. A server that is not synced is asked again for a while.
 
         Raises:
             StatusError: the API refuses, or cannot be reached (503).
         """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + min(seconds, _NOT_SYNCED_TIMEOUT)
+        while True:
+            try:
+                return await self._request(method, path, query, body, media_type, seconds)
+            except errors.StatusError as error:
+                wait = error.retry_after or 1
+                if not error.not_synced or loop.time() + wait > deadline:
+                    raise
+            await asyncio.sleep(wait)
+
+    async def upload(self, path: str, query: Mapping[str, str], body: AsyncIterable[bytes]) -> bytes:
+        """PUT a stream of any length, and return the JSON response body.
+
+        Raises:
+            StatusError: the API refuses, cannot be reached, or takes nothing for a long time (503).
+        """
+        loop = asyncio.get_running_loop()
+
+        async def watched(stall: asyncio.Timeout) -> AsyncIterator[bytes]:
+            async for chunk in body:
+                yield chunk
+                stall.reschedule(loop.time() + _STALL_TIMEOUT)
+
+        try:
+            async with asyncio.timeout(_STALL_TIMEOUT) as stall:
+                return await self._request("PUT", path, query, watched(stall), "application/octet-stream", None)
+        except TimeoutError:
+            raise errors.unavailable(f"the API at {self._access.server} has stopped taking the upload") from None
+
+    async def _request(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str],
+        body: bytes | AsyncIterable[bytes] | None,
+        media_type: str,
+        seconds: float | None,
+    ) -> bytes:
         access = self._access
         headers = {"Accept": "application/json", "Content-Type": media_type}
         if access.token:
             headers["Authorization"] = f"Bearer {access.token}"
         url = URL(access.server + path).with_query(query)
-        session = self._session or _session(seconds)
+        proxy = None if access.direct else proxy_for(url, os.environ)
+        session = self._session or aiohttp.ClientSession()
         try:
             async with session.request(
-                method, url, data=body, headers=headers, ssl=self._context, server_hostname=access.server_name or None
+                method,
+                url,
+                data=body,
+                headers=headers,
+                proxy=proxy,
+                timeout=aiohttp.ClientTimeout(total=seconds, connect=_CONNECT_TIMEOUT),
+                ssl=self._context,
+                server_hostname=access.server_name or None,
             ) as answer:
                 return _checked(answer.status, await answer.read())
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise errors.unavailable(f"the API at {access.server} cannot be reached: {_why(error)}") from error
+            route = f" through the proxy {URL(proxy).host} (HTTPS_PROXY; NO_PROXY exempts it)" if proxy else ""
+            raise errors.unavailable(
+                f"the API at {access.server} cannot be reached{route}: {_error_text(error)}"
+            ) from error
         finally:
             if session is not self._session:
                 await session.close()
 
 
-def _session(seconds: float) -> aiohttp.ClientSession:
-    timeout = aiohttp.ClientTimeout(total=seconds, connect=_CONNECT_SECONDS)
-    return aiohttp.ClientSession(timeout=timeout, trust_env=True)
-
-
-def _why(error: Exception) -> str:
+def _error_text(error: Exception) -> str:
     if isinstance(error, aiohttp.ClientConnectorError) and error.os_error.errno:
         return os.strerror(error.os_error.errno).lower()
     return str(error) or "no answer in time"

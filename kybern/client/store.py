@@ -109,7 +109,7 @@ class WatchBatch:
     revision: int
 
 
-class Compacted(Exception):  # noqa: N818 - etcd's word
+class CompactedError(Exception):
     """The requested revision has been compacted."""
 
     def __init__(self, compact_revision: int) -> None:
@@ -117,16 +117,16 @@ class Compacted(Exception):  # noqa: N818 - etcd's word
         self.compact_revision = compact_revision
 
 
-class StoreUnavailable(Exception):  # noqa: N818
+class StoreUnavailableError(Exception):
     """The store cannot answer now (no leader, no connection, out of space). A write may or may not have happened."""
 
 
-class StoreRefused(Exception):  # noqa: N818
+class StoreRefusedError(Exception):
     """The store rejected the request: its lease has expired, or it breaks a rule or limit."""
 
 
 class StoreClient(Protocol):
-    """All methods raise `StoreUnavailable` when the store cannot answer, and `StoreRefused` when it will not."""
+    """Methods raise `StoreUnavailableError` if the store cannot answer, and `StoreRefusedError` if it will not."""
 
     async def revision(self) -> int:
         """The store's revision (linearizable). Concurrent callers share one request."""
@@ -136,7 +136,7 @@ class StoreClient(Protocol):
         """Read the keys in [start, end), or only `start` if `end` is None. Linearizable if `revision` is 0.
 
         Raises:
-            Compacted: when `revision` is no longer kept.
+            CompactedError: when `revision` is no longer kept.
         """
         ...
 
@@ -150,7 +150,7 @@ class StoreClient(Protocol):
         """The changes of the keys in [start, end) after revision `since`, with progress at least every ten seconds.
 
         Raises:
-            Compacted: when `since` is no longer kept.
+            CompactedError: when `since` is no longer kept.
         """
         ...
 
@@ -181,3 +181,9 @@ def prefix_end(prefix: bytes) -> bytes:
         if prefix[at] < 0xFF:
             return prefix[:at] + bytes((prefix[at] + 1,))
     return b"\0"
+
+
+# The names that version 0.1.0 released.
+Compacted = CompactedError
+StoreUnavailable = StoreUnavailableError
+StoreRefused = StoreRefusedError

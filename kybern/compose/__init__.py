@@ -2,12 +2,14 @@
 
 | module | what |
 |---|---|
-| `text.py`, `variables.py` | YAML as Compose reads it; `.env` files and `${VARIABLES}` |
-| `spelling.py`, `merging.py` | expanding short syntax; merging files |
+| `loader/yaml_tags.py`, `loader/interpolation.py` | YAML as Compose reads it; `.env` files and `${VARIABLES}` |
+| `loader/short_syntax.py`, `merging.py` | expanding short syntax; merging files |
 | `project.py` | loading a project: `include`, `extends`, profiles |
 | `fields.py`, `notes.py` | typed field access; notes on unconverted fields |
 | `naming.py` | names and labels of generated objects |
 | `containers.py`, `storage.py`, `placement.py`, `workloads.py` | a service's pods, and what runs them |
-| `networks.py` | service names and published ports |
+| `service/networks.py` | service names and published ports |
 | `converting.py` | the whole conversion |
+
+Kubernetes has no counterpart of its own; the nearest is Kompose.
 """

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from graphlib import CycleError, TopologicalSorter
 
-from kybern.compose import containers, naming, networks, notes, storage, workloads
+from kybern.compose import naming, notes
 from kybern.compose.errors import ComposeError
 from kybern.compose.fields import Fields
 from kybern.compose.notes import Note, Notes
-from kybern.compose.pods import Building, Pod, Settings
-from kybern.compose.project import Project, meant
-from kybern.compose.text import Document
+from kybern.compose.project import Project, did_you_mean
+from kybern.compose.service import build, container, networks, volumes, workload
+from kybern.compose.service.build import Build
+from kybern.compose.service.pod_builder import ConvertOptions, PodBuilder, ProjectBuilder
+from kybern.document import Document
 
 HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
 
@@ -23,10 +25,12 @@ class Workload:
 
     document: Document
     after: Mapping[str, str]
+    # Whether the service mounts something of the host.
+    binds: bool = False
 
 
 @dataclass(frozen=True)
-class Converted:
+class ConvertedProject:
     """A project as manifests. `workloads` are in start order."""
 
     project: str
@@ -34,47 +38,75 @@ class Converted:
     shared: Sequence[Document]
     workloads: Sequence[Workload]
     notes: Sequence[Note]
+    # The services that are left out because a restriction of theirs cannot be converted.
+    refused: Sequence[str] = ()
+    # Kind and name of the objects that the file uses and does not make.
+    external: frozenset[tuple[str, str]] = frozenset()
+    # The images to build and push first.
+    builds: Sequence[Build] = ()
+    # The services that have no workload, the refused ones included.
+    left_out: frozenset[str] = frozenset()
 
     def manifests(self) -> list[Document]:
         """All manifests, in the order to apply them."""
         return [*self.shared, *(w.document for w in self.workloads)]
 
 
-def convert(project: Project, settings: Settings | None = None, namespace: str = "") -> Converted:
+def convert(project: Project, settings: ConvertOptions | None = None, namespace: str = "") -> ConvertedProject:
     """Convert a project, targeting a namespace named after it or an existing one.
 
     Raises:
         ComposeError: naming the field that breaks a rule.
     """
     labels = naming.labels_of(project.services, "the services")
+    naming.labels_of(project.networks, "the networks")
     where = namespace or project.name
-    building = Building(project, where, settings or Settings(), Notes(), labels)
-    _say_of_all(building)
+    building = ProjectBuilder(project, where, settings or ConvertOptions(), Notes(), labels)
+    _add_project_notes(building)
     conditions = {name: _dependencies(building, name) for name in project.services}
-    awaited = {other: condition for found in conditions.values() for other, condition in found.items()}
-    ended = {other for found in conditions.values() for other, c in found.items() if c == COMPLETED}
-    pods: dict[str, Pod] = {}
+    awaited = {
+        dependency: condition for workloads in conditions.values() for dependency, condition in workloads.items()
+    }
+    ended = {dependency for workloads in conditions.values() for dependency, c in workloads.items() if c == COMPLETED}
+    pods: dict[str, PodBuilder] = {}
     for name, document in project.services.items():
-        pod = Pod(building, name, Fields(document, f"services.{name}"), awaited=name in awaited)
-        if _has_image(pod):
-            pods[name] = pod
-    used = {name: _read(pod) for name, pod in pods.items()}
-    shared = [*networks.services(used, pods), *networks.policies(used, pods)]
-    found: dict[str, Workload] = {}
-    for name in _ordered(conditions):
+        if document.get("provider"):
+            building.notes.add(name, "provider", f"left out: {notes.SERVICE['provider']}")
+        else:
+            pods[name] = PodBuilder(building, name, Fields(document, f"services.{name}"), awaited=name in awaited)
+    builds = {name: each for name, pod in pods.items() if (each := build.read(pod)) is not None}
+    service_networks = {name: _read(pod) for name, pod in pods.items()}
+    refused = [name for name, pod in pods.items() if pod.refused]
+    for name in refused:
+        del pods[name], service_networks[name]
+    shared = [*networks.services(service_networks, pods), *networks.policies(service_networks, pods)]
+    workloads: dict[str, Workload] = {}
+    order = _start_order(conditions)
+    for name in order:
         if name in pods:
-            after = {labels[other]: c for other, c in conditions[name].items() if other in pods}
-            document = workloads.made(pods[name], awaited_end=name in ended)
+            _note_dependencies(pods, name, conditions[name])
+            after = {labels[dependency]: c for dependency, c in conditions[name].items() if dependency in pods}
+            document = workload.build_workload(pods[name], awaited_end=name in ended)
             building.notes.leftovers(name, pods[name].fields, notes.SERVICE)
-            found[name] = Workload(document, after)
+            workloads[name] = Workload(document, after, pods[name].binds)
     shared = [*building.objects.values(), *shared]
-    for document in (*shared, *(w.document for w in found.values())):
-        _own(document, project.name, where)
+    for document in (*shared, *(w.document for w in workloads.values())):
+        _set_ownership(document, project.name, where)
     begin = [] if namespace else [_namespace(project.name)]
-    return Converted(project.name, where, [*begin, *shared], list(found.values()), building.notes.said)
+    return ConvertedProject(
+        project.name,
+        where,
+        [*begin, *shared],
+        list(workloads.values()),
+        building.notes.entries,
+        refused,
+        frozenset(volumes.external_objects(project)),
+        _ordered(builds, order),
+        frozenset(project.services.keys() - pods.keys()),
+    )
 
 
-def _say_of_all(building: Building) -> None:
+def _add_project_notes(building: ProjectBuilder) -> None:
     """Add project-wide notes."""
     project = building.project
     for name, profiles in project.inactive.items():
@@ -83,64 +115,87 @@ def _say_of_all(building: Building) -> None:
         building.notes.add("", f"${{{variable}}}", "the variable is not set, so it is empty")
     if project.models:
         building.notes.add("", "models", "run the model as a service, and name its address in `environment:`")
-    for name, definition in project.networks.items():
-        external = isinstance(definition, dict) and definition.get("external")
-        if external:
-            text = "it is external: services of other projects are at SERVICE.PROJECT"
-            building.notes.add("", f"networks.{name}", text)
+    networks.note_definitions(building)
 
 
-def _dependencies(building: Building, name: str) -> dict[str, str]:
+def _note_dependencies(pods: Mapping[str, PodBuilder], name: str, conditions: Mapping[str, str]) -> None:
+    for dependency, condition in conditions.items():
+        if dependency not in pods:
+            pods[name].note("depends_on", f"{dependency} is left out, so it is not waited for")
+        elif condition == HEALTHY and "readinessProbe" not in pods[dependency].container:
+            text = f"{dependency} counts as healthy once it runs: an image's own check is not run; add `healthcheck:`"
+            pods[name].note("depends_on", text)
+
+
+def _dependencies(building: ProjectBuilder, name: str) -> dict[str, str]:
     """A service's dependencies and their conditions."""
     result: dict[str, str] = {}
     services = building.project.services
     fields = Fields({"depends_on": services[name].get("depends_on")}, f"services.{name}")
-    for other, entry in fields.named("depends_on").items():
+    links = (link for key in ("links", "volumes_from") for link in services[name].get(key) or ())
+    shared = (str(services[name].get(key) or "") for key in ("ipc", "pid"))
+    linked = [str(link).partition(":")[0] for link in links]
+    linked += [mode.removeprefix("service:") for mode in shared if mode.startswith("service:")]
+    result |= {dependency: STARTED for dependency in linked if dependency in services and dependency != name}
+    for dependency, entry in fields.named("depends_on").items():
         condition = entry.text("condition") or STARTED
         if condition not in (STARTED, HEALTHY, COMPLETED):
             raise ComposeError(f"{entry.path}.condition must be {STARTED}, {HEALTHY} or {COMPLETED}, not {condition!r}")
         required = "required" not in entry or entry.flag("required")
-        if other in services:
-            result[other] = condition
-        elif other in building.project.inactive:
-            building.notes.add(name, "depends_on", f"{other} is left out, so it is not waited for")
+        if entry.flag("restart"):
+            text = f"it is not restarted when {dependency} is updated"
+            building.notes.add(name, "depends_on.restart", notes.Remark(text))
+        if not required and condition != STARTED:
+            text = f"apply waits for {dependency} all the same, and stops if it fails"
+            building.notes.add(name, "depends_on.required", notes.Remark(text))
+        building.notes.leftovers(name, entry, {"required": ""}, "depends_on.")
+        if dependency in services:
+            result[dependency] = condition
+        elif dependency in building.project.inactive:
+            building.notes.add(name, "depends_on", f"{dependency} is left out, so it is not waited for")
         elif required:
-            raise ComposeError(f"services.{name}.depends_on: there is no service {other}{meant(other, services)}")
+            raise ComposeError(
+                f"services.{name}.depends_on: there is no service {dependency}{did_you_mean(dependency, services)}"
+            )
     return result
 
 
-def _ordered(conditions: Mapping[str, Mapping[str, str]]) -> Iterable[str]:
+def _start_order(conditions: Mapping[str, Mapping[str, str]]) -> list[str]:
     try:
         return list(TopologicalSorter(conditions).static_order())
     except CycleError as error:
         raise ComposeError(f"services wait for each other: {' -> '.join(error.args[1])}") from None
 
 
-def _has_image(pod: Pod) -> bool:
-    """Whether there is something to run."""
-    image, build = pod.fields.text("image"), pod.fields.take("build")
-    if not image:
-        if build is None:
-            raise ComposeError(f"{pod.fields.path} has neither `image:` nor `build:`")
-        text = "left out: nothing is built here. Build the image, push it to a registry, and name it with `image:`"
-        pod.note("build", text)
-        return False
-    if build is not None:
-        pod.note("build", f"nothing is built here: nodes must have {image}, or find it in a registry")
-    pod.container |= {"name": pod.label, "image": image.strip()}
-    return True
+def _ordered(builds: Mapping[str, Build], order: Sequence[str]) -> list[Build]:
+    """In the order of the services, and each after the builds that it needs."""
+    result: dict[str, Build] = {}
+    try:
+        TopologicalSorter({name: each.after for name, each in builds.items()}).prepare()
+    except CycleError as error:
+        raise ComposeError(f"builds need each other: {' -> '.join(error.args[1])}") from None
+
+    def add(name: str) -> None:
+        if name in builds and name not in result:
+            for needed in builds[name].after:
+                add(needed)
+            result[name] = builds[name]
+
+    for name in order:
+        add(name)
+    return list(result.values())
 
 
-def _read(pod: Pod) -> networks.Network:
+def _read(pod: PodBuilder) -> networks.Network:
     """Read all fields that affect the pod."""
     pod.fields.take("depends_on")
-    containers.read(pod)
-    containers.surroundings(pod)
-    storage.read(pod)
+    container.read(pod)
+    container.read_pod_settings(pod)
+    volumes.read(pod)
     return networks.read(pod)
 
 
-def _own(document: Document, project: str, namespace: str) -> None:
+def _set_ownership(document: Document, project: str, namespace: str) -> None:
     """Set an object's project labels and namespace."""
     metadata = document["metadata"]
     metadata["namespace"] = namespace

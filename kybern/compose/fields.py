@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
+from decimal import Decimal
 from typing import Any
 
 from kybern.compose.errors import ComposeError
+from kybern.duration import parse_duration
 
 _TRUE, _FALSE = ("true", "yes", "on", "y", "1"), ("false", "no", "off", "n", "0", "")
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([bkmgt]?)(?:i?b)?")
 _UNITS = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
-_SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
-_DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(us|ms|s|m|h|d)")
 
 
 class Fields:
@@ -20,7 +21,7 @@ class Fields:
 
     def __init__(self, values: object, path: str) -> None:
         if values is not None and not isinstance(values, Mapping):
-            raise ComposeError(f"{path} must be a mapping, not {said(values)}")
+            raise ComposeError(f"{path} must be a mapping, not {describe_value(values)}")
         self._left: dict[str, Any] = dict(values or {})
         self.path = path
 
@@ -41,17 +42,15 @@ class Fields:
 
     def wrong(self, key: str, value: object, rule: str) -> ComposeError:
         """An error that names the field, its value and the rule."""
-        return ComposeError(f"{self.path}.{key} must be {rule}, not {said(value)}")
+        return ComposeError(f"{self.path}.{key} must be {rule}, not {describe_value(value)}")
 
     def text(self, key: str) -> str | None:
         """A string; numbers keep their written form as far as YAML allows."""
         value = self.take(key)
         if value is None or isinstance(value, str):
             return value
-        if isinstance(value, bool):
-            return "true" if value else "false"
         if isinstance(value, int | float):
-            return str(value)
+            return text_of(value)
         raise self.wrong(key, value, "a text")
 
     def flag(self, key: str) -> bool:
@@ -64,6 +63,12 @@ class Fields:
         if str(value).lower() in _FALSE:
             return False
         raise self.wrong(key, value, "true or false")
+
+    def external(self) -> bool:
+        """Whether a definition is `external`; older files write that as a mapping with its name."""
+        if isinstance(self._left.get("external"), Mapping):
+            return self.take("external") is not None
+        return self.flag("external")
 
     def number(self, key: str) -> float | None:
         """A non-negative number."""
@@ -94,7 +99,7 @@ class Fields:
         items = value if isinstance(value, list) else [value]
         if any(isinstance(i, dict | list) or i is None for i in items):
             raise self.wrong(key, value, "a list of strings")
-        return [str(i) for i in items]
+        return [text_of(i) for i in items]
 
     def pairs(self, key: str) -> dict[str, str | None]:
         """A string mapping, such as an environment; None for a name without a value."""
@@ -103,8 +108,7 @@ class Fields:
             return {}
         if not isinstance(value, dict) or any(isinstance(v, dict | list) for v in value.values()):
             raise self.wrong(key, value, "a mapping of names to strings")
-        return {k: {True: "true", False: "false"}[v] if isinstance(v, bool) else None if v is None else str(v)
-                for k, v in value.items()}  # fmt: skip
+        return {k: None if v is None else text_of(v) for k, v in value.items()}
 
     def section(self, key: str) -> Fields:
         """A nested mapping; empty if it is absent."""
@@ -127,7 +131,8 @@ class Fields:
     def size(self, key: str) -> int | None:
         """Bytes, from `512m`, `1.5G` or a number."""
         value = self.take(key)
-        if value is None or value == "":
+        # To Docker, -1 is no limit.
+        if value in (None, "", -1, "-1"):
             return None
         match = _SIZE.fullmatch(str(value).strip().lower())
         if match is None or isinstance(value, bool):
@@ -139,12 +144,23 @@ class Fields:
         value = self.take(key)
         if value is None or value == "":
             return None
-        found = _DURATION.findall(str(value))
-        if "".join(n + u for n, u in found) == str(value):
-            return sum(float(n) * _SECONDS[u] for n, u in found)
-        if str(value) == "0":
-            return 0.0
-        raise self.wrong(key, value, "a duration such as 30s or 1m30s")
+        try:
+            return parse_duration(str(value))
+        except ValueError:
+            raise self.wrong(key, value, "a duration such as 30s or 1m30s") from None
+
+
+def text_of(value: object) -> str:
+    """A YAML scalar as Compose writes it into a variable: `true`, and 1.0 as `1`."""
+    if isinstance(value, bool):
+        return str(value).lower()
+    if not isinstance(value, float) or not math.isfinite(value):
+        return str(value)
+    number = Decimal(repr(value)).normalize()
+    if not value or -4 <= number.adjusted() < 6:
+        return f"{number:f}"
+    mantissa, _, exponent = f"{number:e}".partition("e")
+    return f"{mantissa}e{int(exponent):+03d}"
 
 
 def quantity(size: int) -> str:
@@ -155,7 +171,7 @@ def quantity(size: int) -> str:
     return str(size)
 
 
-def said(value: object) -> str:
+def describe_value(value: object) -> str:
     """Describe a value for an error; mappings and lists only by type, since they may be long."""
     if isinstance(value, Mapping):
         return "a mapping"

@@ -14,22 +14,24 @@ NETWORK = "network.compose.kybern.io/"
 ALIAS = "alias.compose.kybern.io/"
 # Digest of the files and variables a pod uses, so that it is replaced when they change.
 CONTENTS = "compose.kybern.io/contents"
+# Digest of a built image, whose name stays the same.
+IMAGE = "compose.kybern.io/image"
 
 # Leaves room for the suffixes of pods and published Services.
-_LONGEST = 50
+_MAX_LABEL_LENGTH = 50
 
 
-def label(name: str, longest: int = _LONGEST) -> str:
+def label(name: str, max_length: int = _MAX_LABEL_LENGTH) -> str:
     """Convert a name to a DNS label. Long names end in a digest to keep them distinct."""
     text = re.sub(r"[^a-z0-9-]+", "-", name.lower()).strip("-") or "x"
     if not text[0].isalpha():
         text = f"x-{text}"
-    if len(text) > longest:
-        text = f"{text[: longest - 9]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+    if len(text) > max_length:
+        text = f"{text[: max_length - 9]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
     return text
 
 
-def labels_of(names: Iterable[str], what: str) -> dict[str, str]:
+def labels_of(names: Iterable[str], kind: str) -> dict[str, str]:
     """The DNS labels of several names.
 
     Raises:
@@ -39,6 +41,6 @@ def labels_of(names: Iterable[str], what: str) -> dict[str, str]:
     owners: dict[str, str] = {}
     for name in names:
         result[name] = label(name)
-        if (other := owners.setdefault(result[name], name)) != name:
-            raise ComposeError(f"{what} {other} and {name} would both be called {result[name]}", "rename one of them")
+        if (owner := owners.setdefault(result[name], name)) != name:
+            raise ComposeError(f"{kind} {owner} and {name} would both be called {result[name]}", "rename one of them")
     return result

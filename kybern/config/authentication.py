@@ -14,7 +14,6 @@ from kybern.api.cel import CompileError
 from kybern.config.loading import load
 from kybern.daemon import StartupError
 from kybern.struct import Frozen
-from kybern.tls import trusting
 
 _VERSIONS = tuple(f"apiserver.config.k8s.io/{v}" for v in ("v1", "v1beta1", "v1alpha1"))
 _KIND = "AuthenticationConfiguration"
@@ -30,12 +29,12 @@ class Issuer(_Part):
     url: str
     audiences: tuple[str, ...]
     discovery_url: str = msgspec.field(default="", name="discoveryURL")
-    # PEM; empty means this host's trusted authorities.
+    # PEM; empty means this host's trusted CAs.
     certificate_authority: str = ""
     audience_match_policy: Literal["", "MatchAny"] = ""
 
 
-class ClaimRule(_Part):
+class ClaimValidationRule(_Part):
     """What must be true of a token's claims: one has a value, or an expression holds."""
 
     claim: str = ""
@@ -44,7 +43,7 @@ class ClaimRule(_Part):
     message: str = ""
 
 
-class Mapped(_Part):
+class ClaimOrExpression(_Part):
     """Where a part of the user comes from: a claim with a prefix, or an expression."""
 
     claim: str = ""
@@ -62,13 +61,13 @@ class ExtraMapping(_Part):
 class ClaimMappings(_Part):
     """How a token's claims map to a user."""
 
-    username: Mapped
-    groups: Mapped = msgspec.field(default_factory=Mapped)
-    uid: Mapped = msgspec.field(default_factory=Mapped)
+    username: ClaimOrExpression
+    groups: ClaimOrExpression = msgspec.field(default_factory=ClaimOrExpression)
+    uid: ClaimOrExpression = msgspec.field(default_factory=ClaimOrExpression)
     extra: tuple[ExtraMapping, ...] = ()
 
 
-class UserRule(_Part):
+class UserValidationRule(_Part):
     """What must be true of the user."""
 
     expression: str
@@ -80,8 +79,8 @@ class JwtAuthenticator(_Part):
 
     issuer: Issuer
     claim_mappings: ClaimMappings
-    claim_validation_rules: tuple[ClaimRule, ...] = ()
-    user_validation_rules: tuple[UserRule, ...] = ()
+    claim_validation_rules: tuple[ClaimValidationRule, ...] = ()
+    user_validation_rules: tuple[UserValidationRule, ...] = ()
 
 
 class _Configuration(_Part):
@@ -96,20 +95,24 @@ def read(path: Path) -> tuple[JwtAuthenticator, ...]:
     Raises:
         StartupError: when it is unreadable or invalid.
     """
-    found = load(path, _Configuration)
+    configuration = load(path, _Configuration)
     problems = [f"apiVersion and kind must be {_VERSIONS[0]} and {_KIND}"]
-    if found.api_version in _VERSIONS and found.kind == _KIND:
-        problems = [f"jwt[{at}].{text}" for at, one in enumerate(found.jwt) for text in _problems(one)]
-        urls = [one.issuer.url for one in found.jwt]
+    if configuration.api_version in _VERSIONS and configuration.kind == _KIND:
+        problems = [
+            f"jwt[{at}].{text}"
+            for at, authenticator in enumerate(configuration.jwt)
+            for text in _problems(authenticator)
+        ]
+        urls = [authenticator.issuer.url for authenticator in configuration.jwt]
         if len(set(urls)) < len(urls):
             problems.append("jwt: two issuers have the same url")
     if problems:
         raise StartupError(f"the configuration {path} is not valid: {problems[0]}")
-    return found.jwt
+    return configuration.jwt
 
 
-def _problems(one: JwtAuthenticator) -> Iterator[str]:
-    issuer, mappings = one.issuer, one.claim_mappings
+def _problems(authenticator: JwtAuthenticator) -> Iterator[str]:
+    issuer, mappings = authenticator.issuer, authenticator.claim_mappings
     for field, url in (("url", issuer.url), ("discoveryURL", issuer.discovery_url or issuer.url)):
         if not url.startswith("https://"):
             yield f"issuer.{field} {url!r} must begin with https://"
@@ -117,7 +120,7 @@ def _problems(one: JwtAuthenticator) -> Iterator[str]:
         yield "issuer.audiences must name at least one"
     if issuer.certificate_authority:
         try:
-            trusting(issuer.certificate_authority)
+            ssl.create_default_context(cadata=issuer.certificate_authority)
         except (ssl.SSLError, ValueError):
             yield "issuer.certificateAuthority is not a certificate in PEM"
     if not (mappings.username.claim or mappings.username.expression):
@@ -127,26 +130,26 @@ def _problems(one: JwtAuthenticator) -> Iterator[str]:
             yield f"claimMappings.{field} has both a claim and an expression"
         if mapped.claim and mapped.prefix is None and field != "uid":
             yield f'claimMappings.{field}.prefix is missing; "" is none'
-    for at, rule in enumerate(one.claim_validation_rules):
+    for at, rule in enumerate(authenticator.claim_validation_rules):
         if bool(rule.claim) == bool(rule.expression):
             yield f"claimValidationRules[{at}] needs either a claim or an expression"
-    yield from _expressions(one)
+    yield from _expressions(authenticator)
 
 
-def _expressions(one: JwtAuthenticator) -> Iterator[str]:
-    mappings = one.claim_mappings
+def _expressions(authenticator: JwtAuthenticator) -> Iterator[str]:
+    mappings = authenticator.claim_mappings
     parts = (("username", mappings.username), ("groups", mappings.groups), ("uid", mappings.uid))
     about_claims = {f"claimMappings.{field}.expression": (mapped.expression, "") for field, mapped in parts}
     for at, extra in enumerate(mappings.extra):
         about_claims[f"claimMappings.extra[{at}].valueExpression"] = (extra.value_expression, "")
-    for at, rule in enumerate(one.claim_validation_rules):
+    for at, rule in enumerate(authenticator.claim_validation_rules):
         about_claims[f"claimValidationRules[{at}].expression"] = (rule.expression, "bool")
     about_user = {
         f"userValidationRules[{at}].expression": (user_rule.expression, "bool")
-        for at, user_rule in enumerate(one.user_validation_rules)
+        for at, user_rule in enumerate(authenticator.user_validation_rules)
     }
-    for variable, listed in (("claims", about_claims), ("user", about_user)):
-        for field, (text, result) in listed.items():
+    for variable, expressions in (("claims", about_claims), ("user", about_user)):
+        for field, (text, result) in expressions.items():
             try:
                 if text:
                     cel.compile_expression(text, {variable: None}, result)

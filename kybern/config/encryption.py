@@ -15,7 +15,7 @@ from kybern.daemon import StartupError
 from kybern.struct import Frozen
 
 _API_VERSION, _KIND = "apiserver.config.k8s.io/v1", "EncryptionConfiguration"
-_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
+_KEY_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 IDENTITY = "identity"
 
 
@@ -32,7 +32,7 @@ class _Keys(_Part):
     keys: list[_Key]
 
 
-class _Nothing(_Part):
+class _IdentityProvider(_Part):
     pass
 
 
@@ -40,7 +40,7 @@ class _Provider(_Part):
     aescbc: _Keys | None = None
     aesgcm: _Keys | None = None
     secretbox: _Keys | None = None
-    identity: _Nothing | None = None
+    identity: _IdentityProvider | None = None
 
 
 class _Rule(_Part):
@@ -73,8 +73,8 @@ class Rule:
 
     def covers(self, plural: str, group: str) -> bool:
         """Whether the rule covers a resource."""
-        own = f"{plural}.{group}" if group else plural
-        return not {own, f"*.{group}", "*.*"}.isdisjoint(self.resources)
+        qualified = f"{plural}.{group}" if group else plural
+        return not {qualified, f"*.{group}", "*.*"}.isdisjoint(self.resources)
 
 
 def read(path: Path) -> tuple[Rule, ...]:
@@ -83,11 +83,11 @@ def read(path: Path) -> tuple[Rule, ...]:
     Raises:
         StartupError: when it is unreadable or invalid.
     """
-    found = load(path, _Configuration)
-    if (found.api_version, found.kind) != (_API_VERSION, _KIND):
+    configuration = load(path, _Configuration)
+    if (configuration.api_version, configuration.kind) != (_API_VERSION, _KIND):
         raise StartupError(f"the configuration {path}: apiVersion and kind must be {_API_VERSION} and {_KIND}")
     try:
-        return tuple(_rule(rule, f"resources[{at}]") for at, rule in enumerate(found.resources))
+        return tuple(_rule(rule, f"resources[{at}]") for at, rule in enumerate(configuration.resources))
     except ValueError as error:
         raise StartupError(f"the configuration {path} is not valid: {error}") from error
 
@@ -95,24 +95,24 @@ def read(path: Path) -> tuple[Rule, ...]:
 def _rule(rule: _Rule, where: str) -> Rule:
     if not rule.resources or not rule.providers:
         raise ValueError(f"{where} needs resources and providers")
-    chosen = [list(_keys(p, f"{where}.providers[{at}]")) for at, p in enumerate(rule.providers)]
-    keys = tuple(key for keys in chosen for key in keys)
+    provider_keys = [list(_keys(p, f"{where}.providers[{at}]")) for at, p in enumerate(rule.providers)]
+    keys = tuple(key for keys in provider_keys for key in keys)
     names = [(key.algorithm, key.name) for key in keys]
     if len(set(names)) < len(names):
         raise ValueError(f"{where}: two keys have the same name")
-    return Rule(tuple(rule.resources), chosen[0][0] if chosen[0] else None, keys)
+    return Rule(tuple(rule.resources), provider_keys[0][0] if provider_keys[0] else None, keys)
 
 
 def _keys(provider: _Provider, where: str) -> Iterator[Key]:
-    named = {n: getattr(provider, n) for n in (*_SIZES, IDENTITY) if getattr(provider, n) is not None}
+    named = {n: getattr(provider, n) for n in (*_KEY_SIZES, IDENTITY) if getattr(provider, n) is not None}
     if len(named) != 1:
-        raise ValueError(f"{where} must name exactly one of {', '.join((*_SIZES, IDENTITY))}")
-    [(algorithm, listed)] = named.items()
+        raise ValueError(f"{where} must name exactly one of {', '.join((*_KEY_SIZES, IDENTITY))}")
+    [(algorithm, provider_config)] = named.items()
     if algorithm == IDENTITY:
         return
-    if not listed.keys:
+    if not provider_config.keys:
         raise ValueError(f"{where}.{algorithm}.keys is empty")
-    for at, key in enumerate(listed.keys):
+    for at, key in enumerate(provider_config.keys):
         field = f"{where}.{algorithm}.keys[{at}]"
         if not key.name or ":" in key.name or not key.name.isprintable():
             raise ValueError(f"{field}.name must be a text without colons")
@@ -120,8 +120,8 @@ def _keys(provider: _Provider, where: str) -> Iterator[Key]:
             secret = base64.b64decode(key.secret.strip(), validate=True)
         except binascii.Error:
             secret = b""
-        if len(secret) not in _SIZES[algorithm]:
-            sizes = " or ".join(map(str, _SIZES[algorithm]))
+        if len(secret) not in _KEY_SIZES[algorithm]:
+            sizes = " or ".join(map(str, _KEY_SIZES[algorithm]))
             raise ValueError(f"{field}.secret must be {sizes} random bytes in base64")
         yield Key(algorithm, key.name, secret)
 

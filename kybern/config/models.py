@@ -13,7 +13,11 @@ import msgspec
 
 from kybern.struct import Frozen
 
-Seconds = Annotated[float, msgspec.Meta(gt=0)]
+# The upper bound, some thirty years, refuses YAML's `.inf`.
+Seconds = Annotated[float, msgspec.Meta(gt=0, le=1e9)]
+# Marks a field that is written only when it is set. Released daemons refuse fields that they do not know, and must be
+# able to read our files and bundles during a rolling upgrade and after a rollback. So every new field has this mark.
+OMIT_DEFAULT = msgspec.Meta(extra={"omit_default": True})
 # In `load_balancer_addresses`.
 NODES_OWN = "nodes"
 NodePortNumber = Annotated[int, msgspec.Meta(ge=1, le=65535)]
@@ -24,34 +28,107 @@ class _Config(Frozen, forbid_unknown_fields=True):
 
 
 class Tls(_Config):
-    """A certificate, its key, and the authority that the other side's certificate must come from (PEM files)."""
+    """A certificate, its key, and the CA that signs the other side's certificate (PEM files)."""
 
+    # The certificate.
     cert: Path
+    # Its private key.
     key: Path
+    # The CA that signs the other side's certificates.
     ca: Path
 
 
 class Logging(_Config):
     """What is logged, and how."""
 
+    # The least severe messages that are logged.
     level: Literal["debug", "info", "warning", "error"] = "info"
+    # Plain lines, or one JSON object per line.
     format: Literal["text", "json"] = "text"
 
 
-class Cluster(_Config):
-    """Settings that must be the same on every host of a cluster."""
+class ClusterDns(_Config):
+    """What the cluster DNS knows beyond Services and pods."""
 
+    # Name servers by domain, which are asked for the names in it: `{corp.example.org: [192.0.2.53]}`.
+    stub_domains: dict[str, list[str]] = msgspec.field(default_factory=dict)
+    # Addresses by name, as in /etc/hosts: `{git.example.org: [192.0.2.7]}`.
+    hosts: dict[str, list[str]] = msgspec.field(default_factory=dict)
+
+
+class ImageRegistry(_Config):
+    """How nodes pull from one registry."""
+
+    # URLs that are tried first, in order, such as `https://mirror.example.org`. A mirror's CA and login are those of
+    # the entry for its own host.
+    mirrors: list[str] = msgspec.field(default_factory=list)
+    # A Secret in kube-system whose key `ca.crt` has the CAs that sign the registry's certificate.
+    ca_secret: str = ""
+    # A Secret of type `kubernetes.io/dockerconfigjson` in kube-system, with a login that every pod may pull with.
+    pull_secret: str = ""
+
+
+class ClusterIngress(_Config):
+    """The built-in proxy for Ingresses and Gateways."""
+
+    # Whether nodes start it on ports 80 and 443 while an Ingress or a Gateway needs it. If a `node.yaml` has
+    # `ingress`, only such nodes run it.
+    autostart: bool = True
+
+
+class Acme(_Config):
+    """Certificates for the hosts of Ingresses and Gateways, from a CA that speaks ACME."""
+
+    # The account's contact address. Setting it turns ACME on, and accepts the CA's terms of service.
+    email: str = ""
+    # The URL of the CA's directory. The default is Let's Encrypt.
+    directory: str = "https://acme-v02.api.letsencrypt.org/directory"
+    # The CA certificates, as PEM text, that the directory's server is verified with; empty for the public ones.
+    ca: str = ""
+
+
+class VolumeBackup(_Config):
+    """Backups of the volumes of the storage class `local`, with restic."""
+
+    # A directory that all nodes mount from elsewhere (`/mnt/backup`), or a bucket (`s3:https://HOST/BUCKET`). Empty
+    # disables backups.
+    destination: str = ""
+    # For a bucket: the Secret in kube-system with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
+    credentials_secret: str = "volume-backup-credentials"  # noqa: S105 - a name
+    # When every claim is backed up, written as for a CronJob, in UTC. `never`: only on request.
+    schedule: str = "@daily"
+    # How many of a claim's newest backups are kept.
+    keep_last: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 5
+    # For how many days the last backup of each is kept as well.
+    keep_daily: Annotated[int, msgspec.Meta(ge=0, le=10_000)] = 7
+    # The same for weeks.
+    keep_weekly: Annotated[int, msgspec.Meta(ge=0, le=10_000)] = 4
+    # The same for months.
+    keep_monthly: Annotated[int, msgspec.Meta(ge=0, le=10_000)] = 6
+
+
+class Cluster(_Config):
+    """Settings that must be the same on every host of a cluster. `kybern config set` overrides them on all hosts."""
+
+    # The cluster's name in kubeconfigs and CA certificates.
     name: str = "kybern"
-    # Ranges of pod and service addresses; they must not overlap each other or the hosts' network.
+    # The range of pod addresses. It must not overlap `service_cidr` or the hosts' network.
     pod_cidr: str = "10.244.0.0/16"
+    # The prefix length of each node's part of `pod_cidr`.
     node_cidr_bits: Annotated[int, msgspec.Meta(ge=8, le=30)] = 24
+    # The range of Service addresses. It must not overlap `pod_cidr` or the hosts' network.
     service_cidr: str = "10.96.0.0/16"
+    # The IP address of the cluster DNS, within `service_cidr`.
     dns_address: str = "10.96.0.10"
-    # IPv6 ranges for dual-stack pods and Services (`fd00:10:244::/112`, `fd00:10:96::/112`); empty for none.
+    # The IPv6 range of pods in a dual-stack cluster, such as `fd00:10:244::/112`; empty for none.
     pod_cidr_v6: str = ""
+    # The IPv6 range of Services in a dual-stack cluster, such as `fd00:10:96::/112`; empty for none.
     service_cidr_v6: str = ""
+    # The DNS domain of the cluster: a Service is `NAME.NAMESPACE.svc.DOMAIN`.
     domain: str = "cluster.local"
+    # The lowest node port that a Service can get.
     node_port_first: NodePortNumber = 30000
+    # The highest node port that a Service can get.
     node_port_last: NodePortNumber = 32767
     # Where Services of type LoadBalancer get addresses: from ranges of the hosts' network that nobody else uses
     # (`192.168.1.240-192.168.1.250` or `192.168.1.240/28`), which nodes announce by ARP. `nodes`: the nodes' own
@@ -64,100 +141,142 @@ class Cluster(_Config):
     # is a router between them; `vxlan`: always through VXLAN; `direct`: only by routes; `wireguard`: encrypted.
     # `cni`: a CNI plugin wires the pods and connects the nodes.
     pod_transport: Literal["auto", "vxlan", "direct", "wireguard", "cni"] = "auto"
-    # Their UDP ports between nodes.
+    # The UDP port of VXLAN between nodes.
     vxlan_port: NodePortNumber = 4789
+    # The UDP port of WireGuard between nodes.
     wireguard_port: NodePortNumber = 51820
-    # How often a node renews its Lease, and after how long without a renewal it is NotReady. The grace period must be
-    # longer than a change of the store's leader takes, or that would look like the loss of every node.
+    # How often a node renews its Lease.
     node_lease_interval: Seconds = 2.0
+    # How long a node may go without renewing its Lease before it is NotReady. It must be longer than a change of the
+    # store's leader takes, or that would look like the loss of every node.
     node_grace_period: Seconds = 8.0
-    # How long pods without their own toleration stay on a NotReady or unreachable node. If unset, they leave a
-    # silent node at once, and one that reports NotReady itself (while its engine restarts, say) after 60 s.
+    # How long pods without their own toleration stay on a NotReady or unreachable node. If unset: 300 s, and
+    # stateless replicas get a replacement at once (after 60 s if the node itself reports NotReady).
     default_toleration_seconds: Annotated[int, msgspec.Meta(ge=0)] | None = None
     # How long a leader's Lease is valid without renewal (scheduler and controllers).
     leader_lease: Seconds = 5.0
     # How long events are kept.
     event_ttl: Seconds = 3600.0
-    # Where nodes keep the data of persistent volumes that are made in directories.
+    # Where nodes keep the volumes of the storage class `local`.
     volumes_dir: str = "/var/lib/kybern/volumes"
+    # TCP and UDP ports of the hosts that no Service or hostPort may take, besides those of Kybern itself. Add the port
+    # of sshd if it is not 22.
+    reserved_ports: Annotated[list[NodePortNumber], OMIT_DEFAULT] = msgspec.field(default_factory=lambda: [22])
+    # Stub domains and host entries of the cluster DNS.
+    dns: Annotated[ClusterDns, OMIT_DEFAULT] = msgspec.field(default_factory=ClusterDns)
+    # Mirrors, CAs and logins by registry, as images name it: `docker.io`, `registry.example.org:5000`. The mirrors of
+    # `*` serve every registry that has none of its own.
+    registries: Annotated[dict[str, ImageRegistry], OMIT_DEFAULT] = msgspec.field(default_factory=dict)
+    # The built-in proxy for Ingresses and Gateways.
+    ingress: Annotated[ClusterIngress, OMIT_DEFAULT] = msgspec.field(default_factory=ClusterIngress)
+    # Automatic HTTPS.
+    acme: Annotated[Acme, OMIT_DEFAULT] = msgspec.field(default_factory=Acme)
+    # Where and when volumes are backed up.
+    volume_backup: Annotated[VolumeBackup, OMIT_DEFAULT] = msgspec.field(default_factory=VolumeBackup)
+    # An unused IPv4 address of the masters' network, at which one working master serves the API. Empty for none.
+    virtual_address: Annotated[str, OMIT_DEFAULT] = ""
 
 
 class StoreConfig(_Config):
     """`kybern-store`: one member of the Raft group."""
 
+    # This member's name in `members`.
     name: str
+    # The folder for its Raft log and snapshots.
     data_dir: Path
-    # Listen addresses for clients and members. They are also the advertised addresses.
+    # Where it listens for clients; also the address that it advertises.
     client_address: str
+    # Where it listens for other members; also the address that it advertises.
     peer_address: str
     # Every member's name and peer address, including this one. It defines the group only at the first start; from then
     # on the log says who belongs to it, and a member that joins finds the others here.
     members: dict[str, str]
     # Every member's client address, for clients that ask for the member list.
     clients: dict[str, str]
+    # Its certificate, as a server and as a client of other members.
     tls: Tls
+    # The group's name. Members with different names refuse each other.
     cluster_name: str = "kybern"
     # `existing`: this member was added to a group that runs, and waits until the leader finds it instead of making a
     # group out of `members`. It matters only while the data directory is empty.
     initial_state: Literal["new", "existing"] = "new"
-    # Raft timing. Election timeouts well under a second cause needless elections under load.
+    # How often the Raft leader sends heartbeats.
     heartbeat_interval: Seconds = 0.1
+    # The shortest time without a leader before a member starts an election. Values well under a second cause needless
+    # elections under load.
     election_timeout_min: Seconds = 1.0
+    # The longest such time; each timeout is chosen at random between the two.
     election_timeout_max: Seconds = 2.5
-    # How much history is kept for past reads and watches: limits on the number of revisions and on their age.
+    # How many revisions are kept for past reads and watches.
     history_revisions: Annotated[int, msgspec.Meta(gt=0)] = 10_000
+    # How long revisions are kept for past reads and watches.
     history_seconds: Seconds = 300.0
     # About how many bytes of memory keys, values and their history may take. A write that exceeds it raises the alarm
     # NOSPACE: until it is disarmed, writes that grow the store are refused.
     quota_bytes: Annotated[int, msgspec.Meta(gt=0)] = 2 * 1024**3
     # Where /metrics and /health are served, over HTTPS to members and masters; empty disables them.
     metrics_address: str = ""
-    # A snapshot is taken when the log has grown by this many bytes (or by the last snapshot's size, if larger) or
-    # entries. The last `snapshot_keep_entries` are kept for members that are slightly behind.
+    # A Raft snapshot is taken when the log has grown by this many bytes, or by the last snapshot's size if larger.
     snapshot_log_bytes: Annotated[int, msgspec.Meta(gt=0)] = 64 << 20
+    # A Raft snapshot is also taken when the log has grown by this many entries.
     snapshot_entries: Annotated[int, msgspec.Meta(gt=0)] = 50_000
+    # How many log entries are kept after a snapshot, for members that are slightly behind.
     snapshot_keep_entries: Annotated[int, msgspec.Meta(ge=0)] = 5_000
-    # Scheduled copies of the state: the folder (outside of data_dir; unset disables them), the interval,
-    # and how many files this member keeps. Members may share the folder.
+    # The folder for scheduled backups, outside `data_dir`; null disables them. Members may share it. `kybern init` and
+    # `kybern join` set it to `/var/lib/kybern/store-copies`.
     backup_directory: Path | None = None
+    # The time between two backups.
     backup_interval_seconds: Seconds = 6 * 3600.0
+    # How many backups this member keeps.
     backup_keep: Annotated[int, msgspec.Meta(gt=0)] = 12
+    # The daemon's own log.
     log: Logging = msgspec.field(default_factory=Logging)
 
 
 class SchedulerProfile(_Config):
     """How pods that name this scheduler are placed. Plugins of your own are named as `module:Class`."""
 
+    # The `schedulerName` that pods choose it by.
     name: str = "default-scheduler"
+    # Plugins to add to the default ones.
     enabled: list[str] = msgspec.field(default_factory=list)
+    # Default plugins to leave out.
     disabled: list[str] = msgspec.field(default_factory=list)
     # The relative weight of each plugin's score.
     weights: dict[str, Annotated[float, msgspec.Meta(ge=0)]] = msgspec.field(default_factory=dict)
+    # Arguments by plugin, such as `{NodeResourcesFit: {strategy: MostAllocated}}`.
     arguments: dict[str, dict[str, Any]] = msgspec.field(default_factory=dict)
 
 
 class SchedulerExtender(_Config):
     """An HTTP scheduler extender, with kube-scheduler's protocol."""
 
+    # The extender's base URL.
     url: str
-    # Paths below the URL; an empty one skips that step.
+    # The path below `url` that filters nodes; empty skips the step.
     filter: str = ""
+    # The path below `url` that scores nodes; empty skips the step.
     prioritize: str = ""
+    # The path below `url` that binds pods; empty leaves that to the scheduler.
     bind: str = ""
     # Whether the names of the nodes are enough for it; if not, it is sent the whole Node objects.
     node_cache_capable: bool = True
+    # The weight of its scores.
     weight: Annotated[float, msgspec.Meta(ge=0)] = 1.0
     # It is called only for pods that request one of these; for all pods if the list is empty.
     resources: list[str] = msgspec.field(default_factory=list)
     # Whether pods are scheduled without it when it fails.
     ignorable: bool = False
+    # How long to wait for its response.
     timeout: Seconds = 5.0
 
 
 class SchedulerConfig(_Config):
     """The scheduler of a master; the same on all masters."""
 
+    # The scheduler names that are served, each with its plugins.
     profiles: list[SchedulerProfile] = msgspec.field(default_factory=lambda: [SchedulerProfile()])
+    # HTTP extenders that are asked before a pod is placed.
     extenders: list[SchedulerExtender] = msgspec.field(default_factory=list)
     # How often pods are moved to nodes that have become better for them, in seconds; never when it is not set.
     rebalance_interval: Seconds | None = None
@@ -170,6 +289,7 @@ class PowerOffHook(_Config):
     command: Annotated[list[str], msgspec.Meta(min_length=1)]
     # How long a lost node has to come back before the program is run.
     after: Annotated[float, msgspec.Meta(ge=0, le=86400)] = 30.0
+    # How long the program may run before it is killed.
     timeout: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
 
 
@@ -178,26 +298,33 @@ class ControllersConfig(_Config):
 
     # Names of controllers that do not run, such as `cronjob-controller`.
     disabled: list[str] = msgspec.field(default_factory=list)
+    # The hook that fences lost nodes; null leaves fencing to the administrator.
     power_off: PowerOffHook | None = None
 
 
 class Audit(_Config):
-    """The audit log of the REST API: lines of JSON, with the policy and the events of Kubernetes (audit.k8s.io/v1)."""
+    """The audit log of the API: lines of JSON, with the policy and the events of Kubernetes (audit.k8s.io/v1)."""
 
+    # A file of Kubernetes' kind Policy, which says what is logged.
     policy: Path
+    # The file to write. Its folder must exist, and the systemd unit must allow writing there.
     log: Path
-    # The size at which the file is rotated, and how many old files are kept.
+    # The size in MiB at which the file is rotated.
     max_megabytes: Annotated[int, msgspec.Meta(gt=0)] = 100
+    # How many rotated files are kept.
     backups: Annotated[int, msgspec.Meta(ge=0)] = 10
 
 
 class MasterConfig(_Config):
     """`kybern-master`: API server, scheduler and controllers."""
 
+    # This master's name.
     name: str
-    # Kubernetes REST over TLS, and kybern.v1 over gRPC.
+    # Where the Kubernetes REST API listens, over TLS.
     rest_address: str
+    # Where the gRPC API listens, for nodes and other masters.
     grpc_address: str
+    # The client addresses of the store's members.
     store: list[str]
     # Server certificate; client certificates are checked against its `ca`.
     tls: Tls
@@ -209,14 +336,18 @@ class MasterConfig(_Config):
     service_account_key: Path
     # Where hosts join with a token, over TLS without a client certificate. Empty disables it.
     join_address: str = ""
-    # Folder of cluster.yaml and of the authorities in pki/, with which this master issues certificates; none when it is
-    # not set. A master that joins is written into the files there.
+    # The folder of `cluster.yaml` and of the CAs in `pki/`, with which this master issues certificates; if null, it
+    # issues none. A master that joins is written into the files there.
     issuing_dir: Path | None = None
+    # Settings that are the same on every host; copied from `cluster.yaml`.
     cluster: Cluster = msgspec.field(default_factory=Cluster)
+    # The parts that this process runs. Without `apiserver`, it needs `api_servers`.
     components: list[Literal["apiserver", "scheduler", "controllers"]] = msgspec.field(
         default_factory=lambda: ["apiserver", "scheduler", "controllers"]
     )
+    # Profiles, extenders and rebalancing.
     scheduler: SchedulerConfig = msgspec.field(default_factory=SchedulerConfig)
+    # Disabled controllers and the power-off hook.
     controllers: ControllersConfig = msgspec.field(default_factory=ControllersConfig)
     # gRPC addresses of API servers, for a process that runs without one of its own.
     api_servers: list[str] = msgspec.field(default_factory=list)
@@ -224,28 +355,34 @@ class MasterConfig(_Config):
     authentication: Path | None = None
     # What is encrypted in the store: a file of Kubernetes' kind EncryptionConfiguration, the same on every master.
     encryption: Path | None = None
-    # No audit log when it is absent.
+    # The audit log; null disables it.
     audit: Audit | None = None
+    # The daemon's own log.
     log: Logging = msgspec.field(default_factory=Logging)
+    # How many processes serve the REST port, beside the one with gRPC, the scheduler and the controllers. Each has its
+    # own cache of all objects. With 0, one process does everything.
+    api_workers: Annotated[int, msgspec.Meta(ge=0, le=64), OMIT_DEFAULT] = 0
 
 
 class DockerRuntime(_Config, tag="docker", tag_field="kind"):
     """Containers run by a Docker engine."""
 
+    # The engine's socket.
     endpoint: str = "unix:///var/run/docker.sock"
     # Parent of the containers' cgroups; empty for the engine's default.
     cgroup_parent: str = ""
     # The folder for links to containers' logs, with a subfolder per pod. A `containers` folder is created next to it.
     log_directory: Path = Path("/var/log/pods")
-    # With `cluster.pod_transport: cni`: where the network's configuration and its plugins are.
+    # With `cluster.pod_transport: cni`: the folder of the network's configuration.
     cni_conf_dir: Path = Path("/etc/cni/net.d")
+    # With `cluster.pod_transport: cni`: the folders of the plugins.
     cni_bin_dirs: tuple[Path, ...] = (Path("/opt/cni/bin"), Path("/usr/lib/cni"))
 
 
 class CriRuntime(_Config, tag="cri", tag_field="kind"):
-    """Containers run by containerd, CRI-O or whatever else speaks version 1 of the CRI."""
+    """Containers run by containerd, CRI-O or another runtime with version 1 of the CRI."""
 
-    # CRI-O's is unix:///var/run/crio/crio.sock.
+    # The runtime's socket. CRI-O's is `unix:///var/run/crio/crio.sock`.
     endpoint: str = "unix:///run/containerd/containerd.sock"
     # Parent of the containers' cgroups; empty for `kybern`, as a path or a slice, as the runtime wants it.
     cgroup_parent: str = ""
@@ -263,25 +400,34 @@ class FakeRuntime(_Config, tag="fake", tag_field="kind"):
 class IngressProxy(_Config):
     """A proxy for Ingresses, on all addresses of the host."""
 
+    # The port for HTTP.
     http_port: NodePortNumber = 80
+    # The port for HTTPS.
     https_port: NodePortNumber = 443
 
 
 class NodeConfig(_Config):
     """`kybern-node`: agent, service routing and DNS."""
 
+    # The name of this host's Node.
     name: str
-    # Address of this host that other hosts reach it by, and where the agent's gRPC server listens.
+    # The IP address, without a port, at which other hosts reach this one.
     address: str
+    # Where the agent listens for masters and metrics scrapers.
     agent_address: str
     # gRPC addresses of all masters.
     masters: list[str]
     # This node's certificate, for both directions.
     tls: Tls
+    # The folder for the agent's state and the pods' files.
     data_dir: Path
+    # The container runtime.
     runtime: DockerRuntime | CriRuntime | FakeRuntime = msgspec.field(default_factory=DockerRuntime)
+    # Settings that are the same on every host; copied from `cluster.yaml`.
     cluster: Cluster = msgspec.field(default_factory=Cluster)
+    # Labels for the Node.
     labels: dict[str, str] = msgspec.field(default_factory=dict)
+    # How many pods may run here.
     max_pods: Annotated[int, msgspec.Meta(gt=0)] = 110
     # Resources kept for the host itself, as Kubernetes quantities (`cpu`, `memory`).
     reserved: dict[str, str] = msgspec.field(default_factory=dict)
@@ -289,7 +435,7 @@ class NodeConfig(_Config):
     eviction: dict[str, str] = msgspec.field(
         default_factory=lambda: {"memory.available": "100Mi", "nodefs.available": "10%", "imagefs.available": "15%"}
     )
-    # A folder of pods that run here whether or not there is an API, one in each file; none by default.
+    # A folder of static pods, one in each file, which run even without the API.
     static_pods: Path | None = None
     # Where storage drivers (CSI) look for a kubelet's folders; their manifests name it too.
     kubelet_dir: Path = Path("/var/lib/kubelet")
@@ -301,8 +447,16 @@ class NodeConfig(_Config):
     service_routing: Literal["iptables", "nftables"] = "iptables"
     # Serve Ingresses here, with HAProxy (which must be installed); `{}` for the usual ports.
     ingress: IngressProxy | None = None
-    # How many pods are started at once: what a Docker engine takes well is 4 to 8.
+    # How many pods are started at once. A Docker engine copes well with 4 to 8.
     parallel_starts: Annotated[int, msgspec.Meta(gt=0)] = 4
-    # Switches for parts that a test host cannot or need not run.
+    # Whether the agent runs the pod network, Service routing and DNS. Switch it off only in tests.
     network: bool = True
+    # The daemon's own log.
     log: Logging = msgspec.field(default_factory=Logging)
+    # Sysctls beyond the kubelet's safe set that pods may set here: names, or prefixes that end in `*` (`net.core.*`).
+    allowed_unsafe_sysctls: Annotated[list[str], OMIT_DEFAULT] = msgspec.field(default_factory=list)
+    # Who may use an image that is on the node already. `NeverVerifyPreloadedImages`: one that was pulled with a pull
+    # secret needs valid credentials of each pod. `NeverVerify`: every pod.
+    image_pull_credentials_verification: Annotated[
+        Literal["NeverVerifyPreloadedImages", "NeverVerify"], OMIT_DEFAULT
+    ] = "NeverVerifyPreloadedImages"

@@ -8,12 +8,17 @@ from dataclasses import dataclass
 from kybern.api import quantity
 
 MEMORY, NODE_DISK, IMAGE_DISK = "memory.available", "nodefs.available", "imagefs.available"
-SIGNALS = (MEMORY, NODE_DISK, IMAGE_DISK)
+NODE_INODES, IMAGE_INODES, PIDS = "nodefs.inodesFree", "imagefs.inodesFree", "pid.available"
+# In the order in which the node acts on them.
+SIGNALS = (MEMORY, NODE_DISK, IMAGE_DISK, NODE_INODES, IMAGE_INODES, PIDS)
+# A disk whose space is watched has its inodes watched too. These are not among the defaults in node.yaml, which
+# version 0.1.0 must be able to read.
+_INODES_OF, _DEFAULT_INODES = {NODE_DISK: NODE_INODES, IMAGE_DISK: IMAGE_INODES}, "5%"
 
 
 @dataclass(frozen=True, slots=True)
 class Threshold:
-    """The minimum that must be available: a `share` (0 to 1) of the capacity, or bytes."""
+    """The minimum that must be available: a `share` (0 to 1) of the capacity, or an amount."""
 
     signal: str
     text: str
@@ -21,7 +26,7 @@ class Threshold:
     amount: int = 0
 
     def least(self, total: int) -> int:
-        """The threshold in bytes, for a capacity of `total`."""
+        """The threshold in bytes, inodes or process ids, for a capacity of `total`."""
         return int(total * self.share) if self.share else self.amount
 
 
@@ -31,16 +36,17 @@ def parse(field: str, values: Mapping[str, str]) -> dict[str, Threshold]:
     Raises:
         ValueError: naming the field, for an unknown signal or an invalid amount.
     """
-    found = {}
-    for signal, text in values.items():
+    thresholds = {}
+    implied = {inodes: _DEFAULT_INODES for disk, inodes in _INODES_OF.items() if disk in values}
+    for signal, text in {**implied, **values}.items():
         if signal not in SIGNALS:
             raise ValueError(f"{field}: {signal!r} is not a signal; there are {', '.join(SIGNALS)}")
         try:
             share = float(text[:-1]) / 100 if text.endswith("%") else 0.0
-            amount = 0 if share else quantity.whole(text)
+            amount = 0 if text.endswith("%") else quantity.whole(text)
         except ValueError:
             share, amount = -1.0, 0
         if not 0 <= share < 1 or amount < 0:
             raise ValueError(f"{field}.{signal}: {text!r} is neither a quantity (100Mi) nor a share below 100%")
-        found[signal] = Threshold(signal, text, share, amount)
-    return found
+        thresholds[signal] = Threshold(signal, text, share, amount)
+    return thresholds

@@ -3,32 +3,32 @@
 from __future__ import annotations
 
 from kybern.api.types.base import Object
-from kybern.explain.answer import Link, Next, Ref, State
-from kybern.explain.words import kubectl, ref
-from kybern.explain.world import Anything, World
+from kybern.explain.cluster_state import AnyObject, ClusterState
+from kybern.explain.formatting import kubectl, ref
+from kybern.explain.model import Link, Next, Ref, State
 
 # Deep enough for a CronJob's pod below a custom resource.
-_MOST = 6
+_MAX_DEPTH = 6
 # Kinds whose pod template `kubectl set` changes.
 _TEMPLATED = frozenset({
     "Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "CronJob",
 })  # fmt: skip
 
 
-def owners(world: World, about: Object) -> tuple[Object, ...]:
+def owners(world: ClusterState, about: Object) -> tuple[Object, ...]:
     """The objects that manage this one, the nearest first; ends where one cannot be seen."""
-    found: list[Object] = []
-    while len(found) < _MOST and (owner := about.controller) is not None:
+    chain: list[Object] = []
+    while len(chain) < _MAX_DEPTH and (owner := about.controller) is not None:
         resource = world.registry.by_kind(owner.api_version, owner.kind)
-        above = world.get(resource, Anything, owner.name, about.namespace) if resource is not None else None
+        above = world.get(resource, AnyObject, owner.name, about.namespace) if resource is not None else None
         if above is None or above.uid != owner.uid:
             break
-        found.append(above)
+        chain.append(above)
         about = above
-    return tuple(found)
+    return tuple(chain)
 
 
-def home(world: World, about: Object, kind: str = "") -> Ref:
+def home(world: ClusterState, about: Object, kind: str = "") -> Ref:
     """The object that people edit: the topmost owner of a known kind, or the object itself."""
     chosen = ref(about, kind)
     for owner in owners(world, about):
@@ -38,7 +38,7 @@ def home(world: World, about: Object, kind: str = "") -> Ref:
     return chosen
 
 
-def above(world: World, about: Object) -> tuple[Link, ...]:
+def above(world: ClusterState, about: Object) -> tuple[Link, ...]:
     """The owners as links of a chain."""
     return tuple(Link(ref(o), State.FINE, f"manages it ({ref(o)})") for o in owners(world, about))
 

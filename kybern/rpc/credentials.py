@@ -12,7 +12,7 @@ import grpc.aio
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
 from kybern.pki import Identity, identity_of_pem
-from kybern.tls import Renewed, client_context
+from kybern.tls import CertificateReloader, client_context
 
 # Detect a peer that is cut off or stopped: its kernel may still acknowledge, so HTTP/2 pings must be answered.
 KEEPALIVE_OPTIONS: list[tuple[str, int]] = [
@@ -26,6 +26,8 @@ KEEPALIVE_OPTIONS: list[tuple[str, int]] = [
     ("grpc.http2.min_ping_interval_without_data_ms", 2_000),
     ("grpc.http2.max_ping_strikes", 0),
 ]
+# For either end of connections of which a master holds thousands, most of them idle.
+RARE_KEEPALIVE_OPTIONS: list[tuple[str, int]] = [("grpc.keepalive_time_ms", 60_000)]
 # A peer that comes back must be tried again soon; gRPC's own default waits up to two minutes.
 RECONNECT_OPTIONS: list[tuple[str, int]] = [
     ("grpc.initial_reconnect_backoff_ms", 200),
@@ -33,15 +35,17 @@ RECONNECT_OPTIONS: list[tuple[str, int]] = [
     ("grpc.min_reconnect_backoff_ms", 2_000),
     ("grpc.max_reconnect_backoff_ms", 2_000),
 ]
+# gRPC follows `https_proxy`, which is set for the internet; a proxy cannot reach the cluster's own addresses.
+DIRECT_OPTIONS: list[tuple[str, int]] = [("grpc.enable_http_proxy", 0)]
 
 
-def server_credentials(tls: Tls, *, strangers: bool = False) -> grpc.ServerCredentials:
+def server_credentials(tls: Tls, *, allow_anonymous: bool = False) -> grpc.ServerCredentials:
     """Server credentials that require a client certificate from the same CA.
 
-    With `strangers`, none is required, and the chain includes the CA certificate for clients that only know its
+    With `allow_anonymous`, none is required, and the chain includes the CA certificate for clients that only know its
     fingerprint.
 
-    The files are reloaded when they change (`kybern.tls.Renewed`).
+    The files are reloaded when they change (`kybern.tls.CertificateReloader`).
 
     Raises:
         StartupError: when a file cannot be read, or is invalid.
@@ -51,25 +55,25 @@ def server_credentials(tls: Tls, *, strangers: bool = False) -> grpc.ServerCrede
         # Validate now: gRPC accepts anything here and then fails every handshake.
         client_context(tls)
         key, cert, ca = _read(tls)
-        chain = cert + ca if strangers else cert
+        chain = cert + ca if allow_anonymous else cert
         return grpc.ssl_server_certificate_configuration([(key, chain)], root_certificates=ca)
 
-    renewed = Renewed(tls, make)
-    given = renewed.get()
+    reloader = CertificateReloader(tls, make)
+    current = reloader.get()
 
     def newer() -> grpc.ServerCertificateConfiguration | None:
         """Called from a gRPC thread before each handshake; None means unchanged."""
-        nonlocal given
-        newest = renewed.get()
-        if newest is given:
+        nonlocal current
+        newest = reloader.get()
+        if newest is current:
             return None
-        given = newest
+        current = newest
         return newest
 
     return grpc.dynamic_ssl_server_credentials(
-        given,
+        current,
         newer,  # type: ignore[arg-type] # the stubs do not know that None is an answer
-        require_client_authentication=not strangers,
+        require_client_authentication=not allow_anonymous,
     )
 
 
@@ -89,7 +93,7 @@ def open_channel(address: str, tls: Tls, options: list[tuple[str, Any]] | None =
     Raises:
         StartupError: when a file of `tls` cannot be read.
     """
-    merged: dict[str, Any] = dict([*KEEPALIVE_OPTIONS, *RECONNECT_OPTIONS, *(options or [])])
+    merged: dict[str, Any] = dict([*KEEPALIVE_OPTIONS, *RECONNECT_OPTIONS, *DIRECT_OPTIONS, *(options or [])])
     return grpc.aio.secure_channel(address, channel_credentials(tls), options=list(merged.items()))
 
 
@@ -104,7 +108,8 @@ def peer_address(context: grpc.aio.ServicerContext[Any, Any]) -> str:
     return unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")
 
 
-@lru_cache(maxsize=1024)
+# Room for each of 5,000 nodes.
+@lru_cache(maxsize=8192)
 def _identity(pem: bytes) -> Identity:
     return identity_of_pem(pem)
 

@@ -14,20 +14,19 @@ import msgspec
 from google.protobuf import json_format, struct_pb2
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from kybern.api.codec.struct_numbers import restore_numbers
 from kybern.api.errors import bad_request
 from kybern.api.resources import Resource
 from kybern.api.schema import Schema, load, load_kind
-from kybern.api.struct_numbers import restore_numbers
 from kybern.clock import rfc3339
+from kybern.document import Document
 from kybern.pb.v1 import objects_pb2 as pb
-
-Document = dict[str, Any]
 
 _decode = msgspec.json.Decoder().decode
 _encode = msgspec.json.encode
 
 # Integers up to here are exact as doubles.
-_EXACT = 1 << 53
+_MAX_EXACT_INTEGER = 1 << 53
 
 _TEXT_FIELDS = (
     ("name", "name"),
@@ -85,7 +84,7 @@ def _write_value(value: Any, message: struct_pb2.Value) -> None:
         message.bool_value = value
     elif isinstance(value, str):
         message.string_value = value
-    elif isinstance(value, int) and abs(value) > _EXACT:
+    elif isinstance(value, int) and abs(value) > _MAX_EXACT_INTEGER:
         message.string_value = str(value)
     elif isinstance(value, int | float):
         message.number_value = value
@@ -135,10 +134,10 @@ def _write_time(text: str | None, message: Timestamp) -> None:
 
 def body_schema(resource: Resource, subresource: str = "") -> Schema:
     """The schema of the bodies that a resource or one of its subresources takes."""
-    found = resource.subresource(subresource) if subresource else None
-    if found is None or not found.kind:
+    definition = resource.subresource(subresource) if subresource else None
+    if definition is None or not definition.kind:
         return load(resource)
-    return load_kind(found.group or resource.group, found.version or resource.version, found.kind)
+    return load_kind(definition.group or resource.group, definition.version or resource.version, definition.kind)
 
 
 def from_object(message: pb.Object, schema: Schema) -> bytes:

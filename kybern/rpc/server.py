@@ -7,19 +7,19 @@ import socket
 from collections.abc import Sequence
 from typing import Any
 
-import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
-from kybern.rpc.admission import Admit, GenericServices
+from kybern.rpc import accepting
 from kybern.rpc.credentials import KEEPALIVE_OPTIONS, server_credentials
-from kybern.rpc.gone import expect_clients_to_go
+from kybern.rpc.disconnects import silence_disconnect_errors
+from kybern.rpc.registration import Admit, GenericServices
 
-HANDSHAKE_SECONDS = 10
+HANDSHAKE_TIMEOUT = 10
 # How the address of an abstract Unix socket begins.
-ABSTRACT = "unix-abstract:"
+ABSTRACT_SOCKET_PREFIX = "unix-abstract:"
 
 
 class RpcServer:
@@ -34,28 +34,29 @@ class RpcServer:
         max_message: int = 4 * 1024 * 1024,
         options: Sequence[tuple[str, Any]] = (),
         admit: Admit | None = None,
-        strangers: bool = False,
+        allow_anonymous: bool = False,
     ) -> None:
         """`admit` guards health and reflection; other services do their own checks.
 
-        With `strangers`, clients need no certificate.
+        With `allow_anonymous`, clients need no certificate. `options` win over the usual ones.
         """
-        self._strangers = strangers
+        self._strangers = allow_anonymous
         self.address = address
         self._tls = tls
         self._services = services
-        expect_clients_to_go()
-        self.grpc = grpc.aio.server(
-            options=[
+        silence_disconnect_errors()
+        merged: dict[str, Any] = dict(
+            [
                 *KEEPALIVE_OPTIONS,
                 ("grpc.max_receive_message_length", max_message),
                 # Two servers on one port must be an error, not a lottery.
                 ("grpc.so_reuseport", 0),
                 # Drop clients that stall the handshake, to free descriptors; gRPC's default is two minutes.
-                ("grpc.server_handshake_timeout_ms", HANDSHAKE_SECONDS * 1000),
+                ("grpc.server_handshake_timeout_ms", HANDSHAKE_TIMEOUT * 1000),
                 *options,
             ],
         )
+        self.grpc = accepting.server(list(merged.items()))
         self._health = health.aio.HealthServicer()
         names = (*services, health.SERVICE_NAME, reflection.SERVICE_NAME)
         admitted: Any = GenericServices(self.grpc, admit)
@@ -71,10 +72,12 @@ class RpcServer:
         Raises:
             StartupError: when the address cannot be listened on, or a file of the certificate cannot be read.
         """
-        if not self.address.startswith(ABSTRACT):
+        if not self.address.startswith(ABSTRACT_SOCKET_PREFIX):
             check_address(self.address)
         try:
-            port = self.grpc.add_secure_port(self.address, server_credentials(self._tls, strangers=self._strangers))
+            port = self.grpc.add_secure_port(
+                self.address, server_credentials(self._tls, allow_anonymous=self._strangers)
+            )
         except RuntimeError as error:
             raise StartupError(f"cannot listen on {self.address}: {error}", retry=True) from error
         if port == 0:

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 FLAG_FIN = 1
 
 # The length field has 24 bits, but no peer needs more than this.
-MOST_FRAME = 1 << 20
-_MOST_HEADERS = 64 * 1024
+MAX_FRAME_BYTES = 1 << 20
+_MAX_HEADER_BYTES = 64 * 1024
 
 _WORDS = (
     "options head post put delete trace accept accept-charset accept-encoding accept-language accept-ranges age allow "
@@ -130,7 +130,7 @@ class Decoder:
         while len(buffer) >= 8:
             first, flags_and_length = struct.unpack_from(">II", buffer)
             flags, length = flags_and_length >> 24, flags_and_length & 0xFFFFFF
-            if length > MOST_FRAME:
+            if length > MAX_FRAME_BYTES:
                 raise SpdyError(f"a frame of {length} bytes is too long")
             if first >> 31 and first >> 16 != _CONTROL:
                 raise SpdyError("a control frame is not of version 3")
@@ -165,7 +165,7 @@ class Decoder:
 
     def _headers(self, block: bytes) -> dict[str, str]:
         try:
-            plain = self._inflate.decompress(block, _MOST_HEADERS)
+            plain = self._inflate.decompress(block, _MAX_HEADER_BYTES)
         except zlib.error as error:
             raise SpdyError(f"headers cannot be decompressed: {error}") from None
         if self._inflate.unconsumed_tail:

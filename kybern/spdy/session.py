@@ -10,9 +10,11 @@ from typing import Protocol
 from kybern.spdy import frames
 
 # Bytes buffered per stream before reading from the connection pauses.
-_MOST_WAITING = 256 * 1024
-_MOST_STREAMS = 1024
-_PIECE = 64 * 1024
+_MAX_BUFFERED_BYTES = 256 * 1024
+_MAX_STREAMS = 1024
+# Many streams share this much instead.
+_MAX_SHARED_BYTES = 8 << 20
+_CHUNK_SIZE = 64 * 1024
 _PROTOCOL_ERROR, _REFUSED, _CANCEL = 1, 3, 5
 
 
@@ -56,7 +58,7 @@ class Stream:
             await self._readable.wait()
         data = self._chunks.popleft()
         self._size -= len(data)
-        if self._size <= _MOST_WAITING:
+        if self._size <= self._allowance():
             self._room.set()
         return data
 
@@ -66,10 +68,10 @@ class Stream:
         Raises:
             ConnectionError: when the other side has reset the stream or is gone.
         """
-        for at in range(0, len(data), _PIECE):
+        for at in range(0, len(data), _CHUNK_SIZE):
             if self._closed or self._broken:
                 raise ConnectionResetError("the stream is closed")
-            await self._session.send(self._session.encoder.data(self.number, data[at : at + _PIECE]))
+            await self._session.send(self._session.encoder.data(self.number, data[at : at + _CHUNK_SIZE]))
 
     async def close(self) -> None:
         """Close the sending side. Idempotent."""
@@ -86,18 +88,21 @@ class Stream:
             self._chunks.append(data)
             self._size += len(data)
         self._readable.set()
-        if self._size > _MOST_WAITING:
+        if self._size > self._allowance():
             self._room.clear()
             await self._room.wait()
 
-    def break_off(self) -> None:
+    def _allowance(self) -> int:
+        return min(_MAX_BUFFERED_BYTES, _MAX_SHARED_BYTES // max(1, len(self._session.streams)))
+
+    def abort(self) -> None:
         """Abort both directions: the stream was reset or is no longer needed."""
         self._chunks.clear()
         self._size = 0
         # A wait for buffer space would block the whole connection.
-        self.lose()
+        self.connection_lost()
 
-    def lose(self) -> None:
+    def connection_lost(self) -> None:
         """The connection is gone: nothing can be sent any more, but what has arrived can be read."""
         self._ended = self._broken = True
         self._readable.set()
@@ -108,7 +113,7 @@ class Stream:
         try:
             await self.close()
         finally:
-            self.break_off()
+            self.abort()
             self._session.streams.pop(self.number, None)
 
 
@@ -137,7 +142,7 @@ class Session:
                     await self._take(frame)
         finally:
             for stream in tuple(self.streams.values()):
-                stream.lose()
+                stream.connection_lost()
             self._new.put_nowait(None)
 
     async def accept(self) -> Stream | None:
@@ -163,7 +168,7 @@ class Session:
 
     async def reset(self, stream: Stream) -> None:
         """End a stream at once, in both directions."""
-        stream.break_off()
+        stream.abort()
         self.streams.pop(stream.number, None)
         await self.send(self.encoder.rst_stream(stream.number, _CANCEL))
 
@@ -180,7 +185,7 @@ class Session:
                 stream = self.streams.pop(number, None)
                 if stream is not None:
                     # Earlier data stays readable: containerd resets a stream that it has just written to.
-                    stream.lose()
+                    stream.connection_lost()
             case frames.Ping(number):
                 # Even numbers are answers to pings of ours, and we send none.
                 if number % 2:
@@ -192,7 +197,7 @@ class Session:
         if number in self.streams or number % 2 == 0:
             await self.send(self.encoder.rst_stream(number, _PROTOCOL_ERROR))
             return
-        if len(self.streams) >= _MOST_STREAMS:
+        if len(self.streams) >= _MAX_STREAMS:
             await self.send(self.encoder.rst_stream(number, _REFUSED))
             return
         stream = self.streams[number] = Stream(self, number, headers)

@@ -1,0 +1,1 @@
+"""Admission control for writes. Kubernetes: k8s.io/apiserver/pkg/admission."""

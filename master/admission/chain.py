@@ -2,27 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Protocol
 
 from kybern.api.resources import Registry
-from kybern.config.models import Cluster
-from master.admission.certificates import CertificateRequests
-from master.admission.classes import DefaultClasses, Priorities, Runtimes
-from master.admission.escalation import NoEscalation
-from master.admission.hooks import MutatingHooks, ValidatingHooks
-from master.admission.limits import DefaultLimits, Limits
-from master.admission.mutating import Mutations
-from master.admission.namespaces import NamespaceLifecycle
-from master.admission.node_restriction import NodeRestriction
-from master.admission.pod_certificates import PodCertificates
-from master.admission.pod_security import PodSecurity
-from master.admission.policies import Policies
-from master.admission.quotas import Quotas
-from master.admission.request import Admission
-from master.admission.service_accounts import ServiceAccounts
-from master.admission.tolerations import DefaultTolerations
+from kybern.clock import Clock, SystemClock
+from kybern.config.live import LiveSettings
+from master.admission import heartbeats
+from master.admission.attributes import AdmissionRequest
+from master.admission.plugins.certificates import CertificateAdmission
+from master.admission.plugins.cluster_settings import ClusterSettings
+from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
+from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
+from master.admission.plugins.external_ips import ExternalIps
+from master.admission.plugins.limit_ranger import LimitRanger, LimitRangerDefaults
+from master.admission.plugins.namespace_lifecycle import NamespaceLifecycle
+from master.admission.plugins.node_restriction import NodeRestriction
+from master.admission.plugins.pod_certificates import PodCertificates
+from master.admission.plugins.pod_security import PodSecurity
+from master.admission.plugins.rbac_escalation import RbacEscalationCheck
+from master.admission.plugins.resource_quota import ResourceQuotaAdmission
+from master.admission.plugins.route_claims import RouteClaims
+from master.admission.plugins.service_account import ServiceAccountAdmission
+from master.admission.policy.mutating import MutatingPolicyAdmission
+from master.admission.policy.validating import ValidatingPolicyAdmission
+from master.admission.webhook.dispatcher import MutatingWebhookAdmission, ValidatingWebhookAdmission
 from master.auth.authorizer import Authorizer
 from master.storage.lookup import Lookup
 from master.storage.store import Storage
@@ -32,7 +37,7 @@ from master.webhooks import Webhooks
 class Plugin(Protocol):
     """One concern of admission."""
 
-    async def admit(self, request: Admission) -> None:
+    async def admit(self, request: AdmissionRequest) -> None:
         """Change the object, or refuse the write by raising a StatusError."""
         ...
 
@@ -46,14 +51,24 @@ class Chain:
         self._mutating = mutating
         self._validating = validating
         self._hooks = hooks
-        self._asked = [*hooks, *(p for p in validating if isinstance(p, (Policies, ValidatingHooks)))]
+        self._dynamic_plugins = [
+            *hooks,
+            *(p for p in validating if isinstance(p, (ValidatingPolicyAdmission, ValidatingWebhookAdmission))),
+        ]
+        # Returns once the cache that the plugins read is recent; raises a 503 if it cannot catch up.
+        self.wait_for_cache: Callable[[], Awaitable[None]] | None = None
 
-    async def admit(self, request: Admission) -> None:
+    async def _check_cache(self, request: AdmissionRequest) -> None:
+        if self.wait_for_cache is not None and not heartbeats.is_system_lease(request):
+            await self.wait_for_cache()
+
+    async def admit(self, request: AdmissionRequest) -> None:
         """Run the built-in mutating plugins, then policies and webhooks, then the former again if needed.
 
         Raises:
             StatusError: a plugin refuses the write.
         """
+        await self._check_cache(request)
         for plugin in self._mutating:
             await plugin.admit(request)
         for plugin in self._hooks:
@@ -62,16 +77,17 @@ class Chain:
             for plugin in self._mutating:
                 await plugin.admit(request)
 
-    async def consult(self, request: Admission) -> None:
+    async def consult(self, request: AdmissionRequest) -> None:
         """Ask webhooks and policies about a connection, a Scale or the like; our own plugins are about objects.
 
         Raises:
             StatusError: one of them refuses it.
         """
-        for plugin in self._asked:
+        await self._check_cache(request)
+        for plugin in self._dynamic_plugins:
             await plugin.admit(request)
 
-    async def validate(self, request: Admission) -> None:
+    async def validate(self, request: AdmissionRequest) -> None:
         """Run the validating plugins on the final object.
 
         Raises:
@@ -81,37 +97,45 @@ class Chain:
             await plugin.admit(request)
 
 
-def standard(
+def default_chain(
     lookup: Lookup,
     authorizer: Authorizer,
     storage: Storage,
     registry: Registry,
     webhooks: Webhooks,
-    cluster: Cluster,
+    settings: LiveSettings,
     rng: Random,
+    clock: Clock | None = None,
 ) -> Chain:
     """The chain of an API server."""
     return Chain(
         [
             NamespaceLifecycle(lookup),
-            NodeRestriction(),
-            CertificateRequests(authorizer),
-            ServiceAccounts(lookup, rng),
-            DefaultTolerations(cluster.default_toleration_seconds),
-            Priorities(lookup),
-            Runtimes(lookup),
-            DefaultLimits(lookup),
+            NodeRestriction(lookup),
+            CertificateAdmission(authorizer, clock or SystemClock()),
+            ServiceAccountAdmission(lookup, rng),
+            DefaultTolerationSeconds(settings),
+            PriorityAdmission(lookup),
+            RuntimeClassAdmission(lookup),
+            LimitRangerDefaults(lookup),
             DefaultClasses(lookup),
+            RouteClaims(clock or SystemClock()),
         ],
         [
-            NoEscalation(authorizer),
+            RbacEscalationCheck(authorizer),
             PodCertificates(lookup, authorizer),
             PodSecurity(lookup),
-            Limits(lookup),
-            Policies(lookup, registry, authorizer),
-            ValidatingHooks(lookup, webhooks, authorizer, registry),
+            ExternalIps(lookup, settings),
+            ClusterSettings(authorizer, settings.current),
+            LimitRanger(lookup),
+            ValidatingPolicyAdmission(lookup, registry, authorizer),
+            ValidatingWebhookAdmission(lookup, webhooks, authorizer, registry),
             # Last, so that nothing is charged for what another one refuses.
-            Quotas(lookup, storage),
+            ResourceQuotaAdmission(lookup, storage),
         ],
-        [Mutations(lookup, registry, authorizer, MutatingHooks(lookup, webhooks, authorizer, registry))],
+        [
+            MutatingPolicyAdmission(
+                lookup, registry, authorizer, MutatingWebhookAdmission(lookup, webhooks, authorizer, registry)
+            )
+        ],
     )

@@ -6,51 +6,64 @@ rotated file. Take care with rules that log bodies, which may contain secrets an
 
 from __future__ import annotations
 
+import fcntl
 import logging
+import os
 import queue
+import threading
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from logging.handlers import QueueHandler, QueueListener, RotatingFileHandler
+from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import Any, Literal
 
 import msgspec
-import yaml
 
+from kybern.api import decoding
+from kybern.api.errors import StatusError
 from kybern.api.resources import Resource
 from kybern.clock import Clock, rfc3339_micro
+from kybern.config import yaml_file
 from kybern.config.models import Audit
 from kybern.daemon import StartupError
-from master.apiserver.seen import Seen
+from kybern.logs import RateLimitedLevel
+from master.apiserver.request_info import RequestInfo
 from master.audit_annotations import WEBHOOK_PATCH
 from master.interface import User
+
+log = logging.getLogger(__name__)
 
 Level = Literal["None", "Metadata", "Request", "RequestResponse"]
 _API_VERSION = "audit.k8s.io/v1"
 # The only stage that is logged; omitting other stages has no effect.
 _COMPLETE = "ResponseComplete"
-_MOST_AGENT = 1024
+_MAX_USER_AGENT_LENGTH = 1024
+# What may wait for the disk. From half of this on, events are written without their bodies.
+MAX_BACKLOG_BYTES = 64 << 20
+# About the memory of an event, without its URL, bodies and annotations.
+_EVENT_BYTES = 2048
+_TRUNCATED = "audit.k8s.io/truncated"
 
 
-class Resources(msgspec.Struct, rename="camel", frozen=True, forbid_unknown_fields=True):
+class GroupResources(msgspec.Struct, rename="camel", frozen=True, forbid_unknown_fields=True):
     """Resources of one group: `pods`, `pods/log`, `*`, `*/scale`; all of the group when none are named."""
 
     group: str = ""
     resources: tuple[str, ...] = ()
     resource_names: tuple[str, ...] = ()
 
-    def fits(self, seen: Seen) -> bool:
+    def matches(self, info: RequestInfo) -> bool:
         """Whether a request is about one of them."""
-        resource = seen.resource
+        resource = info.resource
         if resource is None or resource.group != self.group:
             return False
-        if self.resource_names and seen.name not in self.resource_names:
+        if self.resource_names and info.name not in self.resource_names:
             return False
-        sub = f"/{seen.subresource}" if seen.subresource else ""
-        asked = {f"{resource.plural}{sub}", "*", f"*{sub}", f"{resource.plural}/*" if sub else ""}
-        return not self.resources or not asked.isdisjoint(self.resources)
+        sub = f"/{info.subresource}" if info.subresource else ""
+        patterns = {f"{resource.plural}{sub}", "*", f"*{sub}", f"{resource.plural}/*" if sub else ""}
+        return not self.resources or not patterns.isdisjoint(self.resources)
 
 
 class Rule(msgspec.Struct, rename="camel", frozen=True, forbid_unknown_fields=True):
@@ -60,25 +73,25 @@ class Rule(msgspec.Struct, rename="camel", frozen=True, forbid_unknown_fields=Tr
     users: tuple[str, ...] = ()
     user_groups: tuple[str, ...] = ()
     verbs: tuple[str, ...] = ()
-    resources: tuple[Resources, ...] = ()
+    resources: tuple[GroupResources, ...] = ()
     namespaces: tuple[str, ...] = ()
     non_resource_urls: tuple[str, ...] = msgspec.field(name="nonResourceURLs", default=())
     omit_stages: tuple[str, ...] = ()
     omit_managed_fields: bool | None = None
 
-    def fits(self, seen: Seen, path: str) -> bool:
+    def matches(self, info: RequestInfo, path: str) -> bool:
         """Whether the rule is about a request."""
-        if self.users and seen.authenticated.name not in self.users:
+        if self.users and info.authenticated.name not in self.users:
             return False
-        if self.user_groups and set(self.user_groups).isdisjoint(seen.authenticated.groups):
+        if self.user_groups and set(self.user_groups).isdisjoint(info.authenticated.groups):
             return False
-        if self.verbs and verb_of(seen) not in self.verbs:
+        if self.verbs and verb_of(info) not in self.verbs:
             return False
         if self.resources or self.namespaces:
-            about = not self.resources or any(r.fits(seen) for r in self.resources)
-            return seen.resource is not None and about and (not self.namespaces or seen.namespace in self.namespaces)
+            about = not self.resources or any(r.matches(info) for r in self.resources)
+            return info.resource is not None and about and (not self.namespaces or info.namespace in self.namespaces)
         if self.non_resource_urls:
-            return seen.resource is None and any(_url_fits(url, path) for url in self.non_resource_urls)
+            return info.resource is None and any(_url_matches(url, path) for url in self.non_resource_urls)
         return True
 
 
@@ -92,19 +105,19 @@ class Policy(msgspec.Struct, rename="camel", frozen=True, forbid_unknown_fields=
     omit_stages: tuple[str, ...] = ()
     omit_managed_fields: bool = False
 
-    def rule(self, seen: Seen, path: str) -> Rule | None:
+    def rule(self, info: RequestInfo, path: str) -> Rule | None:
         """The first rule that fits; None when nothing is to be written."""
-        found = next((rule for rule in self.rules if rule.fits(seen, path)), None)
-        return None if found is None or found.level == "None" else found
+        matched = next((rule for rule in self.rules if rule.matches(info, path)), None)
+        return None if matched is None or matched.level == "None" else matched
 
 
-def _url_fits(url: str, path: str) -> bool:
+def _url_matches(url: str, path: str) -> bool:
     return path.startswith(url[:-1]) if url.endswith("*") else path == url
 
 
-def verb_of(seen: Seen) -> str:
+def verb_of(info: RequestInfo) -> str:
     """The API verb, or the HTTP method for a non-resource request."""
-    return seen.verb or seen.method.lower()
+    return info.verb or info.method.lower()
 
 
 def read_policy(path: Path) -> Policy:
@@ -114,13 +127,13 @@ def read_policy(path: Path) -> Policy:
         StartupError: when it cannot be read, with the field and the rule.
     """
     try:
-        return msgspec.convert(yaml.safe_load(path.read_text(encoding="utf-8")), Policy)
-    except (OSError, UnicodeDecodeError, yaml.YAMLError, msgspec.ValidationError) as error:
+        return msgspec.convert(yaml_file.parse(path.read_bytes()), Policy)
+    except (OSError, ValueError) as error:
         raise StartupError(f"the audit policy {path} cannot be used: {error}") from error
 
 
 @dataclass(slots=True)
-class Exchange:
+class AuditExchange:
     """What the transport knows about a request and its response."""
 
     uri: str
@@ -135,61 +148,116 @@ class Exchange:
     response: bytes | None = None
 
 
-class AuditLog:
-    """Writes events from a background thread."""
+@dataclass(frozen=True, slots=True)
+class _Pending:
+    """An event that waits for the writer, with its bodies still encoded."""
 
-    def __init__(self, config: Audit, clock: Clock) -> None:
+    event: dict[str, Any]
+    bodies: Mapping[str, bytes]
+    omit_managed_fields: bool
+    size: int
+
+
+class _SharedFile(RotatingFileHandler):
+    """A file that several processes append to. Each takes a lock, and follows a rotation by another."""
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        # The folder is what a rotation does not replace.
+        folder = os.open(Path(self.baseFilename).parent, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(folder, fcntl.LOCK_EX)
+            path, stream = Path(self.baseFilename), self.stream
+            if stream is not None and not (path.exists() and os.path.samestat(path.stat(), os.fstat(stream.fileno()))):
+                stream.close()
+                self.stream = self._open()
+            return bool(super().handle(record))
+        finally:
+            os.close(folder)
+
+
+class AuditLog:
+    """Writes events from a background thread. If that falls behind, events lose their bodies and then are dropped."""
+
+    def __init__(self, config: Audit, clock: Clock, *, shared: bool = False) -> None:
+        """`shared`: other processes write to the same file."""
         self._policy = read_policy(config.policy)
         self.clock = clock
         size = config.max_megabytes * 1024 * 1024
+        handler = _SharedFile if shared else RotatingFileHandler
         try:
-            handler = RotatingFileHandler(config.log, maxBytes=size, backupCount=config.backups, encoding="utf-8")
+            self._file = handler(config.log, maxBytes=size, backupCount=config.backups, encoding="utf-8")
         except OSError as error:
             raise StartupError(f"the audit log {config.log} cannot be written: {error.strerror}") from error
-        lines: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()
-        self._lines = QueueHandler(lines)
-        self._listener = QueueListener(lines, handler)
-        self._listener.start()
-        self._file = handler
+        self._pending: queue.SimpleQueue[_Pending | None] = queue.SimpleQueue()
+        # Each is changed by one thread only; the backlog is their difference.
+        self._queued_bytes = self._written_bytes = 0
+        self._dropped = 0
+        self._seldom = RateLimitedLevel(clock.monotonic)
+        self._writer = threading.Thread(target=self._write_pending, name="audit", daemon=True)
+        self._writer.start()
 
     def close(self) -> None:
         """Flush pending events and close the file."""
-        self._listener.stop()
+        self._pending.put(None)
+        self._writer.join()
         self._file.close()
 
-    def write(self, seen: Seen, exchange: Exchange) -> None:
+    def write(self, info: RequestInfo, exchange: AuditExchange) -> None:
         """Log a finished request, if the policy asks for it."""
-        rule = self._policy.rule(seen, exchange.path)
+        rule = self._policy.rule(info, exchange.path)
         if rule is None or _COMPLETE in (*self._policy.omit_stages, *rule.omit_stages):
             return
-        event = event_of(seen, exchange, self.clock.now())
+        backlog = self._queued_bytes - self._written_bytes
+        if backlog > MAX_BACKLOG_BYTES:
+            self._dropped += 1
+            log.log(self._seldom.level("dropped"), "the audit log is too slow: %d events dropped so far", self._dropped)
+            return
+        event = event_of(info, exchange, self.clock.now())
         event["level"] = rule.level
-        bodies = rule.level in ("Request", "RequestResponse")
-        if annotations := {k: v for k, v in seen.annotations.items() if bodies or not k.startswith(WEBHOOK_PATCH)}:
-            event["annotations"] = annotations
-        if bodies and exchange.request is not None:
-            event["requestObject"] = self._shown(rule, exchange.request)
+        detailed = rule.level in ("Request", "RequestResponse")
+        annotations = {k: v for k, v in info.annotations.items() if detailed or not k.startswith(WEBHOOK_PATCH)}
+        bodies = {}
+        if detailed and exchange.request is not None:
+            bodies["requestObject"] = exchange.request
         if rule.level == "RequestResponse" and exchange.response is not None:
-            event["responseObject"] = self._shown(rule, exchange.response)
-        line = msgspec.json.encode(event).decode()
-        self._lines.emit(logging.LogRecord("audit", logging.INFO, "", 0, line, None, None))
-
-    def _shown(self, rule: Rule, body: bytes) -> Any:
-        """A decoded body; None unless it is JSON."""
-        try:
-            document = msgspec.json.decode(body) if body else None
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            return None
+            bodies["responseObject"] = exchange.response
+        if bodies and backlog > MAX_BACKLOG_BYTES // 2:
+            bodies, annotations[_TRUNCATED] = {}, "true"
+        if annotations:
+            event["annotations"] = annotations
         omit = self._policy.omit_managed_fields if rule.omit_managed_fields is None else rule.omit_managed_fields
-        if omit and isinstance(document, dict):
-            for item in (document, *(i for i in document.get("items") or () if isinstance(i, dict))):
-                metadata = item.get("metadata")
-                if isinstance(metadata, dict):
-                    metadata.pop("managedFields", None)
-        return document
+        size = _EVENT_BYTES + len(exchange.uri) + sum(map(len, bodies.values())) + sum(map(len, annotations.values()))
+        self._queued_bytes += size
+        self._pending.put(_Pending(event, bodies, omit, size))
+
+    def _write_pending(self) -> None:
+        while (pending := self._pending.get()) is not None:
+            try:
+                decoded = {
+                    key: _decode_body(body, omit=pending.omit_managed_fields) for key, body in pending.bodies.items()
+                }
+                line = msgspec.json.encode({**pending.event, **decoded}).decode()
+                self._file.handle(logging.LogRecord("audit", logging.INFO, "", 0, line, None, None))
+            except Exception:
+                log.exception("an audit event cannot be written")
+            self._written_bytes += pending.size
 
 
-def event_of(seen: Seen, exchange: Exchange, now: datetime) -> dict[str, Any]:
+def _decode_body(body: bytes, *, omit: bool) -> Any:
+    """A decoded body, with `omit` without managedFields; None unless it is JSON within the limits of a request."""
+    try:
+        document = decoding.decode_json_value(body)
+    except StatusError:
+        return None
+    if omit and isinstance(document, dict):
+        items = document.get("items")
+        for item in (document, *(items if isinstance(items, list) else ())):
+            if isinstance(item, dict) and isinstance(item.get("metadata"), dict):
+                item["metadata"].pop("managedFields", None)
+    return document
+
+
+def event_of(info: RequestInfo, exchange: AuditExchange, now: datetime) -> dict[str, Any]:
     """The event of a request, without its bodies."""
     event: dict[str, Any] = {
         "kind": "Event",
@@ -198,33 +266,33 @@ def event_of(seen: Seen, exchange: Exchange, now: datetime) -> dict[str, Any]:
         "auditID": str(uuid.uuid4()),
         "stage": _COMPLETE,
         "requestURI": exchange.uri,
-        "verb": verb_of(seen),
-        "user": _user(seen.authenticated),
+        "verb": verb_of(info),
+        "user": _user(info.authenticated),
         "sourceIPs": exchange.sources,
-        "userAgent": exchange.agent[:_MOST_AGENT],
+        "userAgent": exchange.agent[:_MAX_USER_AGENT_LENGTH],
         "responseStatus": {"metadata": {}, **({"code": exchange.code} if exchange.code else {})},
         "requestReceivedTimestamp": rfc3339_micro(exchange.received),
         "stageTimestamp": rfc3339_micro(now),
     }
-    if seen.impersonator is not None:
-        event["impersonatedUser"] = _user(seen.user)
-    if seen.resource is not None:
-        event["objectRef"] = _reference(seen, seen.resource)
+    if info.impersonator is not None:
+        event["impersonatedUser"] = _user(info.user)
+    if info.resource is not None:
+        event["objectRef"] = _reference(info, info.resource)
     return event
 
 
 def _user(user: User) -> dict[str, Any]:
-    told = {"username": user.name, "uid": user.uid, "groups": list(user.groups), "extra": dict(user.extra)}
-    return {k: v for k, v in told.items() if v}
+    fields = {"username": user.name, "uid": user.uid, "groups": list(user.groups), "extra": dict(user.extra)}
+    return {k: v for k, v in fields.items() if v}
 
 
-def _reference(seen: Seen, resource: Resource) -> Mapping[str, str]:
-    told = {
+def _reference(info: RequestInfo, resource: Resource) -> Mapping[str, str]:
+    fields = {
         "resource": resource.plural,
-        "namespace": seen.namespace,
-        "name": seen.name,
+        "namespace": info.namespace,
+        "name": info.name,
         "apiGroup": resource.group,
         "apiVersion": resource.version,
-        "subresource": seen.subresource,
+        "subresource": info.subresource,
     }
-    return {k: v for k, v in told.items() if v}
+    return {k: v for k, v in fields.items() if v}

@@ -11,31 +11,32 @@ import msgspec
 from typing_extensions import override
 
 from kybern.api import errors
-from kybern.api.kinds.core import BINDINGS, COMPONENT_STATUSES, PODS
+from kybern.api.field_errors import required
+from kybern.api.kinds.core.objects import BINDINGS, COMPONENT_STATUSES, PODS
 from kybern.api.resources import Registry, Resource
 from kybern.api.schema import load
-from kybern.api.validation.field import required
 from kybern.client.interface import Past, PatchType, WatchEvent
-from master.admission import views
-from master.admission.request import Admission, Verb
-from master.apiserver import components, metering, versions
-from master.apiserver.arrivals import Arrivals
-from master.apiserver.locating import Locator
-from master.apiserver.machinery import Machinery
-from master.apiserver.metering import Metering
-from master.apiserver.reaching import Reacher
-from master.apiserver.reading import Reader, check_watch
-from master.apiserver.writes import bodies
+from master.admission.attributes import AdmissionRequest, Operation
+from master.admission.webhook import versioned_attributes
+from master.apiserver import bodies
+from master.apiserver.reads import Reader, check_watch
+from master.apiserver.registry import component_statuses, conversion, resource_metrics
+from master.apiserver.registry.arrival_times import ArrivalTimes
+from master.apiserver.registry.context import ServerContext
+from master.apiserver.registry.pod_location import PodLocator
+from master.apiserver.registry.proxy_target import ProxyResolver
+from master.apiserver.registry.resource_metrics import ResourceMetrics
 from master.apiserver.writes.binding import Binder
-from master.apiserver.writes.committing import Committer
-from master.apiserver.writes.creating import Creator
-from master.apiserver.writes.deleting import Deleter
+from master.apiserver.writes.commit import Committer
+from master.apiserver.writes.create import Creator
+from master.apiserver.writes.delete import Deleter
 from master.apiserver.writes.eviction import Evictor
 from master.apiserver.writes.scale import Scaler
 from master.apiserver.writes.tokens import TokenIssuer
-from master.apiserver.writes.updating import Updater
-from master.auth.request import Access
+from master.apiserver.writes.update import Updater
+from master.auth.attributes import AccessRequest
 from master.auth.users import APISERVER
+from master.heartbeats import Heartbeats
 from master.interface import (
     Backend,
     Body,
@@ -46,7 +47,7 @@ from master.interface import (
     ListOptions,
     PodLocation,
     Target,
-    UsageQuestion,
+    UsageQuery,
     User,
     WatchOptions,
     WriteOptions,
@@ -58,59 +59,68 @@ from master.storage.cache.selection import Selection, select
 class ApiHandlers(Handlers):
     """The handlers of one API server."""
 
-    def __init__(self, machinery: Machinery) -> None:
-        self._machinery = machinery
-        committer = Committer(machinery)
-        self._reader = Reader(machinery)
-        self._metering = Metering(machinery)
-        self._creator = Creator(machinery, committer)
-        self._updater = Updater(machinery, committer, self._creator)
-        self._deleter = Deleter(machinery, committer)
-        self._scaler = Scaler(committer, self._updater, machinery.admission)
-        self._locator = Locator(machinery)
-        self._reacher = Reacher(machinery, self._locator)
-        self._answers = machinery.answers
-        self._arrivals = Arrivals(machinery.clock)
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self.cacher = context.cacher
+        self.heartbeats = Heartbeats(context.clock)
+        committer = Committer(context)
+        self._reader = Reader(context)
+        self._resource_metrics = ResourceMetrics(context)
+        self._creator = Creator(context, committer)
+        self._updater = Updater(context, committer, self._creator)
+        self._deleter = Deleter(context, committer)
+        self._scaler = Scaler(committer, self._updater, context.admission)
+        self._locator = PodLocator(context)
+        self._proxy_resolver = ProxyResolver(context, self._locator)
+        self._reviews = context.reviews
+        self._arrivals = ArrivalTimes(context.clock)
         self._posts = {
-            "binding": Binder(machinery, committer).bind,
-            "token": TokenIssuer(machinery).issue,
-            "eviction": Evictor(machinery, self._deleter).evict,
+            "binding": Binder(context, committer).bind,
+            "token": TokenIssuer(context).issue,
+            "eviction": Evictor(context, self._deleter).evict,
         }
 
     @property
     @override
     def registry(self) -> Registry:
         """The resources currently served."""
-        return self._machinery.registry
+        return self._context.registry
+
+    @override
+    async def resolve(self, group: str, version: str, plural: str) -> Resource:
+        resource = await self._context.definitions.resolve(group, version, plural)
+        if resource is None:
+            raise errors.no_such_path()
+        return resource
 
     # --- reading
 
     @override
     async def get(self, user: User, target: Target, *, resource_version: str = "") -> bytes:
-        await self._machinery.authorize(user, "get", target)
+        await self._context.authorize(user, "get", target)
         if target.resource is COMPONENT_STATUSES:
-            for entry in await components.statuses(self._machinery):
+            for entry in await component_statuses.statuses(self._context):
                 if entry.name == target.name:
                     return entry.raw
             raise errors.not_found(target.resource.plural, "", target.name)
         if target.resource.computed:
-            return await self._metering.get(target)
-        found = await self._reader.get(versions.stored(target), resource_version)
-        return found if target.subresource == "scale" else await versions.shown_one(target.resource, found)
+            return await self._resource_metrics.get(target)
+        document = await self._reader.get(conversion.stored(target), resource_version)
+        return document if target.subresource == "scale" else await conversion.one_to_version(target.resource, document)
 
     @override
     async def list(self, user: User, target: Target, options: ListOptions) -> Listed:
         selection = _select(target, options.labels, options.fields)
-        await self._machinery.authorize(user, "list", target, selection)
+        await self._context.authorize(user, "list", target, selection)
         if target.resource is COMPONENT_STATUSES:
-            found = await components.statuses(self._machinery)
-            return Listed([e.raw for e in found if selection.matches(e)], self._machinery.cacher.revision)
+            entries = await component_statuses.statuses(self._context)
+            return Listed([e.raw for e in entries if selection.matches(e)], self._context.cacher.revision)
         if target.resource.computed:
-            return await self._metering.list(selection)
+            return await self._resource_metrics.list(selection)
         listed = await self._reader.list(selection, options)
         if target.resource.conversion is None:
             return listed
-        return replace(listed, items=await versions.shown(target.resource, listed.items))
+        return replace(listed, items=await conversion.to_version(target.resource, listed.items))
 
     @override
     async def watch(
@@ -118,21 +128,23 @@ class ApiHandlers(Handlers):
     ) -> AsyncGenerator[Sequence[WatchEvent], None]:
         """An empty first batch signals that the watch has started."""
         selection = _select(target, options.labels, options.fields)
-        await self._machinery.authorize(user, "watch", target, selection)
+        await self._context.authorize(user, "watch", target, selection)
         check_watch(options)
         async with aclosing(self._reader.watch(selection, options)) as events:
             async for batch in events:
-                yield await versions.shown_events(self._latest(target.resource), batch)
+                yield await conversion.events_to_version(self._latest(target.resource), batch)
 
     def _latest(self, resource: Resource) -> Resource:
         """A resource as it is defined now: a custom kind may get another storage version while it is watched."""
+        if resource.unconverted:
+            return resource
         return self.registry.find(resource.group, resource.version, resource.plural) or resource
 
     @override
     async def locate(
         self, user: User, target: Target, container: str, *, verb: str, asked: Mapping[str, Any] | None = None
     ) -> PodLocation:
-        await self._machinery.authorize(user, verb, target)
+        await self._context.authorize(user, verb, target)
         location = await self._locator.locate(target, container)
         if asked is not None:
             await self._connect(user, target, asked)
@@ -140,56 +152,64 @@ class ApiHandlers(Handlers):
 
     @override
     async def reach(self, user: User, target: Target, *, verb: str) -> Backend:
-        await self._machinery.authorize(user, verb, target)
+        await self._context.authorize(user, verb, target)
         # The server's own connections, such as webhook calls, skip admission.
         if user is not APISERVER:
             await self._connect(user, target, {"kind": f"{target.resource.kind}ProxyOptions"})
-        return await self._reacher.reach(target)
+        return await self._proxy_resolver.reach(target)
 
-    async def _connect(self, user: User, target: Target, asked: Mapping[str, Any]) -> None:
-        document = {"apiVersion": "v1", **asked}
-        request = Admission(
-            user, Verb.CONNECT, target.resource, target.namespace, target.name, target.subresource, document=document
+    async def _connect(self, user: User, target: Target, options: Mapping[str, Any]) -> None:
+        document = {"apiVersion": "v1", **options}
+        request = AdmissionRequest(
+            user,
+            Operation.CONNECT,
+            target.resource,
+            target.namespace,
+            target.name,
+            target.subresource,
+            document=document,
         )
-        await self._machinery.admission.consult(request)
+        await self._context.admission.consult(request)
 
     @override
     async def permit(self, user: User, verb: str, target: Target) -> None:
-        access = Access(user, verb, target.resource, target.namespace, target.name, target.subresource)
-        await self._machinery.authorizer.check(access)
+        access = AccessRequest(user, verb, target.resource, target.namespace, target.name, target.subresource)
+        await self._context.authorizer.check(access)
 
     @override
-    async def usage(self, user: User, question: UsageQuestion) -> bytes:
-        await self._machinery.authorize(user, "list", metering.about(question))
-        return self._metering.usage(question)
+    async def usage(self, user: User, question: UsageQuery) -> bytes:
+        await self._context.authorize(user, "list", resource_metrics.usage_target(question))
+        return self._resource_metrics.usage(question)
 
     @override
     async def history(self, user: User, target: Target, labels: str = "") -> Sequence[Past]:
         selection = _select(target, labels, "")
-        await self._machinery.authorize(user, "watch", target, selection)
-        await self._machinery.cacher.fresh()
-        return self._arrivals.told(self._machinery.cacher.of(selection.resource).history(selection))
+        await self._context.authorize(user, "watch", target, selection)
+        await self._context.cacher.fresh()
+        return self._arrivals.with_arrival_times(self._context.cacher.of(selection.resource).history(selection))
 
     @override
     async def visit(self, user: User, verb: str, path: str) -> None:
-        await self._machinery.authorizer.check(Access(user, verb, path=path))
+        await self._context.authorizer.check(AccessRequest(user, verb, path=path))
 
     # --- writing
 
     @override
     async def create(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
-        asked = self._arrivals.now()
-        await self._machinery.authorize(user, "create", target)
+        arrived_at = self._arrivals.now()
+        await self._context.authorize(user, "create", target)
         bodies.check_options(options)
-        answer = None if target.subresource else self._answers.of(target.resource)
-        if answer is not None:
-            return await self._answers.create(answer, user, target, body, options)
+        review_handler = None if target.subresource else self._reviews.of(target.resource)
+        if review_handler is not None or target.resource is BINDINGS or target.subresource:
+            body = await bodies.small(user, target, body)
+        if review_handler is not None:
+            return await self._reviews.create(review_handler, user, target, body, options)
         if target.resource is BINDINGS:
             return await self._bind(user, target, body, options)
         if not target.subresource:
             written = await self._creator.create(user, target, body, options)
-            self._arrivals.note(target, written.document, asked)
-            return await self._shown(target, written)
+            self._arrivals.record(target, written.document, arrived_at)
+            return await self._to_requested_version(target, written)
         return await self._post(user, target, body, options)
 
     async def _bind(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
@@ -214,74 +234,79 @@ class ApiHandlers(Handlers):
     async def _admitted(self, user: User, target: Target, body: Body, options: WriteOptions) -> Body:
         """Run a Binding, Eviction or TokenRequest through webhooks and policies."""
         document, _ = bodies.read(body)
-        request = Admission(
-            user, Verb.CREATE, target.resource, target.namespace, target.name, target.subresource, document=document,
-            dry_run=options.dry_run, warnings=options.warnings,
+        request = AdmissionRequest(
+            user, Operation.CREATE, target.resource, target.namespace, target.name, target.subresource,
+            document=document, dry_run=options.dry_run, warnings=options.warnings,
         )  # fmt: skip
         posted = Resource(*request.kind(target.resource), target.subresource)
-        bodies.conform(posted, views.schema_of(request), document, options, partial=True)
+        bodies.conform(posted, versioned_attributes.schema_of(request), document, options, partial=True)
         metadata = {"name": target.name, "namespace": target.namespace, **(document.get("metadata") or {})}
         document.update(apiVersion=posted.api_version, kind=posted.kind, metadata=metadata)
-        await self._machinery.admission.consult(request)
+        await self._context.admission.consult(request)
         return Body(msgspec.json.encode(document)) if request.changed else body
 
     @override
     async def update(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
-        asked = self._arrivals.now()
-        await self._machinery.authorize(user, "update", target)
+        arrived_at = self._arrivals.now()
+        await self._context.authorize(user, "update", target)
         bodies.check_options(options)
         if target.subresource == "scale":
-            scaled = await self._scaler.update(user, versions.working(target), body, options)
-            self._arrivals.note(target, scaled.document, asked)
+            body = await bodies.small(user, target, body)
+            scaled = await self._scaler.update(user, conversion.working(target), body, options)
+            self._arrivals.record(target, scaled.document, arrived_at)
             return scaled
         written = await self._updater.update(user, target, body, options)
-        self._arrivals.note(target, written.document, asked)
-        return await self._shown(target, written)
+        self._arrivals.record(target, written.document, arrived_at)
+        return await self._to_requested_version(target, written)
 
     @override
     async def patch(
         self, user: User, target: Target, kind: PatchType, patch: bytes, options: WriteOptions, *, force: bool = False
     ) -> Written:
-        asked = self._arrivals.now()
-        await self._machinery.authorize(user, "patch", target)
+        arrived_at = self._arrivals.now()
+        await self._context.authorize(user, "patch", target)
         bodies.check_options(options)
         if target.subresource == "scale":
-            scaled = await self._scaler.patch(user, versions.working(target), kind, patch, options)
-            self._arrivals.note(target, scaled.document, asked)
+            patch = (await bodies.small(user, target, Body(patch, "application/yaml"))).data
+            scaled = await self._scaler.patch(user, conversion.working(target), kind, patch, options)
+            self._arrivals.record(target, scaled.document, arrived_at)
             return scaled
         written = await self._updater.patch(user, target, kind, patch, options, force=force)
-        self._arrivals.note(target, written.document, asked)
-        return await self._shown(target, written)
+        self._arrivals.record(target, written.document, arrived_at)
+        return await self._to_requested_version(target, written)
 
     @override
     async def delete(self, user: User, target: Target, options: DeleteOptions) -> Deleted:
-        await self._machinery.authorize(user, "delete", target)
+        await self._context.authorize(user, "delete", target)
         bodies.check_options(options.write)
-        deleted = await self._deleter.delete(user, versions.stored(target), options)
-        return replace(deleted, document=await versions.shown_one(target.resource, deleted.document))
+        deleted = await self._deleter.delete(user, conversion.stored(target), options)
+        return replace(deleted, document=await conversion.one_to_version(target.resource, deleted.document))
 
     @override
     async def delete_collection(
         self, user: User, target: Target, selection: ListOptions, options: DeleteOptions
     ) -> Sequence[Deleted]:
         chosen = _select(target, selection.labels, selection.fields)
-        await self._machinery.authorize(user, "deletecollection", target, chosen)
+        await self._context.authorize(user, "deletecollection", target, chosen)
         bodies.check_options(options.write)
-        await self._machinery.cacher.fresh()
-        gone = await self._deleter.delete_all(user, versions.stored(target), chosen, options)
-        documents = await versions.shown(target.resource, [d.document for d in gone])
+        await self._context.cacher.fresh()
+        gone = await self._deleter.delete_all(user, conversion.stored(target), chosen, options)
+        documents = await conversion.to_version(target.resource, [d.document for d in gone])
         return [replace(d, document=raw) for d, raw in zip(gone, documents, strict=True)]
 
-    async def _shown(self, target: Target, written: Written) -> Written:
+    async def _to_requested_version(self, target: Target, written: Written) -> Written:
         if target.resource.conversion is None:
             return written
-        return replace(written, document=await versions.shown_one(target.resource, written.document))
+        return replace(written, document=await conversion.one_to_version(target.resource, written.document))
 
 
 def _select(target: Target, labels: str, fields: str) -> Selection:
     """The selection of stored objects for a request."""
+    if fields and target.resource.defined_by:
+        # Each version of a custom kind has its own selectable fields.
+        select(target.resource, target.namespace, "", fields)
     fields = target.resource.definition.stored_fields(_fields(target, fields))
-    return select(versions.stored(target).resource, target.namespace, labels, fields)
+    return select(conversion.stored(target).resource, target.namespace, labels, fields)
 
 
 def _fields(target: Target, fields: str) -> str:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Any
 
 import msgspec
 from typing_extensions import override
 
-from kybern.api import errors
 from kybern.api.resources import Resource
 from kybern.client.interface import (
     DEFAULT_OPTIONS,
@@ -21,6 +21,7 @@ from kybern.client.interface import (
     WriteOptions,
 )
 from master import interface
+from master.apiserver.registry import conversion
 from master.interface import Body, DeleteOptions, Handlers, ListOptions, Target, User, WatchOptions
 
 _encode = msgspec.json.encode
@@ -33,21 +34,27 @@ class LocalClient(Client):
         self._handlers = handlers
         self._user = user
 
-    def _target(self, resource: Resource, namespace: str, name: str = "", subresource: str = "") -> Target:
+    async def _target(self, resource: Resource, namespace: str, name: str = "", subresource: str = "") -> Target:
         """The target of a call, with the resource's current definition."""
         served = self._handlers.registry.find(resource.group, resource.version, resource.plural)
-        if served is None:
-            raise errors.no_such_path()
+        if served is None or served.defined_by:
+            served = await self._handlers.resolve(resource.group, resource.version, resource.plural)
         return Target(served, namespace, name, subresource)
+
+    async def _read_target(self, resource: Resource, namespace: str, name: str = "", subresource: str = "") -> Target:
+        target = await self._target(resource, namespace, name, subresource)
+        if not resource.unconverted or not target.resource.defined_by:
+            return target
+        return replace(target, resource=replace(conversion.stored(target).resource, unconverted=True))
 
     @override
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:
-        return await self._handlers.get(self._user, self._target(resource, namespace, name, subresource))
+        return await self._handlers.get(self._user, await self._read_target(resource, namespace, name, subresource))
 
     @override
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
         options = ListOptions(labels=labels, fields=fields)
-        listed = await self._handlers.list(self._user, self._target(resource, namespace), options)
+        listed = await self._handlers.list(self._user, await self._read_target(resource, namespace), options)
         return ListResult(listed.items, listed.revision)
 
     @override
@@ -55,8 +62,9 @@ class LocalClient(Client):
         self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "", since: int
     ) -> AsyncGenerator[Sequence[WatchEvent], None]:
         options = WatchOptions(labels=labels, fields=fields, resource_version=str(since), bookmarks=True)
+        target = await self._read_target(resource, namespace)
         # Closed here, not whenever the garbage collector comes by: an abandoned watch would be filled until then.
-        async with aclosing(self._handlers.watch(self._user, self._target(resource, namespace), options)) as batches:
+        async with aclosing(self._handlers.watch(self._user, target, options)) as batches:
             async for events in batches:
                 yield events
 
@@ -71,7 +79,7 @@ class LocalClient(Client):
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        target = self._target(resource, namespace, name, subresource)
+        target = await self._target(resource, namespace, name, subresource)
         written = await self._handlers.create(self._user, target, Body(_encode(document)), _options(options))
         return written.document
 
@@ -86,7 +94,7 @@ class LocalClient(Client):
         subresource: str = "",
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        target = self._target(resource, namespace, name, subresource)
+        target = await self._target(resource, namespace, name, subresource)
         written = await self._handlers.update(self._user, target, Body(_encode(document)), _options(options))
         return written.document
 
@@ -103,7 +111,7 @@ class LocalClient(Client):
         force: bool = False,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        target = self._target(resource, namespace, name, subresource)
+        target = await self._target(resource, namespace, name, subresource)
         written = await self._handlers.patch(self._user, target, type, _encode(patch), _options(options), force=force)
         return written.document
 
@@ -120,8 +128,8 @@ class LocalClient(Client):
         propagation: Propagation | None = None,
         options: WriteOptions = DEFAULT_OPTIONS,
     ) -> bytes:
-        asked = DeleteOptions(grace_seconds, propagation or "", uid, resource_version, _options(options))
-        deleted = await self._handlers.delete(self._user, self._target(resource, namespace, name), asked)
+        delete_options = DeleteOptions(grace_seconds, propagation or "", uid, resource_version, _options(options))
+        deleted = await self._handlers.delete(self._user, await self._target(resource, namespace, name), delete_options)
         return deleted.document
 
 

@@ -14,23 +14,25 @@ from kybern.api.resources import Registry
 from kybern.client.store import StoreClient
 from kybern.clock import Clock, SystemClock
 from kybern.config.authentication import JwtAuthenticator
+from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
+from kybern.tasks import spawn
 from master.admission import chain
-from master.apiserver import metering
-from master.apiserver.allocation import Allocator
-from master.apiserver.answering import answers
-from master.apiserver.definitions import Definitions
-from master.apiserver.event_leases import EventLeases
+from master.apiserver.crd_handler import CrdHandler
 from master.apiserver.handlers import ApiHandlers
-from master.apiserver.machinery import Machinery
+from master.apiserver.registry import resource_metrics
+from master.apiserver.registry.allocator import Allocator
+from master.apiserver.registry.context import ServerContext
+from master.apiserver.registry.event_leases import EventLeases
+from master.apiserver.reviews import review_handlers
 from master.auth.authenticator import TokenAuthenticator
 from master.auth.authorizer import Authorizer
 from master.auth.reviews import Reviewer
-from master.auth.tokens import TokenSigner
+from master.auth.service_account_tokens import TokenSigner
 from master.storage.cache.cacher import Cacher
 from master.storage.lookup import Lookup
 from master.storage.store import Storage
-from master.usage.meter import Meter
+from master.usage.scraper import Scraper
 from master.webhooks import Webhooks
 
 
@@ -53,36 +55,43 @@ class ApiServer:
         issuers: Sequence[JwtAuthenticator] = (),
     ) -> None:
         self.cluster = cluster or Cluster()
+        # `cluster` with the stored settings, if a `SettingsFollower` keeps it.
+        self.settings = LiveSettings(self.cluster)
         self.clock: Clock = clock or SystemClock()
         rng = rng or Random()  # noqa: S311 - names and free values, no secrets
         registry = registry or resources.built_in()
         self.storage = Storage(store)
         self.cacher = Cacher(self.storage, registry, self.clock)
         self.webhooks = Webhooks()
-        self.definitions = Definitions(registry, self.cacher, self.webhooks.convert)
+        self.definitions = CrdHandler(registry, self.cacher, self.webhooks.convert)
         lookup = self.lookup = Lookup(self.cacher, self.storage)
         issuer = f"https://kubernetes.default.svc.{self.cluster.domain}"
-        self.meter = Meter(lambda: metering.agents(lookup), self.clock)
+        self.scraper = Scraper(lambda: resource_metrics.agents(lookup), self.clock)
         signer = TokenSigner(signing_key or ec.generate_private_key(ec.SECP256R1()), issuer, self.clock)
         authorizer = Authorizer(lookup)
         self.authenticator = TokenAuthenticator(lookup, signer, authorizer, self.clock, issuers)
-        machinery = Machinery(
+        admission = chain.default_chain(
+            lookup, authorizer, self.storage, registry, self.webhooks, self.settings, rng, self.clock
+        )
+        admission.wait_for_cache = self.definitions.admissible
+        context = ServerContext(
             registry=registry,
             storage=self.storage,
             cacher=self.cacher,
+            definitions=self.definitions,
             lookup=lookup,
             authorizer=authorizer,
-            answers=answers(Reviewer(authorizer, self.authenticator, registry)),
-            admission=chain.standard(lookup, authorizer, self.storage, registry, self.webhooks, self.cluster, rng),
-            allocator=Allocator(self.cluster, rng),
-            event_leases=EventLeases(store, self.cluster.event_ttl, self.clock),
+            reviews=review_handlers(Reviewer(authorizer, self.authenticator, registry)),
+            admission=admission,
+            allocator=Allocator(self.settings, rng),
+            event_leases=EventLeases(store, self.settings, self.clock),
             signer=signer,
-            meter=self.meter,
+            scraper=self.scraper,
             cluster=self.cluster,
             clock=self.clock,
             rng=rng,
         )
-        self.handlers = ApiHandlers(machinery)
+        self.handlers = ApiHandlers(context)
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -91,8 +100,8 @@ class ApiServer:
         return self.handlers.registry
 
     def ready(self) -> bool:
-        """Whether requests can be answered: the cache has been filled."""
-        return self.cacher.ready and self.definitions.ready
+        """Whether requests can be answered: the cache has been filled, and follows the store."""
+        return self.cacher.ready and self.definitions.ready and not self.cacher.stale
 
     async def run(self) -> None:
         """Fill and follow the cache until cancelled; open watches end then."""
@@ -102,13 +111,14 @@ class ApiServer:
                 tasks.create_task(self.cacher.run(), name="watch-cache")
         finally:
             self.cacher.stop()
+            await self.authenticator.close()
 
     def synced(self) -> Awaitable[None]:
         """Wait until the cache has been filled, with the objects of custom resources."""
         return self.definitions.complete()
 
     async def __aenter__(self) -> ApiServer:
-        self._task = asyncio.create_task(self.run(), name="api-server")
+        self._task = spawn(self.run(), name="api-server")
         await self.synced()
         return self
 

@@ -1,0 +1,4 @@
+"""Authentication and authorization: tokens, OIDC, RBAC, the node authorizer.
+
+Kubernetes: pkg/kubeapiserver/{authenticator,authorizer} and plugin/pkg/auth.
+"""

@@ -12,20 +12,20 @@ from typing_extensions import override
 from kybern.api import errors, resources
 from kybern.clock import Clock
 from kybern.config.authentication import JwtAuthenticator
+from kybern.document import Document
 from kybern.pki import identity_of_der
 from master.auth import bootstrap_tokens, users
 from master.auth.authorizer import Authorizer
 from master.auth.impersonation import impersonated
-from master.auth.oidc import Issuers, RefusedError
-from master.auth.tokens import ALGORITHM, Bound, InvalidTokenError, Subject, TokenSigner
+from master.auth.oidc import Issuers, TokenRejectedError
+from master.auth.service_account_tokens import ALGORITHM, BoundObject, InvalidTokenError, TokenSigner, TokenSubject
 from master.interface import ANONYMOUS, Authenticator, User
-from master.storage.entry import Document
 from master.storage.lookup import Lookup
 
 log = logging.getLogger(__name__)
 
 # Signatures that were checked a moment ago are not checked again; what they are bound to is.
-_REMEMBERED = 4096
+_CACHE_SIZE = 4096
 KEYS_PATH = "/openid/v1/jwks"
 
 
@@ -45,8 +45,9 @@ class TokenAuthenticator(Authenticator):
         self._authorizer = authorizer
         self._clock = clock
         self._issuers = Issuers(issuers, clock)
+        self.close = self._issuers.close
         # Failures raise and are therefore not kept.
-        self._read = lru_cache(maxsize=_REMEMBERED)(signer.read)
+        self._read = lru_cache(maxsize=_CACHE_SIZE)(signer.read)
 
     @override
     def certificate(self, der: bytes) -> User:
@@ -81,27 +82,27 @@ class TokenAuthenticator(Authenticator):
         if issuer:
             if audiences and own[0] not in audiences:
                 raise errors.unauthorized()
-            return await self._issued(token, issuer), own
+            return await self._oidc_user(token, issuer), own
         try:
             subject, ends = self._read(token, audiences)
         except InvalidTokenError as error:
             raise errors.unauthorized() from error
         if ends <= self._clock.now().timestamp():
             raise errors.unauthorized()
-        await self._still_there(subject)
+        await self._check_bound_objects(subject)
         user = users.of_account(subject.namespace, subject.account.name, subject.account.uid, subject.extra())
         return user, tuple(a for a in audiences or own if a in subject.audiences)
 
-    async def _issued(self, token: str, issuer: str) -> User:
+    async def _oidc_user(self, token: str, issuer: str) -> User:
         try:
             return await self._issuers.user(issuer, token)
-        except RefusedError as error:
+        except TokenRejectedError as error:
             log.info("rejected a token from %s: %s", issuer, error)
             raise errors.unauthorized() from error
 
     async def _bootstrap(self, token: str, name: str) -> User:
-        found = await self._lookup.get(resources.SECRETS, bootstrap_tokens.NAMESPACE, name)
-        user = bootstrap_tokens.user_of(token, found.document(), self._clock.now()) if found is not None else None
+        entry = await self._lookup.get(resources.SECRETS, bootstrap_tokens.NAMESPACE, name)
+        user = bootstrap_tokens.user_of(token, entry.document(), self._clock.now()) if entry is not None else None
         if user is None:
             raise errors.unauthorized()
         return user
@@ -128,7 +129,7 @@ class TokenAuthenticator(Authenticator):
             }
         )
 
-    async def _still_there(self, subject: Subject) -> None:
+    async def _check_bound_objects(self, subject: TokenSubject) -> None:
         """Refuse tokens whose account, or the object that they are bound to, is gone."""
         namespace = subject.namespace
         checks = (
@@ -141,13 +142,13 @@ class TokenAuthenticator(Authenticator):
         for resource, where, bound in checks:
             if bound is None:
                 continue
-            found = await self._lookup.get(resource, where, bound.name)
-            if found is None or not _is(found.document(), bound):
+            entry = await self._lookup.get(resource, where, bound.name)
+            if entry is None or not _has_uid(entry.document(), bound):
                 # The cache may hold the predecessor of the same name.
-                found = await self._lookup.fresh(resource, where, bound.name)
-            if found is None or not _is(found.document(), bound):
+                entry = await self._lookup.fresh(resource, where, bound.name)
+            if entry is None or not _has_uid(entry.document(), bound):
                 raise errors.unauthorized()
 
 
-def _is(document: Document, bound: Bound) -> bool:
+def _has_uid(document: Document, bound: BoundObject) -> bool:
     return bool(document["metadata"].get("uid") == bound.uid)

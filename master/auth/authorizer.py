@@ -5,9 +5,9 @@ from __future__ import annotations
 from kybern.pki import GROUP_ADMINS, GROUP_MASTERS
 from master import audit_annotations
 from master.auth import users
-from master.auth.nodes import NodeAuthorizer
-from master.auth.request import ALLOWED, NO_OPINION, Access, Verdict
-from master.auth.roles import RoleAuthorizer
+from master.auth.attributes import ALLOWED, NO_OPINION, AccessRequest, AuthorizationResult
+from master.auth.node_authorizer import NodeAuthorizer
+from master.auth.rbac import RbacAuthorizer
 from master.interface import User
 from master.storage.lookup import Lookup
 
@@ -18,44 +18,47 @@ class Authorizer:
     def __init__(self, lookup: Lookup) -> None:
         self._lookup = lookup
         self._nodes = NodeAuthorizer(lookup)
-        self.roles = RoleAuthorizer(lookup)
+        self.roles = RbacAuthorizer(lookup)
 
-    async def decide(self, access: Access) -> Verdict:
+    async def decide(self, access: AccessRequest) -> AuthorizationResult:
         """Whether a request may pass, and why."""
         if privileged(access.user):
             return ALLOWED
-        verdict = self.roles.decide(access)
-        if verdict.allowed:
-            return verdict
+        result = self.roles.decide(access)
+        if result.allowed:
+            return result
         node = NO_OPINION
         if users.node_name(access.user) and not access.path:
             node = await self._nodes.decide(access)
             if node.allowed:
                 return node
         # A role or binding may have been made a moment ago, perhaps through another API server.
-        known = self.roles.changes
+        changes_before = self.roles.changes
         await self.catch_up()
-        if self.roles.changes != known:
-            verdict = self.roles.decide(access)
-        return verdict if verdict.allowed or not node.reason else node
+        if self.roles.changes != changes_before:
+            result = self.roles.decide(access)
+        if node.reason and not result.allowed:
+            # So may the pod or the volume that relates the object to the node.
+            node = await self._nodes.decide(access)
+        return result if result.allowed or not (node.allowed or node.reason) else node
 
     async def catch_up(self) -> None:
         """Wait until every role and binding that was stored before this call is known."""
         await self._lookup.catch_up()
 
-    async def check(self, access: Access) -> None:
+    async def check(self, access: AccessRequest) -> None:
         """Let a request pass.
 
         Raises:
             StatusError: 403 when it may not.
         """
-        verdict = await self.decide(access)
+        result = await self.decide(access)
         # The server's own requests, such as webhook calls, happen in the middle of a client's.
         if access.user is not users.APISERVER:
-            audit_annotations.add("authorization.k8s.io/decision", "allow" if verdict.allowed else "forbid")
-            audit_annotations.add("authorization.k8s.io/reason", verdict.reason)
-        if not verdict.allowed:
-            raise access.denied(verdict.reason)
+            audit_annotations.add("authorization.k8s.io/decision", "allow" if result.allowed else "forbid")
+            audit_annotations.add("authorization.k8s.io/reason", result.reason)
+        if not result.allowed:
+            raise access.denied(result.reason)
 
 
 def privileged(user: User) -> bool:

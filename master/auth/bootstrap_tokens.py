@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern import tokens
+from kybern.bootstrap import tokens
 from master.auth.users import AUTHENTICATED
 from master.interface import User
 
@@ -28,9 +28,9 @@ def secret_name(token: str) -> str:
 
 def user_of(token: str, document: Mapping[str, Any], now: datetime) -> User | None:
     """The user of a token; None if the Secret does not match it or does not allow authentication."""
-    found = tokens.from_secret(document)
-    if found is None or found.expired(now) or document["metadata"].get("deletionTimestamp"):
+    stored = tokens.from_secret(document)
+    if stored is None or stored.expired(now) or document["metadata"].get("deletionTimestamp"):
         return None
-    if not hmac.compare_digest(found.text, token) or not all(_GROUPS.fullmatch(g) for g in found.groups):
+    if not hmac.compare_digest(stored.text, token) or not all(_GROUPS.fullmatch(g) for g in stored.groups):
         return None
-    return User(f"system:bootstrap:{found.id}", (*found.groups, _GROUP, AUTHENTICATED))
+    return User(f"system:bootstrap:{stored.id}", (*stored.groups, _GROUP, AUTHENTICATED))

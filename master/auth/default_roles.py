@@ -8,26 +8,26 @@ from dataclasses import dataclass
 from importlib import resources as files
 from typing import Any
 
-from kybern.api.kinds.kind import Resource
+from kybern.api import wellknown
+from kybern.api.kind import Resource
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES
 from kybern.api.types.rbac import PolicyRule
-from master.auth.rules import uncovered
-
-Document = dict[str, Any]
+from kybern.document import Document
+from master.auth.rbac_rules import uncovered
 
 _GROUP = ROLES.group
 _VERBS = {"read": "get list watch", "write": "create update patch delete deletecollection"}
-_REPORTING = {"create update patch": "events events.events.k8s.io"}
+_EVENT_RULES = {"create update patch": "events events.events.k8s.io"}
 _CONTROLLER = "system:controller:"
 _AGGREGATE = f"{_GROUP}/aggregate-to-"
 # Setting this to `false` turns reconciliation off for an object.
-_KEPT = "rbac.authorization.kubernetes.io/autoupdate"
+_AUTOUPDATE = "rbac.authorization.kubernetes.io/autoupdate"
 # Keys of an entry that are no verbs.
-_WORDS = frozenset({"binding", "bound", "label", "gathers", "events"})
+_RESERVED_KEYS = frozenset({"binding", "bound", "label", "gathers", "events"})
 
 
 @dataclass(frozen=True, slots=True)
-class Standard:
+class DefaultObject:
     """An object that every cluster has."""
 
     resource: Resource
@@ -35,39 +35,39 @@ class Standard:
     document: Document
 
 
-def standard() -> Iterator[Standard]:
+def default_objects() -> Iterator[DefaultObject]:
     """Every default role and binding, roles before what binds them."""
     table = tomllib.loads(files.files("master.auth.data").joinpath("roles.toml").read_text())
     for name, entry in table.pop("controllers").items():
-        rules = {**entry, **({} if entry.get("events") is False else _REPORTING)}
+        rules = {**entry, **({} if entry.get("events") is False else _EVENT_RULES)}
         yield from _objects("", _CONTROLLER + name, {**rules, "bound": f"+{name}"})
     for namespace, entries in table.items():
         for name, entry in entries.items():
             yield from _objects("" if namespace == "cluster" else namespace, name, entry)
 
 
-def _objects(namespace: str, name: str, entry: Mapping[str, Any]) -> Iterator[Standard]:
-    labels = {"kubernetes.io/bootstrapping": "rbac-defaults"}
+def _objects(namespace: str, name: str, entry: Mapping[str, Any]) -> Iterator[DefaultObject]:
+    labels = {wellknown.LABEL_BOOTSTRAPPING: "rbac-defaults"}
     labels |= {_AGGREGATE + role: "true" for role in entry.get("label", "").split()}
     role: Document = {"metadata": _metadata(name, labels)}
     if "gathers" in entry:
         selector = {"matchLabels": {_AGGREGATE + entry["gathers"]: "true"}}
         role["aggregationRule"] = {"clusterRoleSelectors": [selector]}
     else:
-        role["rules"] = [r for verbs, on in entry.items() if verbs not in _WORDS for r in _rules(verbs, on)]
-    yield Standard(ROLES if namespace else CLUSTER_ROLES, namespace, role)
+        role["rules"] = [r for verbs, on in entry.items() if verbs not in _RESERVED_KEYS for r in _rules(verbs, on)]
+    yield DefaultObject(ROLES if namespace else CLUSTER_ROLES, namespace, role)
     if "bound" not in entry:
         return
     binding = {
-        "metadata": _metadata(entry.get("binding", name), {"kubernetes.io/bootstrapping": "rbac-defaults"}),
+        "metadata": _metadata(entry.get("binding", name), {wellknown.LABEL_BOOTSTRAPPING: "rbac-defaults"}),
         "roleRef": {"apiGroup": _GROUP, "kind": "Role" if namespace else "ClusterRole", "name": name},
         "subjects": [_subject(s) for s in entry["bound"].split()],
     }
-    yield Standard(ROLE_BINDINGS if namespace else CLUSTER_ROLE_BINDINGS, namespace, binding)
+    yield DefaultObject(ROLE_BINDINGS if namespace else CLUSTER_ROLE_BINDINGS, namespace, binding)
 
 
 def _metadata(name: str, labels: Mapping[str, str]) -> Document:
-    return {"name": name, "labels": dict(labels), "annotations": {_KEPT: "true"}}
+    return {"name": name, "labels": dict(labels), "annotations": {_AUTOUPDATE: "true"}}
 
 
 def _subject(text: str) -> Document:
@@ -79,10 +79,10 @@ def _subject(text: str) -> Document:
 
 def _rules(verbs: str, on: str) -> Iterator[Document]:
     """A line of the table as rules: one per API group and per set of names."""
-    said = [v for word in verbs.split() for v in _VERBS.get(word, word).split()]
+    expanded_verbs = [v for word in verbs.split() for v in _VERBS.get(word, word).split()]
     urls = [t for t in on.split() if t.startswith("/")]
     if urls:
-        yield {"verbs": said, "nonResourceURLs": ["*" if u == "/*" else u for u in urls]}
+        yield {"verbs": expanded_verbs, "nonResourceURLs": ["*" if u == "/*" else u for u in urls]}
     grouped: dict[tuple[str, str], list[str]] = {}
     for text in on.split():
         if not text.startswith("/"):
@@ -92,33 +92,33 @@ def _rules(verbs: str, on: str) -> Iterator[Document]:
             grouped.setdefault((group, name), []).append(plural + slash + subresource)
     for (group, name), plurals in grouped.items():
         names = {"resourceNames": [name]} if name else {}
-        yield {"verbs": said, "apiGroups": [group], "resources": plurals, **names}
+        yield {"verbs": expanded_verbs, "apiGroups": [group], "resources": plurals, **names}
 
 
-def mended(there: Document, wanted: Document) -> Document | None:
+def reconcile_role(current: Document, desired: Document) -> Document | None:
     """A stored default object with its missing parts added; None if it is complete or has opted out.
 
     What people have added stays: rules and subjects are only ever added.
     """
-    metadata = there["metadata"]
-    if (metadata.get("annotations") or {}).get(_KEPT) == "false":
+    metadata = current["metadata"]
+    if (metadata.get("annotations") or {}).get(_AUTOUPDATE) == "false":
         return None
-    new = {**there, "metadata": {**metadata}}
+    new = {**current, "metadata": {**metadata}}
     for field in ("labels", "annotations"):
-        new["metadata"][field] = {**(metadata.get(field) or {}), **wanted["metadata"][field]}
-    if "subjects" in wanted:
-        subjects = there.get("subjects") or []
-        new["subjects"] = subjects + [s for s in wanted["subjects"] if s not in subjects]
-    if "rules" in wanted:
-        rules = there.get("rules") or []
+        new["metadata"][field] = {**(metadata.get(field) or {}), **desired["metadata"][field]}
+    if "subjects" in desired:
+        subjects = current.get("subjects") or []
+        new["subjects"] = subjects + [s for s in desired["subjects"] if s not in subjects]
+    if "rules" in desired:
+        rules = current.get("rules") or []
         owned = [_view(r) for r in rules]
-        new["rules"] = rules + [r for r in wanted["rules"] if uncovered(owned, [_view(r)])]
-    if "aggregationRule" in wanted:
-        known = (there.get("aggregationRule") or {}).get("clusterRoleSelectors") or []
-        more = [s for s in wanted["aggregationRule"]["clusterRoleSelectors"] if s not in known]
-        new["aggregationRule"] = {"clusterRoleSelectors": known + more}
+        new["rules"] = rules + [r for r in desired["rules"] if uncovered(owned, [_view(r)])]
+    if "aggregationRule" in desired:
+        existing_selectors = (current.get("aggregationRule") or {}).get("clusterRoleSelectors") or []
+        more = [s for s in desired["aggregationRule"]["clusterRoleSelectors"] if s not in existing_selectors]
+        new["aggregationRule"] = {"clusterRoleSelectors": existing_selectors + more}
     # Empty lists are not stored.
-    same = {k: v for k, v in new.items() if v} == {k: v for k, v in there.items() if v}
+    same = {k: v for k, v in new.items() if v} == {k: v for k, v in current.items() if v}
     return None if same else new
 
 

@@ -8,8 +8,8 @@ from urllib.parse import unquote
 from kybern.api import errors, resources
 from kybern.api.resources import Resource
 from master.auth import users
+from master.auth.attributes import AccessRequest
 from master.auth.authorizer import Authorizer
-from master.auth.request import Access
 from master.interface import User
 
 _PREFIX = "impersonate-"
@@ -25,36 +25,38 @@ async def impersonated(authorizer: Authorizer, user: User, headers: Iterable[tup
     Raises:
         StatusError: 400 when the headers name nobody; 403 when the user may not.
     """
-    told = [(name.lower().removeprefix(_PREFIX), value) for name, value in headers if name.lower().startswith(_PREFIX)]
-    if not told:
+    fields = [
+        (name.lower().removeprefix(_PREFIX), value) for name, value in headers if name.lower().startswith(_PREFIX)
+    ]
+    if not fields:
         return user
-    name = next((v for k, v in told if k == "user"), "")
+    name = next((v for k, v in fields if k == "user"), "")
     if not name:
         raise errors.bad_request("requested to impersonate groups, a uid or extra values without a user name")
-    groups = tuple(v for k, v in told if k == "group")
-    uid = next((v for k, v in told if k == "uid"), "")
+    groups = tuple(v for k, v in fields if k == "group")
+    uid = next((v for k, v in fields if k == "uid"), "")
     extra: dict[str, tuple[str, ...]] = {}
-    for key, value in told:
+    for key, value in fields:
         if key.startswith(_EXTRA):
             named = unquote(key.removeprefix(_EXTRA))
             extra[named] = (*extra.get(named, ()), value)
-    wanted = User(name, groups, uid, tuple(sorted(extra.items())))
-    for access in _asked(user, wanted):
+    target = User(name, groups, uid, tuple(sorted(extra.items())))
+    for access in _required_access(user, target):
         await authorizer.check(access)
-    return users.completed(wanted)
+    return users.completed(target)
 
 
-def _asked(user: User, wanted: User) -> Iterator[Access]:
+def _required_access(user: User, target: User) -> Iterator[AccessRequest]:
     """The permissions needed to impersonate that user."""
-    account = users.account_of(wanted)
+    account = users.account_of(target)
     if account is not None:
-        yield Access(user, "impersonate", resources.SERVICE_ACCOUNTS, *account)
+        yield AccessRequest(user, "impersonate", resources.SERVICE_ACCOUNTS, *account)
     else:
-        yield Access(user, "impersonate", _USERS, name=wanted.name)
-    for group in wanted.groups:
-        yield Access(user, "impersonate", _GROUPS, name=group)
-    if wanted.uid:
-        yield Access(user, "impersonate", _UIDS, name=wanted.uid)
-    for key, values in wanted.extra:
+        yield AccessRequest(user, "impersonate", _USERS, name=target.name)
+    for group in target.groups:
+        yield AccessRequest(user, "impersonate", _GROUPS, name=group)
+    if target.uid:
+        yield AccessRequest(user, "impersonate", _UIDS, name=target.uid)
+    for key, values in target.extra:
         for value in values:
-            yield Access(user, "impersonate", _EXTRAS, name=value, subresource=key)
+            yield AccessRequest(user, "impersonate", _EXTRAS, name=value, subresource=key)

@@ -8,13 +8,13 @@ from typing import Any
 from kybern.api.errors import Reason, StatusError
 from kybern.api.resources import Registry, Resource
 from kybern.api.types.rbac import PolicyRule
+from kybern.document import Document
 from master.auth import users
+from master.auth.attributes import AccessRequest, AuthorizationDecision
 from master.auth.authenticator import TokenAuthenticator
 from master.auth.authorizer import Authorizer, privileged
-from master.auth.request import Access, Decision
-from master.auth.rules import EVERYTHING
+from master.auth.rbac_rules import EVERYTHING
 from master.interface import User
-from master.storage.entry import Document
 
 
 class Reviewer:
@@ -25,7 +25,7 @@ class Reviewer:
         self._authenticator = authenticator
         self._registry = registry
 
-    async def own_access(self, user: User, review: Document) -> Document:
+    async def self_access(self, user: User, review: Document) -> Document:
         """Whether the caller may perform an action."""
         return await self._decide(user, review["spec"])
 
@@ -37,21 +37,21 @@ class Reviewer:
         return await self._decide(user, spec)
 
     async def _decide(self, user: User, spec: Mapping[str, Any]) -> Document:
-        verdict = await self._authorizer.decide(self._asked(user, spec))
-        status: Document = {"allowed": verdict.allowed}
-        if verdict.decision is Decision.DENIED:
+        result = await self._authorizer.decide(self._access_request(user, spec))
+        status: Document = {"allowed": result.allowed}
+        if result.decision is AuthorizationDecision.DENIED:
             status["denied"] = True
-        if verdict.reason:
-            status["reason"] = verdict.reason
+        if result.reason:
+            status["reason"] = result.reason
         return status
 
-    def _asked(self, user: User, spec: Mapping[str, Any]) -> Access:
+    def _access_request(self, user: User, spec: Mapping[str, Any]) -> AccessRequest:
         path = spec.get("nonResourceAttributes")
         if path is not None:
-            return Access(user, path.get("verb") or "", path=path.get("path") or "/")
+            return AccessRequest(user, path.get("verb") or "", path=path.get("path") or "/")
         about = spec["resourceAttributes"]
         name, selected = about.get("name") or "", _selected(about)
-        return Access(
+        return AccessRequest(
             user,
             about.get("verb") or "",
             self._resource(about.get("group") or "", about.get("version") or "", about.get("resource") or ""),
@@ -63,8 +63,8 @@ class Reviewer:
         )
 
     def _resource(self, group: str, version: str, plural: str) -> Resource:
-        found = (r for r in self._registry if (r.group, r.plural) == (group, plural))
-        return next(found, None) or Resource(group, version, "", plural)
+        matches = (r for r in self._registry if (r.group, r.plural) == (group, plural))
+        return next(matches, None) or Resource(group, version, "", plural)
 
     async def rules(self, user: User, review: Document) -> Document:
         """Everything that the caller may do in a namespace."""
@@ -78,11 +78,11 @@ class Reviewer:
             "incomplete": False,
         }
         if users.node_name(user):
-            told = "what a node may do with objects depends on its pods and cannot be listed"
-            status |= {"incomplete": True, "evaluationError": told}
+            message = "what a node may do with objects depends on its pods and cannot be listed"
+            status |= {"incomplete": True, "evaluationError": message}
         return status
 
-    async def oneself(self, user: User, _: Document) -> Document:
+    async def self_subject(self, user: User, _: Document) -> Document:
         """The caller's identity."""
         return {"userInfo": user_info(user)}
 
@@ -102,7 +102,8 @@ class Reviewer:
 def _selected(about: Mapping[str, Any]) -> dict[str, str]:
     """The fields that the selector of a question fixes to one value."""
     requirements = (about.get("fieldSelector") or {}).get("requirements") or ()
-    return {r["key"]: r["values"][0] for r in requirements if r.get("operator") == "In" and len(r["values"]) == 1}
+    single = (r for r in requirements if r.get("operator") == "In" and len(r.get("values") or ()) == 1)
+    return {r.get("key", ""): r["values"][0] for r in single}
 
 
 def _unique(rules: Iterable[PolicyRule]) -> Iterable[PolicyRule]:

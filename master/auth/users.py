@@ -46,8 +46,8 @@ def completed(user: User) -> User:
     groups, account = user.groups, account_of(user)
     if account is not None and not groups:
         groups = of_account(*account, "").groups
-    known = AUTHENTICATED in groups or UNAUTHENTICATED in groups
-    if not known:
+    has_auth_group = AUTHENTICATED in groups or UNAUTHENTICATED in groups
+    if not has_auth_group:
         groups = (*groups, UNAUTHENTICATED if user.name == ANONYMOUS.name else AUTHENTICATED)
     return replace(user, groups=groups)
 

@@ -1,0 +1,1 @@
+"""The built-in controllers, listed in `main.py`. The counterpart is kube-controller-manager (`pkg/controller`)."""

@@ -15,46 +15,49 @@ from kybern.api import resources
 from kybern.api.resources import Registry, Resource
 from kybern.backoff import Backoff
 from kybern.client.controller import Controller, ControllerContext
-from kybern.config.models import ControllersConfig, PowerOffHook
+from kybern.config.models import ControllersConfig, PowerOffHook, Tls
 from kybern.pki import KeyPair
-from master.controllers.api_services import ApiServiceController
-from master.controllers.attachments import AttachmentController
+from master.controllers.api.api_services import ApiServiceController
+from master.controllers.api.crd import CrdController
+from master.controllers.api.flow_schemas import FlowSchemaController
+from master.controllers.api.namespaces import NamespaceController, Sweep
+from master.controllers.api.policy_status import PolicyStatusController
+from master.controllers.api.resource_quota import ResourceQuotaController
+from master.controllers.api.storage_version_migration import MigrationController
+from master.controllers.auth.certificates import CertificateController, PodCertificateRequestCleaner
+from master.controllers.auth.role_aggregation import RoleAggregationController
+from master.controllers.auth.root_ca_publisher import RootCaPublisher
+from master.controllers.auth.service_accounts import ServiceAccountController
+from master.controllers.auth.token_secrets import TokenSecretController
 from master.controllers.autoscaling.controller import HorizontalPodAutoscalerController
-from master.controllers.autoscaling.figures import Ask, nobody
-from master.controllers.certificates import CertificateController, PodCertificateRequestCleaner
+from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_api
+from master.controllers.backups.controller import VolumeBackupController
 from master.controllers.cloud.nodes import CloudNodeController
-from master.controllers.daemonsets import DaemonSetController
-from master.controllers.definitions import DefinitionController
-from master.controllers.deployments.controller import DeploymentController
-from master.controllers.disruption import DisruptionController
-from master.controllers.endpoints.legacy import EndpointsController
-from master.controllers.endpoints.mirroring import EndpointSliceMirroringController
-from master.controllers.endpoints.slices import EndpointSliceController
-from master.controllers.ephemeral_claims import EphemeralClaimController
-from master.controllers.flow_schemas import FlowSchemaController
-from master.controllers.garbage.collector import GarbageCollector
-from master.controllers.gateways.controller import GatewayController
-from master.controllers.ingresses import IngressController
-from master.controllers.jobs.controller import JobController
-from master.controllers.jobs.cron import CronJobController
-from master.controllers.load_balancers import LoadBalancerController
-from master.controllers.migrations import MigrationController
-from master.controllers.namespaces import NamespaceController, Sweep
-from master.controllers.nodes.eviction import TaintEvictionController
-from master.controllers.nodes.health import Vitals
+from master.controllers.garbage_collector.collector import GarbageCollector
+from master.controllers.network.acme.controller import AcmeController
+from master.controllers.network.endpoints.legacy import EndpointsController
+from master.controllers.network.endpoints.mirroring import EndpointSliceMirroringController
+from master.controllers.network.endpoints.slices import EndpointSliceController
+from master.controllers.network.gateways.controller import GatewayController
+from master.controllers.network.ingresses import IngressController
+from master.controllers.network.load_balancers import LoadBalancerController
+from master.controllers.nodes.health import NodeHealthTracker
+from master.controllers.nodes.legacy_tolerations import LegacyTolerationController
 from master.controllers.nodes.lifecycle import NodeLifecycleController
 from master.controllers.nodes.power_off import PowerOffController
-from master.controllers.pod_gc import PodGarbageCollector
-from master.controllers.policy_status import PolicyStatusController
-from master.controllers.protection import ClaimProtectionController, VolumeProtectionController
-from master.controllers.quotas import QuotaController
-from master.controllers.replicasets import ReplicaSetController, ReplicationControllerController
-from master.controllers.role_aggregation import RoleAggregationController
-from master.controllers.root_ca import RootCaPublisher
-from master.controllers.service_accounts import ServiceAccountController
-from master.controllers.statefulsets import StatefulSetController
-from master.controllers.token_secrets import TokenSecretController
-from master.controllers.volumes import VolumeController
+from master.controllers.nodes.taint_eviction import TaintEvictionController
+from master.controllers.storage.attach_detach import AttachDetachController
+from master.controllers.storage.ephemeral_volumes import EphemeralVolumeController
+from master.controllers.storage.persistent_volumes import PersistentVolumeController
+from master.controllers.storage.protection import ClaimProtectionController, VolumeProtectionController
+from master.controllers.workloads.cronjobs import CronJobController
+from master.controllers.workloads.daemonsets import DaemonSetController
+from master.controllers.workloads.deployments.controller import DeploymentController
+from master.controllers.workloads.disruption import DisruptionController
+from master.controllers.workloads.jobs.controller import JobController
+from master.controllers.workloads.pod_gc import PodGarbageCollector
+from master.controllers.workloads.replicasets import ReplicaSetController, ReplicationControllerController
+from master.controllers.workloads.statefulsets import StatefulSetController
 
 log = logging.getLogger(__name__)
 
@@ -70,27 +73,29 @@ class Settings:
     # What certificates are signed with; None where its key is not.
     authority: Callable[[], KeyPair | None] = lambda: None
     # Reaches other API servers, which may serve metrics.
-    ask: Ask = nobody
+    ask: ApiGetter = no_metrics_api
     # How nodes' signs of life are known, when not by their Leases.
-    vitals: Vitals | None = None
+    vitals: NodeHealthTracker | None = None
     power_off: PowerOffHook | None = None
     # Empties a namespace in other API servers.
     sweep: Sweep | None = None
+    # The certificate for calls to node agents.
+    node_tls: Tls | None = None
 
 
-Maker = Callable[[ControllerContext, Settings], Controller]
+ControllerFactory = Callable[[ControllerContext, Settings], Controller]
 
 
-def _plain(*kinds: type[Controller]) -> dict[str, Maker]:
+def _plain(*kinds: type[Controller]) -> dict[str, ControllerFactory]:
     """Rows for controllers that need no settings."""
 
-    def maker(kind: type[Controller]) -> Maker:
+    def maker(kind: type[Controller]) -> ControllerFactory:
         return lambda context, _: kind(context)
 
     return {kind.name: maker(kind) for kind in kinds}
 
 
-TABLE: Mapping[str, Maker] = {
+TABLE: Mapping[str, ControllerFactory] = {
     **_plain(
         DeploymentController,
         ReplicaSetController,
@@ -106,18 +111,20 @@ TABLE: Mapping[str, Maker] = {
         CloudNodeController,
         IngressController,
         GatewayController,
+        AcmeController,
         TaintEvictionController,
+        LegacyTolerationController,
         PodGarbageCollector,
-        DefinitionController,
+        CrdController,
         ApiServiceController,
         FlowSchemaController,
         PolicyStatusController,
         DisruptionController,
-        VolumeController,
-        EphemeralClaimController,
+        PersistentVolumeController,
+        EphemeralVolumeController,
         ClaimProtectionController,
         VolumeProtectionController,
-        AttachmentController,
+        AttachDetachController,
         ServiceAccountController,
         RoleAggregationController,
         PodCertificateRequestCleaner,
@@ -129,11 +136,12 @@ TABLE: Mapping[str, Maker] = {
     HorizontalPodAutoscalerController.name: lambda context, settings: HorizontalPodAutoscalerController(
         context, settings.served, settings.ask
     ),
-    QuotaController.name: lambda context, settings: QuotaController(context, Registry(settings.served)),
+    ResourceQuotaController.name: lambda context, settings: ResourceQuotaController(context, Registry(settings.served)),
     CertificateController.name: lambda context, settings: CertificateController(context, settings.authority),
     TokenSecretController.name: lambda context, settings: TokenSecretController(context, settings.ca_pem),
     RootCaPublisher.name: lambda context, settings: RootCaPublisher(context, settings.ca_pem),
     PowerOffController.name: lambda context, settings: PowerOffController(context, settings.power_off),
+    VolumeBackupController.name: lambda context, settings: VolumeBackupController(context, settings.node_tls),
 }
 
 
@@ -157,22 +165,25 @@ async def run_controllers(
     served: Iterable[Resource] = resources.BUILT_IN,
     config: ControllersConfig | None = None,
     authority: Callable[[], KeyPair | None] = lambda: None,
-    ask: Ask = nobody,
+    ask: ApiGetter = no_metrics_api,
     sweep: Sweep | None = None,
-    vitals: Vitals | None = None,
+    vitals: NodeHealthTracker | None = None,
+    node_tls: Tls | None = None,
 ) -> None:
     """Run every controller that is not disabled until cancelled; the caller runs `context.informers`."""
     config = config or ControllersConfig()
     if config.disabled:
         log.info("disabled controllers: %s", ", ".join(config.disabled))
-    settings = Settings(ca_pem, tuple(served), authority, ask, vitals, config.power_off, sweep)
-    made = [(make, make(context, settings)) for name, make in TABLE.items() if name not in config.disabled]
+    settings = Settings(ca_pem, tuple(served), authority, ask, vitals, config.power_off, sweep, node_tls)
+    controllers = [(make, make(context, settings)) for name, make in TABLE.items() if name not in config.disabled]
     async with asyncio.TaskGroup() as tasks:
-        for make, controller in made:
+        for make, controller in controllers:
             tasks.create_task(_keep_running(make, controller, context, settings), name=controller.name)
 
 
-async def _keep_running(make: Maker, controller: Controller, context: ControllerContext, settings: Settings) -> None:
+async def _keep_running(
+    make: ControllerFactory, controller: Controller, context: ControllerContext, settings: Settings
+) -> None:
     """A controller that fails is made anew after a while; the others do not notice."""
     backoff = Backoff(base=1.0, cap=60.0, rng=context.rng)
     while True:

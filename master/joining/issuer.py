@@ -8,53 +8,60 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from kybern import pki
-from kybern.cli import cluster, files, hosts
-from kybern.cli.errors import CliError
+from kybern.bootstrap import bundles, membership
+from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.clock import Clock
 from kybern.config.addresses import split_literal
+from kybern.errors import UserError
 
 log = logging.getLogger(__name__)
 
 MASTER_PREFIX = pki.MASTER_USER_PREFIX
 
 
-class Issuer:
-    """Rereads the authorities for each bundle, since they may have been rotated. Raises `CliError` on bad input."""
+class BundleIssuer:
+    """Rereads the CAs for each bundle, since they may have been rotated. Raises `UserError` on bad input."""
 
     def __init__(self, folder: Path, clock: Clock) -> None:
         self._folder = folder
         self._clock = clock
         # Adding a master rewrites this host's files.
-        self._one = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def node(self, name: str, address: str) -> bytes:
         """The bundle of a node."""
-        return await asyncio.to_thread(hosts.node_bundle, self._folder, name, address, self._clock.now())
+        return await asyncio.to_thread(membership.node_bundle, self._folder, name, address, self._clock.now())
 
-    async def may_claim(self, address: str, caller: str) -> bool:
-        """Whether a host that calls from `caller` may join as a node at `address`."""
-        return cluster.may_claim(await asyncio.to_thread(files.read_cluster, self._folder), address, caller)
+    async def cluster_file(self) -> ClusterFile:
+        """The masters and the API's names, as this host knows them."""
+        return await asyncio.to_thread(bundles.read_cluster, self._folder)
 
     async def master(self, name: str, address: str) -> bytes:
-        """The bundle of a master, including the authorities' keys."""
+        """The bundle of a master, including the CA keys."""
 
         def issue() -> bytes:
             now = self._clock.now()
-            return hosts.master_bundle(self._folder, name, now, authority=True, address=address)
+            return membership.master_bundle(self._folder, name, now, with_ca_keys=True, address=address)
 
-        async with self._one:
+        async with self._lock:
             return await asyncio.to_thread(issue)
 
     async def acquaint(self, members: Mapping[str, str]) -> None:
         """Record store members that joined through another master in this host's files."""
         try:
-            found = {name: split_literal(address)[0] for name, address in members.items()}
-            async with self._one:
-                await asyncio.to_thread(hosts.acquaint, self._folder, found)
-        except (CliError, ValueError) as error:
+            hosts = {name: split_literal(address)[0] for name, address in members.items()}
+            async with self._lock:
+                await asyncio.to_thread(membership.record_members, self._folder, hosts)
+        except (UserError, ValueError) as error:
             log.warning("cannot record new masters in %s: %s", self._folder, error)
 
-    async def again(self, identity: pki.Identity, address: str) -> bytes | None:
+    async def record_virtual_address(self, address: str, unless: str) -> None:
+        """Record the API's virtual address in this host's files, unless they have the one in `unless`."""
+        async with self._lock:
+            if not unless or (await self.cluster_file()).virtual_address != unless:
+                await asyncio.to_thread(membership.record_virtual_address, self._folder, address)
+
+    async def renew(self, identity: pki.Identity, address: str) -> bytes | None:
         """A new bundle for an existing host; None if the identity is neither a node nor a master."""
         if pki.GROUP_NODES in identity.groups and identity.name.startswith(pki.NODE_USER_PREFIX):
             return await self.node(identity.name.removeprefix(pki.NODE_USER_PREFIX), address)

@@ -10,29 +10,38 @@ from kybern.clock import Clock
 from kybern.config.models import MasterConfig
 from kybern.pb.v1 import joining_pb2_grpc
 from kybern.rpc.server import RpcServer
-from master.joining.issuer import Issuer
+from master.joining.issuer import BundleIssuer
 from master.joining.service import CERTIFICATES, JOINING, CertificatesService, JoiningService
 
 
-class Joining:
+class JoinServer:
     """Both services; neither when the configuration names no `issuing_dir`."""
 
     def __init__(self, config: MasterConfig, client: Client, clock: Clock) -> None:
-        issuer = Issuer(config.issuing_dir, clock) if config.issuing_dir is not None else None
+        issuer = BundleIssuer(config.issuing_dir, clock) if config.issuing_dir is not None else None
         self._issuer = issuer
-        self._certificates = CertificatesService(issuer) if issuer is not None else None
+        self._certificates = CertificatesService(client, issuer) if issuer is not None else None
         self._joining: JoiningService | None = None
         self._server: RpcServer | None = None
         if issuer is not None and config.join_address:
             self._joining = JoiningService(client, issuer, clock)
             # A request is a token, a name and an address.
-            self._server = RpcServer(config.join_address, config.tls, [JOINING], max_message=4096, strangers=True)
+            self._server = RpcServer(config.join_address, config.tls, [JOINING], max_message=4096, allow_anonymous=True)
             joining_pb2_grpc.add_JoiningServicer_to_server(self._joining, self._server.services)
 
     async def acquaint(self, members: Mapping[str, str]) -> None:
         """Record masters that joined through another one in this host's files."""
         if self._issuer is not None:
             await self._issuer.acquaint(members)
+
+    async def record_virtual_address(self, address: str, *, unless: str = "") -> None:
+        """Record the API's virtual address in this host's files, unless they have the one in `unless`.
+
+        Raises:
+            UserError: when they cannot be read or written.
+        """
+        if self._issuer is not None:
+            await self._issuer.record_virtual_address(address, unless)
 
     @property
     def services(self) -> list[str]:

@@ -14,16 +14,17 @@ import grpc
 import grpc.aio
 import msgspec
 
-from kybern import tokens
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.cli.errors import CliError
+from kybern.bootstrap import tokens
 from kybern.client.interface import Client
 from kybern.clock import Clock
+from kybern.errors import UserError
 from kybern.pb.v1 import joining_pb2, joining_pb2_grpc
-from kybern.pki import GROUP_NODES
+from kybern.pki import GROUP_NODES, NODE_USER_PREFIX
 from kybern.rpc.credentials import peer_address, peer_identity
-from master.joining.issuer import Issuer
+from master.joining import claims
+from master.joining.issuer import BundleIssuer
 
 log = logging.getLogger(__name__)
 
@@ -31,14 +32,14 @@ JOINING = "kybern.v1.Joining"
 CERTIFICATES = "kybern.v1.Certificates"
 
 # The delay for a wrong token in seconds, and how many requests are handled at once.
-_PENALTY = 1.0
-_AT_ONCE = 16
-_CLEANING = 60.0
+_BAD_TOKEN_DELAY = 1.0
+_MAX_CONCURRENT_JOINS = 16
+_CLEANUP_INTERVAL = 60.0
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
-class Refused(Exception):  # noqa: N818 - the answer to a call
+class JoinRefusedError(Exception):
     """A join request was refused."""
 
     def __init__(self, code: grpc.StatusCode, reason: str) -> None:
@@ -49,20 +50,20 @@ class Refused(Exception):  # noqa: N818 - the answer to a call
 class JoiningService(joining_pb2_grpc.JoiningServicer):
     """Admits hosts that present a valid token."""
 
-    def __init__(self, client: Client, issuer: Issuer, clock: Clock) -> None:
+    def __init__(self, client: Client, issuer: BundleIssuer, clock: Clock) -> None:
         self._client = client
         self._issuer = issuer
         self._clock = clock
-        self._turns = asyncio.Semaphore(_AT_ONCE)
+        self._semaphore = asyncio.Semaphore(_MAX_CONCURRENT_JOINS)
 
     async def Join(  # noqa: N802
         self, request: joining_pb2.JoinRequest, context: Context
     ) -> joining_pb2.JoinResponse:
         """Exchange a token for the host's bundle."""
         try:
-            async with self._turns:
+            async with self._semaphore:
                 bundle = await self.admit(request, peer_address(context))
-        except Refused as refused:
+        except JoinRefusedError as refused:
             log.warning("refused %s (%s): %s", request.name[:63], context.peer(), refused)
             await context.abort(refused.code, str(refused))
         except StatusError as error:
@@ -78,22 +79,22 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
             Refused: when the host may not join.
             StatusError: when the API fails.
         """
-        token = await self._known(request.token)
+        token, created = await self._verify_token(request.token)
         if request.kind == joining_pb2.HOST_KIND_MASTER:
             if not token.masters:
-                raise Refused(
+                raise JoinRefusedError(
                     grpc.StatusCode.PERMISSION_DENIED,
                     "this token is for nodes; `kybern token create --master` makes one for a master",
                 )
             issued = self._issuer.master(request.name, request.address)
         elif request.kind == joining_pb2.HOST_KIND_NODE:
-            issued = self._node(request.name, request.address, caller)
+            issued = self._node(request.name, request.address, caller, token, created)
         else:
-            raise Refused(grpc.StatusCode.INVALID_ARGUMENT, "kind: must be a node or a master")
+            raise JoinRefusedError(grpc.StatusCode.INVALID_ARGUMENT, "kind: must be a node or a master")
         try:
             return await issued
-        except CliError as error:
-            raise Refused(grpc.StatusCode.INVALID_ARGUMENT, str(error)) from error
+        except UserError as error:
+            raise JoinRefusedError(grpc.StatusCode.INVALID_ARGUMENT, str(error)) from error
 
     async def run(self) -> None:
         """Delete expired tokens until cancelled."""
@@ -102,7 +103,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
                 await self.clean()
             except StatusError as error:
                 log.debug("cannot check for expired tokens: %s", error)
-            await asyncio.sleep(_CLEANING)
+            await asyncio.sleep(_CLEANUP_INTERVAL)
 
     async def clean(self) -> None:
         """Delete expired tokens.
@@ -117,12 +118,13 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
             if token is not None and token.expired(self._clock.now()):
                 await self._client.delete(resources.SECRETS, tokens.PREFIX + token.id, tokens.NAMESPACE)
 
-    async def _known(self, text: str) -> tokens.Token:
-        """Look up a token. Every kind of failure gives the same answer after the same delay."""
+    async def _verify_token(self, text: str) -> tuple[tokens.Token, str]:
+        """Look up a token and when it was made. Every kind of failure gives the same answer after the same delay."""
         try:
             identifier, secret = tokens.split(text)
             document = await self._client.get(resources.SECRETS, tokens.PREFIX + identifier, tokens.NAMESPACE)
-            token = tokens.from_secret(msgspec.json.decode(document))
+            stored = msgspec.json.decode(document)
+            token = tokens.from_secret(stored)
         except ValueError:
             token = None
         except StatusError as error:
@@ -130,43 +132,32 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
                 raise
             token = None
         if token is None or token.expired(self._clock.now()) or not hmac.compare_digest(token.secret, secret):
-            await asyncio.sleep(_PENALTY)
-            raise Refused(
+            await asyncio.sleep(_BAD_TOKEN_DELAY)
+            raise JoinRefusedError(
                 grpc.StatusCode.UNAUTHENTICATED,
                 "the token is unknown or has expired; `kybern token create` on a master makes another one",
             )
-        return token
+        return token, stored["metadata"].get("creationTimestamp", "")
 
-    async def _node(self, name: str, address: str, caller: str) -> bytes:
-        await self._check_free(name)
-        if not await self._issuer.may_claim(address, caller):
-            raise Refused(
-                grpc.StatusCode.PERMISSION_DENIED,
-                f"--address {address} belongs to the masters, but this host calls from {caller}: give the host's own "
-                "address, or on a master, name that same machine in --master",
-            )
+    async def _node(self, name: str, address: str, caller: str, token: tokens.Token, token_created: str) -> bytes:
+        nodes = await _nodes(self._client)
+        if reason := claims.name_refusal(nodes, name, caller, token_created):
+            raise JoinRefusedError(grpc.StatusCode.ALREADY_EXISTS, reason)
+        file = await self._issuer.cluster_file()
+        if reason := claims.address_refusal(nodes, file, name, address, caller, master_token=token.masters):
+            raise JoinRefusedError(grpc.StatusCode.PERMISSION_DENIED, reason)
         return await self._issuer.node(name, address)
 
-    async def _check_free(self, name: str) -> None:
-        """A name is taken while its node is ready: otherwise a token would be enough to take a node's place."""
-        try:
-            document = await self._client.get(resources.NODES, name)
-        except StatusError as error:
-            if error.reason in (Reason.NOT_FOUND, Reason.INVALID, Reason.BAD_REQUEST):
-                return
-            raise
-        conditions = msgspec.json.decode(document).get("status", {}).get("conditions") or ()
-        if any(c["type"] == "Ready" and c["status"] == "True" for c in conditions):
-            raise Refused(
-                grpc.StatusCode.ALREADY_EXISTS,
-                f"there is a node {name} already, and it is ready: choose another --name, or stop that one first",
-            )
+
+async def _nodes(client: Client) -> list[dict[str, Any]]:
+    return [msgspec.json.decode(item) for item in (await client.list(resources.NODES)).items]
 
 
 class CertificatesService(joining_pb2_grpc.CertificatesServicer):
     """Renews a host's certificates. Its client certificate identifies it."""
 
-    def __init__(self, issuer: Issuer) -> None:
+    def __init__(self, client: Client, issuer: BundleIssuer) -> None:
+        self._client = client
         self._issuer = issuer
 
     async def Renew(  # noqa: N802
@@ -180,8 +171,14 @@ class CertificatesService(joining_pb2_grpc.CertificatesServicer):
             text = "address: must be the one in the node's certificate; to change it, join again with a token"
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, text)
         try:
-            bundle = await self._issuer.again(identity, request.address)
-        except CliError as error:
+            if GROUP_NODES in identity.groups:
+                name = identity.name.removeprefix(NODE_USER_PREFIX)
+                if reason := claims.renewal_refusal(await _nodes(self._client), name, request.address):
+                    await context.abort(grpc.StatusCode.PERMISSION_DENIED, reason)
+            bundle = await self._issuer.renew(identity, request.address)
+        except StatusError as error:
+            await context.abort(grpc.StatusCode.UNAVAILABLE, f"the API does not answer: {error}")
+        except UserError as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
         if bundle is None:
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, f"{identity.name!r} is neither a node nor a master")

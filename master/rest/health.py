@@ -1,7 +1,7 @@
 """`/livez`, `/readyz` and `/healthz`: named checks, each with a path of its own below these.
 
-`?verbose` lists the checks, `?exclude=NAME` leaves one out. A server that lost its store is alive all the same: it
-answers from its cache, and starting it again would not help.
+`?verbose` lists the checks, `?exclude=NAME` leaves one out. A server that lost its store is alive all the same:
+starting it again would not help.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ log = logging.getLogger(__name__)
 
 Check = Callable[[], Awaitable[bool]]
 
-_STORE_SECONDS = 2.0
+_STORE_TIMEOUT = 2.0
 # An election of the store's leader takes less; balancers must not take every master out for it.
-_STORE_PATIENCE = 10.0
+_STORE_GRACE_PERIOD = 10.0
 
 
 class Health:
     """Answers for the health of a server.
 
     Args:
-        ready: Whether the cache is filled.
+        ready: Whether the cache is filled and follows the store.
         stopping: Whether the server is shutting down.
         ask_store: A cheap store request that raises on failure; None if there is no store.
         clock: Measures how long the store has been unreachable.
@@ -41,21 +41,21 @@ class Health:
         ask_store: Callable[[], Awaitable[object]] | None,
         clock: Clock,
     ) -> None:
-        self._ready = ready
+        self.ready = ready
         self._stopping = stopping
-        self._ask_store = ask_store
+        self._ping_store = ask_store
         self._clock = clock
-        self._answered = clock.monotonic()
+        self._store_seen_at = clock.monotonic()
         alive: dict[str, Check] = {"ping": self._ping}
-        asked: dict[str, Check] = {"etcd": self._store} if ask_store else {}
-        prepared = {**alive, **asked, "informer-sync": self._synced, "shutdown": self._goes_on}
+        store_checks: dict[str, Check] = {"etcd": self._store} if ask_store else {}
+        prepared = {**alive, **store_checks, "informer-sync": self._synced, "shutdown": self._not_stopping}
         self._checks: Mapping[str, Mapping[str, Check]] = {"healthz": alive, "livez": alive, "readyz": prepared}
 
-    def answers(self, path: str) -> bool:
+    def serves(self, path: str) -> bool:
         """Whether a path is one of these."""
         return path[1:].partition("/")[0] in self._checks
 
-    async def answer(self, request: web.BaseRequest, path: str) -> web.Response:
+    async def handle(self, request: web.BaseRequest, path: str) -> web.Response:
         """200 if all requested checks pass, otherwise 500.
 
         Raises:
@@ -81,21 +81,21 @@ class Health:
         return True
 
     async def _synced(self) -> bool:
-        return self._ready()
+        return self.ready()
 
-    async def _goes_on(self) -> bool:
+    async def _not_stopping(self) -> bool:
         return not self._stopping()
 
     async def _store(self) -> bool:
-        if self._ask_store is None:
+        if self._ping_store is None:
             return True
         try:
-            async with asyncio.timeout(_STORE_SECONDS):
-                await self._ask_store()
+            async with asyncio.timeout(_STORE_TIMEOUT):
+                await self._ping_store()
         except Exception as error:
             log.debug("the store does not answer: %s", error)
-            return self._clock.monotonic() - self._answered < _STORE_PATIENCE
-        self._answered = self._clock.monotonic()
+            return self._clock.monotonic() - self._store_seen_at < _STORE_GRACE_PERIOD
+        self._store_seen_at = self._clock.monotonic()
         return True
 
 

@@ -9,12 +9,13 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 
 from kybern.api.schema.definitions import VERSION
-from master.apiserver.seen import Seen
-from master.rest.queues import Queues
+from kybern.client.metrics import REGISTRY
+from master.apiserver.flowcontrol.fair_queuing import FairQueues
+from master.apiserver.request_info import RequestInfo
 
 # The same as in Kubernetes, because alerting rules refer to them.
 _BUCKETS = (0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1, 1.25, 1.5, 2, 3, 4, 5, 6, 8, 10, 15, 20, 30, 45, 60)
-_ABOUT = ("verb", "group", "version", "resource", "subresource", "scope")
+_REQUEST_LABELS = ("verb", "group", "version", "resource", "subresource", "scope")
 _VERBS = {
     "get": "GET", "list": "LIST", "watch": "WATCH", "create": "POST", "update": "PUT", "patch": "PATCH",
     "delete": "DELETE", "deletecollection": "DELETECOLLECTION",
@@ -26,7 +27,7 @@ class Metrics:
 
     media_type = "text/plain; version=0.0.4; charset=utf-8"
 
-    def __init__(self, queues: Queues) -> None:
+    def __init__(self, queues: FairQueues) -> None:
         registry = self._registry = CollectorRegistry()
         ProcessCollector(registry=registry)
         build = Info("kubernetes_build", "The version that is served.", registry=registry)
@@ -34,22 +35,22 @@ class Metrics:
         self._requests = Counter(
             "apiserver_request",
             "Requests by outcome.",
-            [*_ABOUT, "component", "dry_run", "code"],
+            [*_REQUEST_LABELS, "component", "dry_run", "code"],
             registry=registry,
         )
         self._seconds = Histogram(
             "apiserver_request_duration_seconds",
             "Request latency, excluding long-running requests.",
-            [*_ABOUT, "component", "dry_run"],
+            [*_REQUEST_LABELS, "component", "dry_run"],
             buckets=_BUCKETS,
             registry=registry,
         )
-        registry.register(_Waiting(queues))
+        registry.register(_FlowControlCollector(queues))
         registry.register(_Alias(self._seconds, "apiserver_request_sli_duration_seconds"))
-        self._lasting = Gauge(
+        self._long_running = Gauge(
             "apiserver_longrunning_requests",
             "Open watches, logs, shells, forwards and proxied requests.",
-            [*_ABOUT, "component"],
+            [*_REQUEST_LABELS, "component"],
             registry=registry,
         )
         inflight = Gauge(
@@ -63,49 +64,51 @@ class Metrics:
         self._timers: dict[tuple[object, ...], Histogram] = {}
         self._gauges = {kind: inflight.labels(kind) for kind in ("readOnly", "mutating")}
 
-    def begin(self, seen: Seen) -> None:
+    def begin(self, info: RequestInfo) -> None:
         """Count a request that is being served now."""
-        if seen.lasting:
-            self._lasting.labels(*_about(seen), "apiserver").inc()
+        if info.long_running:
+            self._long_running.labels(*_label_values(info), "apiserver").inc()
         else:
-            self._gauges[seen.kind].inc()
+            self._gauges[info.kind].inc()
 
-    def end(self, seen: Seen) -> None:
+    def end(self, info: RequestInfo) -> None:
         """Count it no more."""
-        if seen.lasting:
-            self._lasting.labels(*_about(seen), "apiserver").dec()
+        if info.long_running:
+            self._long_running.labels(*_label_values(info), "apiserver").dec()
         else:
-            self._gauges[seen.kind].dec()
+            self._gauges[info.kind].dec()
 
-    def observe(self, seen: Seen, code: int, seconds: float) -> None:
+    def observe(self, info: RequestInfo, code: int, seconds: float) -> None:
         """Count a finished request. The duration of a long-running one is up to its client."""
-        key = (seen.verb, seen.resource, seen.subresource, seen.scope, seen.dry_run, code)
+        # Every new value of a label is a series that stays, and this one is the client's text.
+        dry_run = info.dry_run if info.dry_run in ("", "All") else "invalid"
+        key = (info.verb, info.resource, info.subresource, info.scope, dry_run, code)
         counter = self._counters.get(key)
         if counter is None:
-            counter = self._requests.labels(*_about(seen), "apiserver", seen.dry_run, str(code))
+            counter = self._requests.labels(*_label_values(info), "apiserver", dry_run, str(code))
             self._counters[key] = counter
         counter.inc()
-        if not seen.lasting:
+        if not info.long_running:
             timer = self._timers.get(key[:-1])
             if timer is None:
-                timer = self._timers[key[:-1]] = self._seconds.labels(*_about(seen), "apiserver", seen.dry_run)
+                timer = self._timers[key[:-1]] = self._seconds.labels(*_label_values(info), "apiserver", dry_run)
             timer.observe(seconds)
 
     def render(self) -> bytes:
-        """Everything as text."""
-        return generate_latest(self._registry)
+        """Everything as text, with the metrics of this process's controllers and scheduler."""
+        return generate_latest(self._registry) + generate_latest(REGISTRY)
 
 
-def _about(seen: Seen) -> tuple[str, ...]:
-    resource = seen.resource
+def _label_values(info: RequestInfo) -> tuple[str, ...]:
+    resource = info.resource
     names = (resource.group, resource.version, resource.plural) if resource is not None else ("", "", "")
-    return (_VERBS.get(seen.verb, seen.method), *names, seen.subresource, seen.scope)
+    return (_VERBS.get(info.verb, info.method), *names, info.subresource, info.scope)
 
 
-class _Waiting(Collector):
+class _FlowControlCollector(Collector):
     """The numbers of queued and rejected requests."""
 
-    def __init__(self, queues: Queues) -> None:
+    def __init__(self, queues: FairQueues) -> None:
         self._queues = queues
 
     def collect(self) -> Iterable[Metric]:

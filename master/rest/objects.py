@@ -9,23 +9,26 @@ from typing import Any
 from aiohttp import web
 from multidict import MultiMapping
 
-from kybern.api import errors
+from kybern.api import errors, offload
 from kybern.api.protobuf import MEDIA_TYPE as PROTOBUF
 from kybern.api.resources import Resource
 from kybern.client.interface import PatchType, revision_of
 from kybern.clock import Clock
+from master.apiserver import bodies
 from master.interface import Body, Deleted, Handlers, Listed, Target, User, Written
-from master.rest import options
-from master.rest.answers import Shape, respond, shape_of, show, show_list, success, warn
-from master.rest.negotiation import accepted
-from master.rest.upgrades import is_websocket
+from master.rest.http import options
+from master.rest.http.negotiation import Form, accepted, accepted_without_table
+from master.rest.http.responses import OutputFormat, encode_object, output_format_of, respond, success, warn
+from master.rest.http.upgrades import is_websocket
+from master.rest.lists import respond_list
 
 _BODIES = ("application/json", "application/yaml", PROTOBUF)
+_BOUND = b'{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Success","code":201}\n'
 _YAML = ("application/yaml", "text/yaml", "application/x-yaml")
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class ResourceRequest:
     """An authenticated request for a resource."""
 
     request: web.BaseRequest
@@ -41,16 +44,19 @@ class Call:
     @property
     def accept(self) -> str:
         """The Accept header. Browsers cannot set headers on a WebSocket, so they use the `accept` parameter."""
-        told = self.query.get("accept", "") if is_websocket(self.request) else ""
-        return told or self.request.headers.get("Accept", "")
+        parameter = self.query.get("accept", "") if is_websocket(self.request) else ""
+        return parameter or self.request.headers.get("Accept", "")
 
-    def shape(self) -> Shape:
+    def shape(self) -> OutputFormat:
         """How the client wants objects to be shown.
 
         Raises:
             StatusError: 406 when no accepted format is supported.
         """
-        return shape_of(accepted(self.accept), self.query)
+        served = self.resource.subresource(self.target.subresource) or self.resource
+        # What can only be created, such as a review or a token, has no columns.
+        negotiate = accepted_without_table if served.verbs == ("create",) else accepted
+        return output_format_of(negotiate(self.accept), self.query)
 
     async def body(self) -> Body:
         """The body of a create or an update.
@@ -67,13 +73,13 @@ class Call:
         return Body(await self.request.read(), media_type)
 
 
-class Objects:
+class ObjectHandler:
     """Handles all verbs except watches and streams."""
 
     def __init__(self, handlers: Handlers, clock: Clock) -> None:
         self._handlers = handlers
         self._clock = clock
-        self.verbs: Mapping[str, Callable[[Call], Coroutine[Any, Any, web.StreamResponse]]] = {
+        self.verbs: Mapping[str, Callable[[ResourceRequest], Coroutine[Any, Any, web.StreamResponse]]] = {
             "get": self.get,
             "list": self.list,
             "create": self.create,
@@ -83,35 +89,38 @@ class Objects:
             "deletecollection": self.delete_collection,
         }
 
-    async def get(self, call: Call) -> web.StreamResponse:
+    async def get(self, call: ResourceRequest) -> web.StreamResponse:
         """GET of an object or a subresource."""
         shape = call.shape()
         version = call.query.get("resourceVersion", "")
         data = await self._handlers.get(call.user, call.target, resource_version=version)
+        await offload.pace(len(data) // (1024 if shape.accepted.form is Form.WHOLE else offload.BYTES_PER_WEIGHT))
         return self._object(call, shape, data)
 
-    async def list(self, call: Call) -> web.StreamResponse:
+    async def list(self, call: ResourceRequest) -> web.StreamResponse:
         """GET of a collection."""
         shape = call.shape()
         listed = await self._handlers.list(call.user, call.target, options.list_options(call.query))
-        return respond(show_list(listed, call.resource, shape, self._clock.now()), pretty=shape.pretty)
+        return await respond_list(call.request, listed, call.resource, shape, self._clock.now())
 
-    async def create(self, call: Call) -> web.StreamResponse:
+    async def create(self, call: ResourceRequest) -> web.StreamResponse:
         """POST to a collection, or to a subresource that is an action (binding, token)."""
         shape = call.shape()
-        chosen = options.write_options(call.query, _agent(call))
+        request_options = options.write_options(call.query, _agent(call))
         body = await call.body()
-        written = await self._handlers.create(call.user, call.target, body, chosen)
+        written = await self._handlers.create(call.user, call.target, body, request_options)
+        if call.target.subresource == "binding":
+            return respond(_BOUND, code=201, warnings=written.warnings)
         return self._written(call, shape, written, 201)
 
-    async def update(self, call: Call) -> web.StreamResponse:
+    async def update(self, call: ResourceRequest) -> web.StreamResponse:
         """PUT."""
         shape = call.shape()
-        chosen = options.write_options(call.query, _agent(call))
-        written = await self._handlers.update(call.user, call.target, await call.body(), chosen)
+        request_options = options.write_options(call.query, _agent(call))
+        written = await self._handlers.update(call.user, call.target, await call.body(), request_options)
         return self._written(call, shape, written, 200)
 
-    async def patch(self, call: Call) -> web.StreamResponse:
+    async def patch(self, call: ResourceRequest) -> web.StreamResponse:
         """PATCH, of the four kinds."""
         shape = call.shape()
         media_type = call.request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
@@ -121,52 +130,58 @@ class Objects:
             raise errors.unsupported_media_type(media_type, [str(t) for t in PatchType]) from None
         force = False
         if kind is PatchType.APPLY:
-            chosen, force = options.apply_options(call.query)
+            request_options, force = options.apply_options(call.query)
         else:
             if options.boolean(call.query, "force"):
                 raise errors.bad_request("the parameter force may not be given for patches other than apply")
-            chosen = options.write_options(call.query, _agent(call))
+            request_options = options.write_options(call.query, _agent(call))
         data = await call.request.read()
-        written = await self._handlers.patch(call.user, call.target, kind, data, chosen, force=force)
+        written = await self._handlers.patch(call.user, call.target, kind, data, request_options, force=force)
         return self._written(call, shape, written, 200)
 
-    async def delete(self, call: Call) -> web.StreamResponse:
-        """DELETE of an object; 202 says that its dependents are deleted first."""
+    async def delete(self, call: ResourceRequest) -> web.StreamResponse:
+        """DELETE of an object; only a client that sent `orphanDependents: false` expects 202 if it stays."""
         shape = call.shape()
-        chosen = options.delete_options(call.query, await self._delete_body(call))
-        deleted = await self._handlers.delete(call.user, call.target, chosen)
-        code = 202 if not deleted.gone and chosen.propagation == "Foreground" else 200
-        return warn(self._deleted(call, shape, deleted, code), chosen.write.warnings)
+        body = await self._delete_body(call)
+        request_options = options.delete_options(call.query, body)
+        deleted = await self._handlers.delete(call.user, call.target, request_options)
+        code = 202 if not deleted.gone and options.orphan_dependents(call.query, body) is False else 200
+        return warn(self._deleted(call, shape, deleted, code), request_options.write.warnings)
 
-    async def delete_collection(self, call: Call) -> web.StreamResponse:
+    async def delete_collection(self, call: ResourceRequest) -> web.StreamResponse:
         """DELETE of a collection; the answer lists what was deleted, which some clients then wait for."""
         shape = call.shape()
         selection = options.list_options(call.query)
-        chosen = options.delete_options(call.query, await self._delete_body(call))
-        deleted = await self._handlers.delete_collection(call.user, call.target, selection, chosen)
-        items = [it.document for it in deleted]
+        request_options = options.delete_options(call.query, await self._delete_body(call))
+        deleted = await self._handlers.delete_collection(call.user, call.target, selection, request_options)
+        items = [deletion.document for deletion in deleted]
         listed = Listed(items, max(map(revision_of, items), default=0))
-        return respond(show_list(listed, call.resource, shape, self._clock.now()), warnings=chosen.write.warnings)
+        response = await respond_list(call.request, listed, call.resource, shape, self._clock.now())
+        return warn(response, request_options.write.warnings)
 
-    async def _delete_body(self, call: Call) -> Body:
+    async def _delete_body(self, call: ResourceRequest) -> Body:
         # Clients name all sorts of types for the empty bodies of their deletions.
         data = await call.request.read()
+        if bodies.weight_of(data) > offload.MAX_INLINE_WEIGHT:
+            # It is read before the request is authorized.
+            raise errors.too_large("the body of the request is too large for DeleteOptions")
+        await offload.pace(len(data))
         return Body(data, (await call.body()).content_type) if data else Body(b"")
 
-    def _deleted(self, call: Call, shape: Shape, deleted: Deleted, code: int) -> web.Response:
+    def _deleted(self, call: ResourceRequest, shape: OutputFormat, deleted: Deleted, code: int) -> web.Response:
         if deleted.gone and not call.resource.delete_returns_object:
             return respond(success(call.resource, call.target.name, deleted.document, code), code=code)
         return self._object(call, shape, deleted.document, code)
 
-    def _written(self, call: Call, shape: Shape, written: Written, code: int) -> web.Response:
-        data = show(written.document, call.resource, call.target.subresource, shape, self._clock.now())
+    def _written(self, call: ResourceRequest, shape: OutputFormat, written: Written, code: int) -> web.Response:
+        data = encode_object(written.document, call.resource, call.target.subresource, shape, self._clock.now())
         code = 201 if written.created else code
         return respond(data, code=code, pretty=shape.pretty, warnings=written.warnings)
 
-    def _object(self, call: Call, shape: Shape, data: bytes, code: int = 200) -> web.Response:
-        shown = show(data, call.resource, call.target.subresource, shape, self._clock.now())
+    def _object(self, call: ResourceRequest, shape: OutputFormat, data: bytes, code: int = 200) -> web.Response:
+        shown = encode_object(data, call.resource, call.target.subresource, shape, self._clock.now())
         return respond(shown, code=code, pretty=shape.pretty)
 
 
-def _agent(call: Call) -> str:
+def _agent(call: ResourceRequest) -> str:
     return call.request.headers.get("User-Agent", "")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from functools import cache
 from typing import Any
 
 from aiohttp import web
@@ -11,37 +12,47 @@ from multidict import MultiMapping
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
-from kybern.api.resources import PODS, Resource
+from kybern.api.helpers.volume_backups import LIST_PATH
+from kybern.api.kinds.metrics import NODE_METRICS
+from kybern.api.resources import LEASES, PODS, Resource
 from kybern.clock import Clock
 from master import audit_annotations
 from master.apiserver.audit import AuditLog
-from master.apiserver.seen import Seen
-from master.interface import ANONYMOUS, Handlers, Target, UsageQuestion, User
-from master.rest import options, paths
-from master.rest.aggregation.passing import Passing
-from master.rest.answers import respond, respond_error, warn
+from master.apiserver.crd_handler import CrdHandler
+from master.apiserver.flowcontrol.fair_queuing import FairQueues
+from master.apiserver.request_info import RequestInfo
+from master.interface import ANONYMOUS, Handlers, Target, UsageQuery, User
+from master.rest.aggregation.availability import ExtensionServer
+from master.rest.aggregation.proxy import AggregationProxy
 from master.rest.audit import exchange_of
-from master.rest.documents import ApiDocuments
-from master.rest.finishing import finish
-from master.rest.flows import Flows
+from master.rest.authentication import RequestAuthenticator
+from master.rest.dashboard import Dashboard
+from master.rest.discovery import DiscoveryHandler
+from master.rest.explain.why import TIMELINE, WHY, ExplainHandler
+from master.rest.forwarding import FORWARDED_USER, MAIN, Processes
 from master.rest.health import Health
-from master.rest.identity import Identifier
+from master.rest.http import options, paths
+from master.rest.http.response_encoding import finish
+from master.rest.http.responses import respond, respond_error, warn
+from master.rest.http.uploads import Uploads
 from master.rest.metrics import Metrics
-from master.rest.objects import Call, Objects
-from master.rest.pages import Pages
-from master.rest.proxies import Proxies
-from master.rest.queues import Queues
-from master.rest.stories import TIMELINE, WHY, Stories
-from master.rest.watches import Watches
+from master.rest.objects import ObjectHandler, ResourceRequest
+from master.rest.streaming.proxy import ProxyHandler
+from master.rest.volume_backups import BackupListHandler
+from master.rest.watches import WatchHandler
 
 log = logging.getLogger(__name__)
 
-Answer = Callable[[Call], Coroutine[Any, Any, web.StreamResponse]]
+RequestHandler = Callable[[ResourceRequest], Coroutine[Any, Any, web.StreamResponse]]
+PathHandler = Callable[[web.BaseRequest, str, RequestInfo], Coroutine[Any, Any, web.StreamResponse]]
+# Returns JSON, for users who may get its path.
+StatusPage = Callable[[], Awaitable[bytes]]
 
 _COLLECTION_VERBS = {"GET": "list", "HEAD": "list", "POST": "create", "DELETE": "deletecollection"}
 _OBJECT_VERBS = {"GET": "get", "HEAD": "get", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 _SUBRESOURCE_VERBS = {**_OBJECT_VERBS, "POST": "create"}
 USAGE = "/kybern/v1/usage"
+IMAGES = "/kybern/v1/images"
 _USAGE_PARAMETERS = frozenset({"kind", "namespace", "name", "labelSelector", "window"})
 _PUBLISHED = {"/openid/v1/jwks": "application/jwk-set+json"}
 
@@ -52,54 +63,69 @@ class Router:
     def __init__(
         self,
         handlers: Handlers,
-        identifier: Identifier,
-        objects: Objects,
-        watches: Watches,
-        documents: ApiDocuments,
-        streams: Mapping[str, Answer],
-        proxies: Proxies,
+        authenticator: RequestAuthenticator,
+        objects: ObjectHandler,
+        watches: WatchHandler,
+        documents: DiscoveryHandler,
+        streams: Mapping[str, RequestHandler],
+        proxies: ProxyHandler,
         health: Health,
-        stories: Stories,
+        explain: ExplainHandler,
         audit: AuditLog | None,
         clock: Clock,
-        passing: Passing | None = None,
-        flows: Flows | None = None,
+        aggregation: AggregationProxy | None = None,
+        queues: FairQueues | None = None,
+        definitions: CrdHandler | None = None,
+        pages: Mapping[str, StatusPage] | None = None,
+        images: Callable[[], PathHandler] | None = None,
+        backups: BackupListHandler | None = None,
+        processes: Processes | None = None,
     ) -> None:
+        self._processes = processes
+        self._main = processes if processes is not None and processes.own != MAIN else None
+        self._backups = backups
+        self._pages = pages or {}
+        self._images = cache(images) if images is not None else None
+        self._definitions = definitions
         self._handlers = handlers
-        self._identifier = identifier
+        self._authenticator = authenticator
         self._objects = objects
         self._watches = watches
-        self._documents = documents
+        self._discovery = documents
         self._streams = streams
         self._proxies = proxies
         self._health = health
-        self._stories = stories
-        self._pages = Pages()
+        self._explain = explain
+        self._dashboard = Dashboard()
+        self._uploads = Uploads()
         self._clock = clock
         self._audit = audit
-        self._passing = passing
-        self._queues = Queues(flows)
+        self._aggregation = aggregation
+        self._queues = queues or FairQueues()
         self._metrics = Metrics(self._queues)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer a request, whatever happens."""
         started = self._clock.monotonic()
         since = self._clock.now()
-        seen = Seen(request.method)
+        info = RequestInfo(request.method)
+        if FORWARDED_USER in request:
+            # The process that has the client's connection records it.
+            return await self._respond(request, info)
         response: web.StreamResponse | None = None
         try:
-            with audit_annotations.collected(seen.annotations):
-                response = await self._answer(request, seen)
+            with audit_annotations.collected(info.annotations):
+                response = await self._respond(request, info)
         finally:
             if self._audit is not None:
-                self._audit.write(seen, await exchange_of(request, seen, response, since))
+                self._audit.write(info, await exchange_of(request, info, response, since))
         response = await finish(request, response)
-        self._metrics.observe(seen, response.status, self._clock.monotonic() - started)
+        self._metrics.observe(info, response.status, self._clock.monotonic() - started)
         return response
 
-    async def _answer(self, request: web.BaseRequest, seen: Seen) -> web.StreamResponse:
+    async def _respond(self, request: web.BaseRequest, info: RequestInfo) -> web.StreamResponse:
         try:
-            return await self._dispatch(request, seen)
+            return await self._dispatch(request, info)
         except StatusError as error:
             return respond_error(error)
         except web.HTTPRequestEntityTooLarge:
@@ -115,29 +141,56 @@ class Router:
                 raise ConnectionResetError("the response had already started") from None
             return respond_error(errors.internal("the request could not be handled; the server's log says why"))
 
-    async def _dispatch(self, request: web.BaseRequest, seen: Seen) -> web.StreamResponse:
+    async def _dispatch(self, request: web.BaseRequest, info: RequestInfo) -> web.StreamResponse:
         path = paths.parse(request.rel_url.raw_path)
+        if not self._health.ready() and not self._needs_no_cache(path):
+            raise errors.not_synced("it is starting, or has lost the store")
         # Even on public paths, invalid credentials get a 401.
-        user = await self._identifier.user(request, seen)
-        extension = self._passing.extension(request.rel_url.raw_path) if self._passing is not None else None
-        if self._passing is not None and extension is not None:
+        user = await self._authenticator.user(request, info)
+        if user is not ANONYMOUS and self._extension(request) is None:
+            await self._catch_up(request, path)
+        extension = self._extension(request)
+        if self._aggregation is not None and extension is not None:
             if user is ANONYMOUS:
                 raise errors.unauthorized()
-            await self._passing.permit(request, user, extension, seen)
-            return await self._act(seen, self._passing.answer(request, user, extension))
+            await self._aggregation.permit(request, user, extension, info)
+            return await self._run_with_seat(info, self._aggregation.handle(request, user, extension, info))
         if isinstance(path, paths.OtherPath):
-            return await self._other(request, user, path.path, seen)
+            return await self._other(request, user, path.path, info)
         if user is ANONYMOUS:
             raise errors.unauthorized()
         if isinstance(path, paths.ResourcePath):
-            return await self._resource(request, user, path, seen)
+            return await self._resource(request, user, path, info)
         if path is None:
             raise errors.no_such_path()
         _only_get(request)
-        return self._documents.group(request, path)
+        return self._discovery.group(request, path)
+
+    def _needs_no_cache(self, path: paths.Path | None) -> bool:
+        """Whether a server that is not ready answers a path. Once it has started, elections and heartbeats go on."""
+        started = self._definitions is not None and self._definitions.ready
+        if isinstance(path, paths.OtherPath):
+            static = self._health.serves(path.path) or self._dashboard.serves(path.path) or path.path == "/version"
+            return static or (started and path.path == "/metrics")
+        return started and isinstance(path, paths.ResourcePath) and path.group == LEASES.group
+
+    def _extension(self, request: web.BaseRequest) -> ExtensionServer | None:
+        return self._aggregation.extension(request.rel_url.raw_path) if self._aggregation is not None else None
+
+    async def _catch_up(self, request: web.BaseRequest, path: paths.Path | None) -> None:
+        """Learn of the definitions and APIServices that the answer depends on; another master may have stored them."""
+        if self._definitions is None:
+            return
+        if isinstance(path, paths.ResourcePath):
+            cached = request.method == "GET" and bool(request.rel_url.query.get("resourceVersion"))
+            await self._definitions.resolve(path.group, path.version, path.plural, cached=cached)
+        elif not isinstance(path, paths.OtherPath) or path.path.startswith("/openapi/"):
+            await self._definitions.catch_up(path.group if isinstance(path, paths.GroupPath) else "")
+            if self._aggregation is not None:
+                await self._aggregation.first_checks()
 
     async def _resource(
-        self, request: web.BaseRequest, user: User, path: paths.ResourcePath, seen: Seen
+        self, request: web.BaseRequest, user: User, path: paths.ResourcePath, info: RequestInfo
     ) -> web.StreamResponse:
         resource = self._handlers.registry.find(path.group, path.version, path.plural)
         if resource is None or (path.namespace and not resource.namespaced):
@@ -147,67 +200,95 @@ class Router:
         if verb == "list" and "watch" in query and options.boolean(query, "watch"):
             verb = "watch"
         stream = self._stream(resource, path)
-        seen.verb, seen.resource, seen.subresource = verb, resource, path.subresource
-        seen.namespace, seen.name, seen.dry_run = path.namespace, path.name, query.get("dryRun", "")
-        seen.lasting = verb == "watch" or stream is not None
+        info.verb, info.resource, info.subresource = verb, resource, path.subresource
+        info.namespace, info.name, info.dry_run = path.namespace, path.name, query.get("dryRun", "")
+        info.long_running = verb == "watch" or stream is not None
         target = Target(resource, path.namespace, path.name, path.subresource)
-        call = Call(request, user, target, query)
+        call = ResourceRequest(request, user, target, query)
+        if self._main is not None and resource.group == NODE_METRICS.group and verb in ("get", "list"):
+            return await self._main.forward(request, user)
         act = stream or (self._watches.watch if verb == "watch" else self._objects.verbs[verb])
-        response = await self._act(seen, act(call))
+        async with self._uploads.received(request, info):
+            response = await self._run_with_seat(info, act(call))
         return warn(response, [resource.deprecation]) if resource.deprecation else response
 
-    async def _act(self, seen: Seen, answer: Coroutine[Any, Any, web.StreamResponse]) -> web.StreamResponse:
+    async def _run_with_seat(
+        self, info: RequestInfo, answer: Coroutine[Any, Any, web.StreamResponse]
+    ) -> web.StreamResponse:
         """Answer when the request's turn has come."""
         try:
-            async with self._queues.turn(seen):
-                self._metrics.begin(seen)
+            async with self._queues.turn(info):
+                self._metrics.begin(info)
                 try:
                     return await answer
                 finally:
-                    self._metrics.end(seen)
+                    self._metrics.end(info)
         finally:
             answer.close()
 
-    def _stream(self, resource: Resource, path: paths.ResourcePath) -> Answer | None:
+    def _stream(self, resource: Resource, path: paths.ResourcePath) -> RequestHandler | None:
         """The handler of a streaming subresource; None for the others."""
         if path.subresource == "proxy":
             return lambda call: self._proxies.proxy(call, path.rest)
         return self._streams.get(path.subresource) if resource == PODS else None
 
-    async def _other(self, request: web.BaseRequest, user: User, path: str, seen: Seen) -> web.StreamResponse:
-        if self._health.answers(path):
-            return await self._health.answer(request, path)
+    async def _other(self, request: web.BaseRequest, user: User, path: str, info: RequestInfo) -> web.StreamResponse:
+        if self._health.serves(path):
+            return await self._health.handle(request, path)
         if path == "/version":
             _only_get(request)
-            return self._documents.version(request)
-        if self._pages.answers(path):
+            return self._discovery.version(request)
+        if self._dashboard.serves(path):
             _only_get(request)
-            return self._pages.answer(request, path)
+            return self._dashboard.handle(request, path)
         if user is ANONYMOUS:
             raise errors.unauthorized()
-        published = self._identifier.published(path)
+        return await self._authenticated(request, user, path, info)
+
+    async def _authenticated(
+        self, request: web.BaseRequest, user: User, path: str, info: RequestInfo
+    ) -> web.StreamResponse:
+        published = self._authenticator.published(path)
         if published is not None:
             await self._handlers.visit(user, "get", path)
             return web.Response(body=published, headers={"Content-Type": _PUBLISHED.get(path, "application/json")})
         if path == "/openapi/v3" or path.startswith("/openapi/v3/"):
             _only_get(request)
-            return self._documents.openapi(request, path.removeprefix("/openapi/v3").strip("/"))
+            return self._discovery.openapi(request, path.removeprefix("/openapi/v3").strip("/"))
         if path == "/openapi/v2":
             _only_get(request)
-            return await self._documents.openapi_v2(request)
+            return await self._discovery.openapi_v2(request)
         if path == "/metrics":
             await self._handlers.visit(user, "get", path)
-            return web.Response(body=self._metrics.render(), headers={"Content-Type": Metrics.media_type})
+            return web.Response(body=await self._all_metrics(request), headers={"Content-Type": Metrics.media_type})
+        if self._images is not None and f"{path}/".startswith(f"{IMAGES}/"):
+            return await self._images()(request, path, info)
+        if path in self._pages:
+            _only_get(request)
+            await self._handlers.visit(user, "get", path)
+            return web.Response(body=await self._pages[path](), headers={"Content-Type": "application/json"})
+        if path == LIST_PATH and self._backups is not None:
+            _only_get(request)
+            return respond(await self._backups.list(user, request.rel_url.query))
         if path == USAGE:
             _only_get(request)
-            return respond(await self._handlers.usage(user, _usage_question(request.rel_url.query)))
-        if self._stories.answers(path):
+            return await self._usage(request, user)
+        if self._explain.serves(path):
             _only_get(request)
-            async with self._queues.turn(seen):
-                return await self._stories.answer(request, user, path)
+            async with self._queues.turn(info):
+                return await self._explain.handle(request, user, path)
         if path == "/":
-            return _root()
+            return _root(self._pages)
         raise errors.no_such_path()
+
+    async def _all_metrics(self, request: web.BaseRequest) -> bytes:
+        own = self._metrics.render()
+        return own if self._processes is None or FORWARDED_USER in request else await self._processes.all_metrics(own)
+
+    async def _usage(self, request: web.BaseRequest, user: User) -> web.Response:
+        if self._main is not None:
+            return await self._main.forward(request, user)
+        return respond(await self._handlers.usage(user, _usage_query(request.rel_url.query)))
 
 
 def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
@@ -220,11 +301,11 @@ def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
         verb = "watch"
         allowed = method == "GET" and verb in resource.verbs
     elif path.subresource:
-        found = resource.subresource(path.subresource)
-        if found is None or (resource.namespaced and not path.namespace):
+        subresource = resource.subresource(path.subresource)
+        if subresource is None or (resource.namespaced and not path.namespace):
             raise errors.no_such_path()
         verb = _SUBRESOURCE_VERBS.get(method, "")
-        allowed = verb in found.verbs
+        allowed = verb in subresource.verbs or (subresource.name, method) == ("proxy", "OPTIONS")
     elif path.name:
         if resource.namespaced and not path.namespace:
             raise errors.no_such_path()
@@ -233,13 +314,15 @@ def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
     else:
         verb = _COLLECTION_VERBS.get(method, "")
         # Only reads can span all namespaces.
-        allowed = verb in resource.verbs and (verb == "list" or bool(path.namespace) or not resource.namespaced)
+        # A definition that is being deleted refuses new objects once their names are known.
+        served = verb in resource.verbs or (verb == "create" and bool(resource.defined_by))
+        allowed = served and (verb == "list" or bool(path.namespace) or not resource.namespaced)
     if not allowed:
         raise errors.method_not_allowed(verb or method, resource.plural, resource.group)
     return verb
 
 
-def _usage_question(query: MultiMapping[str]) -> UsageQuestion:
+def _usage_query(query: MultiMapping[str]) -> UsageQuery:
     """Parse the query of `/kybern/v1/usage`.
 
     Raises:
@@ -247,9 +330,9 @@ def _usage_question(query: MultiMapping[str]) -> UsageQuestion:
     """
     unknown = sorted(set(query) - _USAGE_PARAMETERS)
     if unknown:
-        known = ", ".join(sorted(_USAGE_PARAMETERS))
-        raise errors.bad_request(f"unknown parameter {unknown[0][:100]!r}: expected one of {known}")
-    return UsageQuestion(
+        expected = ", ".join(sorted(_USAGE_PARAMETERS))
+        raise errors.bad_request(f"unknown parameter {unknown[0][:100]!r}: expected one of {expected}")
+    return UsageQuery(
         query.get("kind", ""),
         query.get("namespace", ""),
         query.get("name", ""),
@@ -264,7 +347,7 @@ def _only_get(request: web.BaseRequest) -> None:
         raise StatusError(405, errors.Reason.METHOD_NOT_ALLOWED, message)
 
 
-def _root() -> web.Response:
+def _root(pages: Iterable[str]) -> web.Response:
     listed = [
         "/api",
         "/apis",
@@ -280,4 +363,4 @@ def _root() -> web.Response:
         "/ui/",
         "/version",
     ]
-    return web.json_response({"paths": listed})
+    return web.json_response({"paths": sorted([*listed, *pages])})

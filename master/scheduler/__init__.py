@@ -1,0 +1,1 @@
+"""Assigns pods to nodes. The counterpart is kube-scheduler (`pkg/scheduler`)."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from master.scheduler.pods import PodInfo
-from master.scheduler.volumes import Document
+from master.scheduler.volumes import JsonObject
 
 GroupKey = tuple[str, str]
 
@@ -23,7 +23,7 @@ class Gangs:
         self._least: dict[GroupKey, int] = {}
         self._members: dict[GroupKey, _Members] = {}
 
-    def follow(self, old: Document | None, new: Document | None) -> None:
+    def follow(self, old: JsonObject | None, new: JsonObject | None) -> None:
         """Record a created, changed or deleted PodGroup."""
         group = new or old
         if group is None:
@@ -61,12 +61,16 @@ class Gangs:
     def trouble(self, info: PodInfo) -> str:
         """Why the pod's gang cannot be scheduled yet; empty if it can."""
         key = info.namespace, info.group
-        least = self._least.get(key)
-        if least is None:
+        min_count = self._least.get(key)
+        if min_count is None:
             return f'podgroup "{info.group}" not found'
         members = self._members.get(key, _Members())
-        there = len(members.waiting) + len(members.placed)
-        return f'{there} of the {least} pods that podgroup "{info.group}" needs are there' if there < least else ""
+        member_count = len(members.waiting) + len(members.placed)
+        return (
+            f'{member_count} of the {min_count} pods that podgroup "{info.group}" needs are there'
+            if member_count < min_count
+            else ""
+        )
 
     def missing(self, info: PodInfo) -> int:
         """How many more pods the gang needs to reach its minimum."""

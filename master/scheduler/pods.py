@@ -7,15 +7,15 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from kybern.api import selectors
-from kybern.api.pod_requests import CPU, MEMORY, HostPort, allocated_requests, host_ports, total_requests
+from kybern.api.helpers.pod_requests import CPU, MEMORY, HostPort, allocated_requests, host_ports, total_requests
 from kybern.api.selectors import Requirement, Selector
 from kybern.api.types import Pod, Toleration
 from kybern.key import Key
 from kybern.struct import Frozen
 
 # Assumed requests of a container that states none; used for scoring, never for filtering.
-_USUAL_CPU = 100
-_USUAL_MEMORY = 200 * 2**20
+_DEFAULT_CPU_REQUEST = 100
+_DEFAULT_MEMORY_REQUEST = 200 * 2**20
 
 
 class Matcher(Frozen, cache_hash=True):
@@ -80,13 +80,13 @@ class NodeChoice(Frozen, cache_hash=True):
     @property
     def names(self) -> frozenset[str] | None:
         """The only nodes that can match when every term names its nodes, as those of a DaemonSet's pods do."""
-        found: frozenset[str] = frozenset()
+        names: frozenset[str] = frozenset()
         for term in self.terms or ():
             named = next((r for r in term.fields.requirements if r.operator is selectors.Operator.IN), None)
             if named is None:
                 return None
-            found |= named.values
-        return found or None
+            names |= named.values
+        return names or None
 
     def matches(self, labels: Mapping[str, str], name: str) -> bool:
         """Whether a node matches."""
@@ -178,8 +178,8 @@ def compile_pod(pod: Pod, namespaces: NamespacesOf) -> PodInfo:
     """
     affinity = pod.spec.affinity or {}
     nodes = affinity.get("nodeAffinity") or {}
-    near = affinity.get("podAffinity") or {}
-    far = affinity.get("podAntiAffinity") or {}
+    pod_affinity = affinity.get("podAffinity") or {}
+    pod_anti_affinity = affinity.get("podAntiAffinity") or {}
     required, preferred = (
         "requiredDuringSchedulingIgnoredDuringExecution",
         ("preferredDuringSchedulingIgnoredDuringExecution"),
@@ -196,10 +196,10 @@ def compile_pod(pod: Pod, namespaces: NamespacesOf) -> PodInfo:
         choice=choice,
         preferred_nodes=tuple(_node_term(p["preference"], p.get("weight") or 1) for p in nodes.get(preferred) or ()),
         tolerations=pod.spec.tolerations,
-        affinity=tuple(_term(pod, t, 0, namespaces) for t in near.get(required) or ()),
-        anti_affinity=tuple(_term(pod, t, 0, namespaces) for t in far.get(required) or ()),
-        preferred=tuple(_weighed(pod, p, namespaces) for p in near.get(preferred) or ()),
-        avoided=tuple(_weighed(pod, p, namespaces) for p in far.get(preferred) or ()),
+        affinity=tuple(_term(pod, t, 0, namespaces) for t in pod_affinity.get(required) or ()),
+        anti_affinity=tuple(_term(pod, t, 0, namespaces) for t in pod_anti_affinity.get(required) or ()),
+        preferred=tuple(_weighed(pod, p, namespaces) for p in pod_affinity.get(preferred) or ()),
+        avoided=tuple(_weighed(pod, p, namespaces) for p in pod_anti_affinity.get(preferred) or ()),
         spreads=tuple(_spread(pod, c) for c in pod.spec.topology_spread_constraints),
         owner=pod.controller.uid if pod.controller is not None else "",
         label_key=(pod.namespace, frozenset(pod.metadata.labels.items())),
@@ -226,7 +226,7 @@ def _claims(pod: Pod) -> tuple[str, ...]:
 
 
 def _usual(pod: Pod, resource: str) -> int:
-    return (_USUAL_CPU if resource == CPU else _USUAL_MEMORY) * len(pod.spec.containers)
+    return (_DEFAULT_CPU_REQUEST if resource == CPU else _DEFAULT_MEMORY_REQUEST) * len(pod.spec.containers)
 
 
 def node_choice(labels: Mapping[str, str], required: Mapping[str, Any] | None) -> NodeChoice:
@@ -263,8 +263,8 @@ _NOTHING = Selector((Requirement("", selectors.Operator.IN, frozenset()),))
 
 
 def _selector(document: Mapping[str, Any] | None) -> Selector:
-    found = selectors.from_label_selector(document)
-    return _NOTHING if found is None else found
+    selector = selectors.from_label_selector(document)
+    return _NOTHING if selector is None else selector
 
 
 def _with_keys(

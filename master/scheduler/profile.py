@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 
 from kybern.config.models import SchedulerConfig, SchedulerProfile
-from master.scheduler.memos import Memos, looks_closely
+from master.scheduler.equivalence_cache import EquivalenceCache, is_node_local
 from master.scheduler.plugins import base
 from master.scheduler.plugins.base import Change, Handle, Preemption
 from master.scheduler.plugins.nodes import ImageLocality, NodeAffinity, NodeUnschedulable, TaintToleration
@@ -57,10 +57,10 @@ class Shared:
     shares: Shares = field(default_factory=Shares)
 
 
-Maker = Callable[[Handle, Shared], Any]
+PluginFactory = Callable[[Handle, Shared], Any]
 
 # A node is reported with the reason of the first filter, in this order, that rules it out.
-TABLE: Mapping[str, Maker] = {
+TABLE: Mapping[str, PluginFactory] = {
     "PrioritySort": lambda handle, _: PrioritySort(handle),
     "SchedulingGates": lambda handle, _: SchedulingGates(handle),
     "DynamicResources": lambda handle, _: DynamicResources(handle),
@@ -123,8 +123,8 @@ def _load(name: str) -> Callable[[Handle], Any]:
     module, colon, attribute = name.partition(":")
     if not colon:
         raise ValueError("a plugin of your own is named as module:Class")
-    found: Callable[[Handle], Any] = getattr(importlib.import_module(module), attribute)
-    return found
+    factory: Callable[[Handle], Any] = getattr(importlib.import_module(module), attribute)
+    return factory
 
 
 class Profile:
@@ -143,9 +143,9 @@ class Profile:
         self.binds = [p for p in self.plugins if isinstance(p, base.BindPlugin)]
         # The default binder takes every pod, so it comes last.
         self.binds.sort(key=lambda p: isinstance(p, DefaultBinder))
-        self._memos = Memos(self.filters, self.scores)
-        self._wide_filters = [p for p in self.filters if not looks_closely(p, "local")]
-        self._wide_scores = [p for p in self.scores if not looks_closely(p, "local_score")]
+        self._equivalence_cache = EquivalenceCache(self.filters, self.scores)
+        self._wide_filters = [p for p in self.filters if not is_node_local(p, "local")]
+        self._wide_scores = [p for p in self.scores if not is_node_local(p, "local_score")]
         self._pre_filters = [p for p in self.plugins if isinstance(p, base.PreFilterPlugin)]
         self._post_filters = [p for p in self.plugins if isinstance(p, base.PostFilterPlugin)]
         self._hints = {_name(p): p for p in self.plugins if isinstance(p, base.HintPlugin)}
@@ -154,8 +154,8 @@ class Profile:
 
     def decide(self, pod: PodInfo, snapshot: Snapshot) -> str | Refusal:
         """The name of the best node, or why there is none."""
-        if (known := self._known(pod, snapshot)) is not None:
-            return known
+        if (cached := self._known(pod, snapshot)) is not None:
+            return cached
         for plugin in self._pre_filters:
             if reason := plugin.pre_filter(pod, snapshot):
                 return Refusal(len(snapshot.rows), {}, frozenset((_name(plugin),)), reason)
@@ -178,7 +178,7 @@ class Profile:
 
     def _candidates(self, pod: PodInfo, snapshot: Snapshot) -> tuple[Ints, Floats]:
         """The feasible nodes, with the per-node plugins' scores; read-only."""
-        memo = self._memos.of(pod, snapshot)
+        memo = self._equivalence_cache.of(pod, snapshot)
         rows, points = memo.rows, memo.points
         for plugin in self._wide_filters:
             mask = plugin.filter(pod, snapshot)

@@ -9,16 +9,17 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from kybern import backoff
 from kybern.clock import Clock
 from master.scheduler.plugins.base import Change, What
 from master.scheduler.pods import PodInfo
 
-FIRST_WAIT = 1.0
-LONGEST_WAIT = 10.0
+INITIAL_BACKOFF = 1.0
+MAX_BACKOFF = 10.0
 # A refused pod is tried again after this even if nothing seems to have changed.
-FLUSH = 60.0
+FLUSH_INTERVAL = 60.0
 # Changes remembered for pods being scheduled; beyond this many, any change is assumed to have happened.
-_REMEMBERED = 256
+_MAX_CHANGES = 256
 
 Order = Callable[[PodInfo], tuple[Any, ...]]
 # Whether a change may help a pod that these plugins refused.
@@ -74,6 +75,13 @@ class SchedulingQueue:
     def __contains__(self, uid: str) -> bool:
         return uid in self._entries
 
+    def count(self, state: str) -> int:
+        """How many pods are `active`, in `backoff`, or `unschedulable`."""
+        if state == "active":
+            return len(self._active_uids)
+        refused = sum(map(len, self._refused.values()))
+        return refused if state == "unschedulable" else sum(e.due is not None for e in self._entries.values()) - refused
+
     def get(self, uid: str) -> PodInfo | None:
         """A queued pod, by uid."""
         entry = self._entries.get(uid)
@@ -95,7 +103,7 @@ class SchedulingQueue:
             self._rouse(entry)
 
     def refuse(self, uid: str, plugins: Iterable[str] = (), *, place: str = "") -> None:
-        """Park a pod until a change (see `changed`), for at least its back-off and at most `FLUSH`.
+        """Park a pod until a change (see `changed`), for at least its back-off and at most `FLUSH_INTERVAL`.
 
         A change since the decision began counts. `plugins` refused the pod; without any, every change wakes it.
         `place` is a node that is being cleared for the pod: what changes there wakes it without back-off.
@@ -111,7 +119,7 @@ class SchedulingQueue:
             self._wait(entry, min((self._due(entry, change) for change in missed or ()), default=entry.ready))
         else:
             self._refused.setdefault(entry.refused_by, {})[uid] = None
-            self._wait(entry, self._clock.monotonic() + FLUSH)
+            self._wait(entry, self._clock.monotonic() + FLUSH_INTERVAL)
 
     def retry(self, uid: str) -> None:
         """Retry a pod after its back-off, without waiting for a change."""
@@ -124,8 +132,8 @@ class SchedulingQueue:
         """Something changed that may make room: refused pods that it may help are tried once their back-off is over."""
         self._epoch += 1
         self._changes.append(change)
-        if len(self._changes) > 2 * _REMEMBERED:
-            del self._changes[:_REMEMBERED]
+        if len(self._changes) > 2 * _MAX_CHANGES:
+            del self._changes[:_MAX_CHANGES]
         for plugins, uids in list(self._refused.items()):
             if plugins and not self._concerns(plugins, change.what):
                 continue
@@ -197,7 +205,7 @@ class SchedulingQueue:
         return entry.info
 
     def _back_off(self, entry: _Entry) -> None:
-        wait = min(FIRST_WAIT * 2.0 ** min(entry.attempts, 10), LONGEST_WAIT)
+        wait = backoff.delay(entry.attempts, INITIAL_BACKOFF, MAX_BACKOFF)
         entry.attempts += 1
         entry.ready = self._clock.monotonic() + wait
 

@@ -13,10 +13,11 @@ from typing import Any, TypeVar
 import numpy as np
 import numpy.typing as npt
 
-from kybern.api.pod_requests import CPU, MEMORY, PODS, TOO_MUCH, amount_of
+from kybern.api import wellknown
+from kybern.api.helpers.pod_requests import CPU, MEMORY, PODS, UNSATISFIABLE_AMOUNT, amount_of
 from kybern.api.types import Node, Taint
-from master.scheduler.counts import Counts, Tallies, Topology
 from master.scheduler.pods import Matcher, PodInfo, Term
+from master.scheduler.topology_counts import Counts, Tallies, Topology
 from master.scheduler.volumes import Volumes
 
 Mask = npt.NDArray[np.bool_]
@@ -28,7 +29,7 @@ V = TypeVar("V")
 _FIRST_ROWS = 16
 # The minimum number of node changes that are remembered.
 _TOUCHES = 4096
-_NOT_READY = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
+_NOT_READY = (wellknown.TAINT_NOT_READY, wellknown.TAINT_UNREACHABLE)
 
 
 class Snapshot:
@@ -83,7 +84,10 @@ class Snapshot:
             self.nodes[self.rows[node.name]] = node
             return False
         # Parse everything first, so that an error leaves nothing half done.
-        amounts = {name: min(amount_of(name, value), TOO_MUCH - 1) for name, value in node.status.allocatable.items()}
+        amounts = {
+            name: min(amount_of(name, value), UNSATISFIABLE_AMOUNT - 1)
+            for name, value in node.status.allocatable.items()
+        }
         if row is None:
             row = self._new_row(node.name)
             self._set_images(row, None, node)
@@ -158,12 +162,18 @@ class Snapshot:
         self._below = {priority: _twice(sums) for priority, sums in self._below.items()}
 
     def column(self, resource: str) -> int:
-        """The column of a resource. A new resource gets a new column, which reallocates the arrays."""
+        """The column of a resource. A new resource gets a new column, which reallocates the arrays.
+
+        Only what nodes offer gets one: columns stay, and any user can make up the resources of a pod.
+        """
         column = self.columns.get(resource)
         if column is None:
             column = self.columns[resource] = len(self.columns)
             self.allocatable, self.requested = _wider(self.allocatable), _wider(self.requested)
-            self._below = {priority: _wider(sums) for priority, sums in self._below.items()}
+            self._below.clear()
+            for info, node in self._placed.values():
+                if resource in info.requests and node in self.rows:
+                    self.requested[self.rows[node], column] += info.requests[resource]
         return column
 
     def _taint_set(self, taints: tuple[Taint, ...]) -> int:
@@ -179,9 +189,9 @@ class Snapshot:
         self._image_sizes.clear()
         for image in old.status.images if old is not None else ():
             for name in image.names:
-                there = self.images.get(name, {})
-                there.pop(row, None)
-                if not there:
+                sizes = self.images.get(name, {})
+                sizes.pop(row, None)
+                if not sizes:
                     self.images.pop(name, None)
         for image in new.status.images if new is not None else ():
             for name in image.names:
@@ -202,14 +212,14 @@ class Snapshot:
 
     def remove(self, uid: str) -> bool:
         """Remove a pod from its node; returns whether it had one."""
-        found = self._placed.pop(uid, None)
-        if found is None:
+        placed = self._placed.pop(uid, None)
+        if placed is None:
             return False
         self.changes += 1
-        info, node = found
-        there = self._on[node]
-        del there[uid]
-        if not there:
+        info, node = placed
+        node_pods = self._on[node]
+        del node_pods[uid]
+        if not node_pods:
             del self._on[node]
         self._priorities[info.priority] -= 1
         if not self._priorities[info.priority]:
@@ -221,13 +231,13 @@ class Snapshot:
 
     def node_of(self, uid: str) -> str | None:
         """Where the pod is placed."""
-        found = self._placed.get(uid)
-        return found[1] if found is not None else None
+        placed = self._placed.get(uid)
+        return placed[1] if placed is not None else None
 
     def pod(self, uid: str) -> PodInfo | None:
         """A placed pod."""
-        found = self._placed.get(uid)
-        return found[0] if found is not None else None
+        placed = self._placed.get(uid)
+        return placed[0] if placed is not None else None
 
     def on(self, node: str) -> list[PodInfo]:
         """The pods that are placed on a node."""
@@ -237,25 +247,29 @@ class Snapshot:
         return len(self._placed)
 
     def _count(self, info: PodInfo, row: int, sign: int) -> None:
-        for name, amount in info.requests.items():
-            column = self.column(name)  # may replace the arrays
+        amounts = self._by_column(info.requests)
+        for column, amount in amounts:
             self.requested[row, column] += sign * amount
         self._touch(row)
         for priority, sums in self._below.items():
             if info.priority < priority:
-                for name, amount in info.requests.items():
-                    sums[row, self.columns[name]] += sign * amount
+                for column, amount in amounts:
+                    sums[row, column] += sign * amount
         self.usual[row, 0] += sign * info.usual[0]
         self.usual[row, 1] += sign * info.usual[1]
         for port in info.ports:
-            there = self.ports.setdefault((port.protocol, port.port), {}).setdefault(row, [])
-            there.append(port.address) if sign > 0 else there.remove(port.address)
+            users = self.ports.setdefault((port.protocol, port.port), {}).setdefault(row, [])
+            users.append(port.address) if sign > 0 else users.remove(port.address)
         for claim in info.claims:
             used = self.claims.setdefault(row, Counter())
             used[info.namespace, claim] += sign
             if not used[info.namespace, claim]:
                 del used[info.namespace, claim]
         self._tallies.add(info, row, sign)
+
+    def _by_column(self, requests: Mapping[str, int]) -> list[tuple[int, int]]:
+        columns = self.columns
+        return [(columns[name], amount) for name, amount in requests.items() if name in columns]
 
     # --- for plugins
 
@@ -298,15 +312,15 @@ class Snapshot:
         """The domains that the nodes' values of a label make."""
 
         def compute() -> Topology:
-            found = np.full(len(self.nodes), -1, np.int64)
+            domains = np.full(len(self.nodes), -1, np.int64)
             names: dict[str, int] = {}
             for row in self.rows.values():
                 node = self.nodes[row]
                 value = node.metadata.labels.get(label) if node is not None else None
                 if value is not None:
-                    found[row] = names.setdefault(value, len(names))
-            found[found < 0] = len(names)
-            return Topology(found, len(names))
+                    domains[row] = names.setdefault(value, len(names))
+            domains[domains < 0] = len(names)
+            return Topology(domains, len(names))
 
         return self.static(("topology", label), compute)
 
@@ -346,8 +360,8 @@ class Snapshot:
             for info, node in self._placed.values():
                 row = self.rows.get(node)
                 if row is not None and info.priority < priority:
-                    for name, amount in info.requests.items():
-                        sums[row, self.columns[name]] += amount
+                    for column, amount in self._by_column(info.requests):
+                        sums[row, column] += amount
             self._below[priority] = sums
         return sums
 

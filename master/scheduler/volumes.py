@@ -6,28 +6,30 @@ A claim is bound to a volume, which may be reachable from some nodes only; or it
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from kybern.api import quantity, selectors
+from kybern.api import selectors, wellknown
+from kybern.api.helpers import volume_binding
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.kinds.core.volumes import PROVISIONER, SELECTED_NODE, VOLUME_HOLD
 from kybern.api.types import Node, Object
 from master.scheduler.pods import NodeChoice, NodeTerm, PodInfo, node_choice
 
 ClaimKey = tuple[str, str]
 
-ZONES = ("topology.kubernetes.io/zone", "topology.kubernetes.io/region")
-_OLD_ZONES = ("failure-domain.beta.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/region")
+ZONES = (wellknown.LABEL_ZONE, wellknown.LABEL_REGION)
+_OLD_ZONES = (wellknown.LABEL_ZONE_BETA, wellknown.LABEL_REGION_BETA)
 # The provisioner of classes whose volumes somebody makes by hand.
 _NOBODY = "kubernetes.io/no-provisioner"
-SELECTED_NODE = "volume.kubernetes.io/selected-node"
+# Claims of one pod that wait for it. Each is compared with every free volume, on the event loop.
+MAX_UNBOUND = 128
+_UNBOUND = "pod has unbound immediate PersistentVolumeClaims"
 
 
-class Document(Object):
+class JsonObject(StorageObject):
     """An object of a kind that the scheduler reads as JSON."""
-
-    spec: dict[str, Any] = {}
-    status: dict[str, Any] = {}
 
 
 class StorageClass(Object):
@@ -42,9 +44,27 @@ class StorageClass(Object):
 class Need:
     """A claim that waits for its first consumer: matching volumes, and where one can be provisioned."""
 
-    claim: Document
-    volumes: tuple[Document, ...]
+    claim: JsonObject
+    volumes: tuple[JsonObject, ...]
     made_at: NodeChoice | None
+    # The node at which a volume is being provisioned for it, which leaves no choice.
+    selected: str = ""
+
+    def can_provision(self, node: Node) -> bool:
+        """Whether a new volume for the claim can be on that node."""
+        allowed = self.made_at is not None and self.made_at.matches(node.metadata.labels, node.name)
+        return allowed and self.selected in ("", node.name)
+
+
+@dataclass(slots=True)
+class _Assumed:
+    """A choice for a claim that the caches may not show yet: a volume's name, or else a node to provision at."""
+
+    claim_uid: str
+    volume: str
+    node: str
+    # Uids of the pods that were placed on the strength of it.
+    pods: set[str] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,14 +86,42 @@ class Volumes:
     """Claims, volumes, classes and the limits of nodes, as the caches have them; and volumes that were promised."""
 
     def __init__(self) -> None:
-        self.claims: dict[ClaimKey, Document] = {}
-        self.volumes: dict[str, Document] = {}
+        self.claims: dict[ClaimKey, JsonObject] = {}
+        self.volumes: dict[str, JsonObject] = {}
         self.classes: dict[str, StorageClass] = {}
         # Volumes that a node can have attached, by driver.
         self.limits: dict[str, dict[str, int]] = {}
         # Volumes by name that were chosen for a claim whose binding is on its way.
         self.promised: dict[str, ClaimKey] = {}
+        self._assumed: dict[ClaimKey, _Assumed] = {}
+        # By pod uid, the choices for its claims: a volume, or None if one must be provisioned.
+        self.chosen: dict[str, dict[ClaimKey, JsonObject | None]] = {}
         self.version = 0
+
+    def assume(self, pod_uid: str, node: str, chosen: dict[ClaimKey, JsonObject | None]) -> None:
+        """Make the choices for a pod's claims hold for all other pods, until `forget`."""
+        self.forget(pod_uid)
+        self.chosen[pod_uid] = chosen
+        for key, volume in chosen.items():
+            before = self._assumed.get(key)
+            pods = before.pods if before is not None else set()
+            pods.add(pod_uid)
+            if before is not None:
+                self.promised.pop(before.volume, None)
+            self._assumed[key] = _Assumed(self.claims[key].uid, volume.name if volume else "", node, pods)
+            if volume is not None:
+                self.promised[volume.name] = key
+        self.version += 1
+
+    def forget(self, pod_uid: str) -> None:
+        """Drop a pod's choices, except those that other pods count on."""
+        for key in self.chosen.pop(pod_uid, ()):
+            assumed = self._assumed[key]
+            assumed.pods.discard(pod_uid)
+            if not assumed.pods:
+                del self._assumed[key]
+                self.promised.pop(assumed.volume, None)
+            self.version += 1
 
     def needs(self, info: PodInfo) -> Needs:
         """What the pod's claims ask of nodes."""
@@ -82,7 +130,8 @@ class Volumes:
         alone: list[ClaimKey] = []
         drivers: dict[str, set[str]] = {}
         ephemeral = {f"{info.pod.name}-{v.name}" for v in info.pod.spec.volumes if v.ephemeral is not None}
-        for name in info.claims:
+        by_claim: dict[str, list[JsonObject]] = {}
+        for name in dict.fromkeys(info.claims):
             claim = self.claims.get((info.namespace, name))
             if claim is None:
                 return Needs(f'persistentvolumeclaim "{name}" not found')
@@ -96,45 +145,63 @@ class Volumes:
             if volume_name:
                 volume = self.volumes.get(volume_name)
                 if volume is None:
-                    return Needs(f'persistentvolume "{volume_name}" not found')
+                    missing = f'persistentvolume "{volume_name}" not found'
+                    return Needs(f"{_UNBOUND}: {missing}" if claim.status.get("phase") == "Pending" else missing)
+                if trouble := self._unavailable(claim, volume):
+                    return Needs(trouble)
                 bound.append((volume.name, reachable(volume)))
                 if driver := (volume.spec.get("csi") or {}).get("driver"):
                     drivers.setdefault(driver, set()).add(name)
-            elif (need := self._need(claim)) is not None:
+            elif len(waiting) == MAX_UNBOUND:
+                return Needs(f"pod has more than {MAX_UNBOUND} unbound PersistentVolumeClaims")
+            elif (need := self._need(claim, by_claim)) is not None:
                 waiting.append(need)
             else:
-                return Needs("pod has unbound immediate PersistentVolumeClaims")
+                return Needs(_UNBOUND)
         sets = {driver: frozenset(names) for driver, names in drivers.items()}
         return Needs("", tuple(bound), tuple(waiting), tuple(alone), sets)
 
-    def _need(self, claim: Document) -> Need | None:
-        kind = self.classes.get(claim.spec.get("storageClassName") or "")
+    def _unavailable(self, claim: JsonObject, volume: JsonObject) -> str:
+        """Why no pod can have the volume that a claim names; empty if one can."""
+        if hold := volume.metadata.annotations.get(VOLUME_HOLD):
+            return f'persistentvolumeclaim "{claim.name}" is not available: {hold}'
+        return "" if volume_binding.is_bound(claim) or self._is_binding(claim, volume) else _UNBOUND
+
+    def _is_binding(self, claim: JsonObject, volume: JsonObject) -> bool:
+        """Whether claim and volume name each other, so that only the claim's status is left to write."""
+        return (volume.spec.get("claimRef") or {}).get("uid") == claim.uid
+
+    def _need(self, claim: JsonObject, by_claim: dict[str, list[JsonObject]]) -> Need | None:
+        """`by_claim` is filled on first use: all volumes, by the claim that they name."""
+        kind = self.classes.get(volume_binding.class_of(claim))
         if kind is None or kind.volume_binding_mode != "WaitForFirstConsumer":
             return None
-        fitting = [v for v in self.volumes.values() if self._would_do(v, claim)]
-        fitting.sort(key=lambda v: (_size(v.spec.get("capacity")), v.name))
-        dynamic = kind.provisioner not in ("", _NOBODY) and not claim.spec.get("selector")
-        return Need(claim, tuple(fitting), _allowed(kind.allowed_topologies) if dynamic else None)
+        if not by_claim:
+            for volume in self.volumes.values():
+                by_claim.setdefault(volume_binding.claim_key(volume), []).append(volume)
+        key = claim.namespace, claim.name
+        if reserved := volume_binding.candidates(claim, by_claim.get("/".join(key), ())):
+            # The controller binds it, wherever the pod goes.
+            return Need(claim, tuple(reserved), None)
+        # The built-in provisioner refuses selectors; an external one decides for itself.
+        refused = kind.provisioner == PROVISIONER and claim.spec.get("selector")
+        dynamic = kind.provisioner not in ("", _NOBODY) and not refused
+        made_at = _allowed(kind.allowed_topologies) if dynamic else None
+        if selected := claim.metadata.annotations.get(SELECTED_NODE):
+            return Need(claim, (), made_at, selected)
+        free = [v for v in by_claim.get("", ()) if self.promised.get(v.name, key) == key]
+        assumed = self._assumed.get(key)
+        if assumed is None or assumed.claim_uid != claim.uid:
+            return Need(claim, tuple(volume_binding.candidates(claim, free)), made_at)
+        if assumed.volume:
+            return Need(claim, tuple(v for v in free if v.name == assumed.volume), None)
+        return Need(claim, (), made_at, assumed.node)
 
-    def _would_do(self, volume: Document, claim: Document) -> bool:
-        spec, wanted = volume.spec, claim.spec
-        owner = spec.get("claimRef") or {}
-        key = (claim.namespace, claim.name)
-        if owner:
-            same = (owner.get("namespace"), owner.get("name")) == key
-            return same and owner.get("uid") in (None, "", claim.uid)
-        if self.promised.get(volume.name, key) != key or volume.deleting:
-            return False
-        if volume.status.get("phase") not in (None, "", "Available"):
-            return False
-        selector = selectors.from_label_selector(wanted.get("selector"))
-        return (
-            (spec.get("storageClassName") or "") == (wanted.get("storageClassName") or "")
-            and (spec.get("volumeMode") or "Filesystem") == (wanted.get("volumeMode") or "Filesystem")
-            and set(wanted.get("accessModes") or ()) <= set(spec.get("accessModes") or ())
-            and _size(spec.get("capacity")) >= _size((wanted.get("resources") or {}).get("requests"))
-            and (selector is None or selector.matches(volume.metadata.labels))
-        )
+    def on_host(self, key: ClaimKey) -> bool:
+        """Whether a claim's volume is a path of a node."""
+        claim = self.claims.get(key)
+        volume = self.volumes.get(claim.spec.get("volumeName") or "") if claim is not None else None
+        return volume is not None and bool(volume_binding.host_path_of(volume))
 
     def attachable(self, node: str, driver: str) -> int | None:
         """How many volumes of a driver a node can have; None for no limit."""
@@ -147,28 +214,32 @@ class Volumes:
         return str((volume.spec.get("csi") or {}).get("driver") or "") if volume is not None else ""
 
 
-def assign(needs: Sequence[Need], node: Node) -> dict[ClaimKey, Document | None] | None:
+def assign(
+    needs: Sequence[Need], node: Node, local_volumes: Collection[str]
+) -> dict[ClaimKey, JsonObject | None] | None:
     """A distinct volume for each claim on a node (None: provision one), or None if there are not enough.
 
-    Small claims choose first, and take the smallest that will do.
+    `local_volumes` names the volumes that the node can use. Small claims choose first, and take the smallest that will
+    do.
     """
-    chosen: dict[ClaimKey, Document | None] = {}
+    chosen: dict[ClaimKey, JsonObject | None] = {}
     taken: set[str] = set()
-    for need in sorted(needs, key=lambda n: _size((n.claim.spec.get("resources") or {}).get("requests"))):
+    for need in sorted(needs, key=lambda n: volume_binding.requested(n.claim)):
         key = need.claim.namespace, need.claim.name
-        volume = next(
-            (v for v in need.volumes if v.name not in taken and reachable(v).matches(node.metadata.labels, node.name)),
-            None,
+        volume = (
+            next((v for v in need.volumes if v.name in local_volumes and v.name not in taken), None)
+            if local_volumes
+            else None
         )
         if volume is not None:
             taken.add(volume.name)
-        elif need.made_at is None or not need.made_at.matches(node.metadata.labels, node.name):
+        elif not need.can_provision(node):
             return None
         chosen[key] = volume
     return chosen
 
 
-def reachable(volume: Document) -> NodeChoice:
+def reachable(volume: JsonObject) -> NodeChoice:
     """The nodes that a volume can be used from: by its node affinity, and by zone labels of older volumes."""
     choice = node_choice({}, (volume.spec.get("nodeAffinity") or {}).get("required"))
     requirements = [
@@ -183,16 +254,9 @@ def _allowed(topologies: Iterable[Mapping[str, Any]]) -> NodeChoice:
     terms = []
     for topology in topologies:
         expressions = topology.get("matchLabelExpressions") or ()
-        found = [
+        requirements = [
             selectors.Requirement(e["key"], selectors.Operator.IN, frozenset(e.get("values") or ()))
             for e in expressions
         ]
-        terms.append(NodeTerm(selectors.Selector(tuple(found)), selectors.EVERYTHING))
+        terms.append(NodeTerm(selectors.Selector(tuple(requirements)), selectors.EVERYTHING))
     return NodeChoice(terms=tuple(terms)) if terms else NodeChoice()
-
-
-def _size(amounts: Mapping[str, Any] | None) -> int:
-    try:
-        return quantity.whole((amounts or {}).get("storage") or 0)
-    except ValueError:
-        return 0

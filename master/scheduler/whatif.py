@@ -13,7 +13,7 @@ import numpy as np
 
 from kybern.api.types import Node
 from kybern.key import Key
-from master.scheduler.plugins.base import Preemption, Unfit
+from master.scheduler.plugins.base import Preemption, UnfitError
 from master.scheduler.pods import PodInfo
 from master.scheduler.profile import Profile, Refusal
 from master.scheduler.snapshot import Snapshot
@@ -60,8 +60,8 @@ def what_if(question: Question, snapshot: Snapshot, profile: Profile) -> Outcome
         preemptions: dict[Key, Preemption] = {}
         for info in sorted((*moving, *question.pods), key=lambda i: -i.priority):
             choice = profile.decide(info, snapshot)
-            if isinstance(choice, str) and (trouble := _place(info, choice, snapshot, profile, undo)):
-                choice = Refusal(len(snapshot.rows), {}, frozenset(), trouble)
+            if isinstance(choice, str) and (problem := _place(info, choice, snapshot, profile, undo)):
+                choice = Refusal(len(snapshot.rows), {}, frozenset(), problem)
             if isinstance(choice, str):
                 placed[info.key] = choice
                 continue
@@ -73,15 +73,15 @@ def what_if(question: Question, snapshot: Snapshot, profile: Profile) -> Outcome
 
 def reasons(info: PodInfo, snapshot: Snapshot, profile: Profile) -> dict[str, tuple[str, ...]]:
     """For every node all reasons why the pod may not go there; none where it may."""
-    found: dict[str, list[str]] = {name: [] for name in snapshot.rows}
+    by_node: dict[str, list[str]] = {name: [] for name in snapshot.rows}
     for plugin in profile.filters:
         mask = plugin.filter(info, snapshot)
         if mask is None:
             continue
         for name, row in snapshot.rows.items():
             if not mask[row]:
-                found[name] += plugin.explain(info, snapshot, np.array([row], np.int64))
-    return {name: tuple(texts) for name, texts in found.items()}
+                by_node[name] += plugin.explain(info, snapshot, np.array([row], np.int64))
+    return {name: tuple(texts) for name, texts in by_node.items()}
 
 
 def _bound_to_node(info: PodInfo) -> bool:
@@ -92,13 +92,13 @@ def _bound_to_node(info: PodInfo) -> bool:
 
 def _place(info: PodInfo, node: str, snapshot: Snapshot, profile: Profile, undo: contextlib.ExitStack) -> str:
     """Place a pod for the duration of the question; returns the reason if that fails."""
-    there = snapshot.nodes[snapshot.rows[node]]
+    target = snapshot.nodes[snapshot.rows[node]]
     for plugin in profile.reserves:
         undo.callback(plugin.unreserve, info, snapshot)
         try:
-            if there is not None:
-                plugin.reserve(info, there, snapshot)
-        except Unfit as error:
+            if target is not None:
+                plugin.reserve(info, target, snapshot)
+        except UnfitError as error:
             return str(error)
     snapshot.place(info, node)
     undo.callback(snapshot.remove, info.uid)

@@ -6,8 +6,10 @@
 | `copies.py` | the initial objects |
 | `agents.py` | the nodes: how their pods start and end, and their heartbeats |
 | `world.py` | the cluster, and what happens to it |
-| `story.py` | what became of the pods, and how long it took |
+| `report.py` | what became of the pods, and how long it took |
 | `main.py` | `python -m master.simulation.main`, which `kybern simulate` runs |
 
 Runs are deterministic: time and randomness are passed in, and main.py fixes the order of sets.
+
+Kubernetes has no counterpart; the nearest is KWOK.
 """

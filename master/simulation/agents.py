@@ -1,14 +1,14 @@
 """Simulated nodes: pod start and stop times, and heartbeats.
 
-Updates and removes pods as node agents do. Renewing Leases every two seconds would dominate the run time, so `Pulse`
-gives the node controller that information directly.
+Updates and removes pods as node agents do. Renewing Leases every two seconds would dominate the run time, so
+`SimulatedHeartbeats` gives the node controller that information directly.
 """
 
 from __future__ import annotations
 
 import math
 import zlib
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,26 +16,26 @@ from typing_extensions import override
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import conditions
 from kybern.api.types import Pod
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
-from kybern.clock import rfc3339
+from kybern.clock import Clock, rfc3339
 from kybern.key import Key
-from master.controllers import conditions, indices
-from master.controllers.nodes.health import Vitals
+from master.controllers.nodes.health import NodeHealthTracker
+from master.controllers.util import indices
 from master.simulation.scenario import Pods
 
 
 @dataclass
-class Pulse(Vitals):
+class SimulatedHeartbeats(NodeHealthTracker):
     """Implicit heartbeats: every node is alive unless it was stopped."""
 
     _silent: dict[str, float] = field(default_factory=dict)
-    _wake: Callable[[str], None] = lambda _: None
 
-    def attend(self, wake: Callable[[str], None]) -> None:
-        """Register for notification; a live node needs no attention until it goes silent."""
-        self._wake = wake
+    @override
+    async def sweep(self, clock: Clock) -> None:
+        """Do nothing: `overdue` reports a silent node."""
 
     def stop(self, node: str, last: float) -> None:
         """Stop a node, whose last heartbeat was at `last`."""
@@ -66,8 +66,12 @@ class Pulse(Vitals):
     @override
     def all_silent(self, now: float) -> bool:
         silent = [self._silent[n] for n in self._seen if n in self._silent]
-        patience = min(2 * self.interval, self.grace)
-        return bool(silent) and len(silent) == len(self._seen) and now - max(silent) >= patience
+        timeout = min(2 * self.interval, self.grace)
+        return bool(silent) and len(silent) == len(self._seen) and now - max(silent) >= timeout
+
+    @override
+    def witnessed(self, now: float) -> bool:
+        return not self.all_silent(now)
 
     @override
     def restart(self, now: float) -> None:
@@ -146,7 +150,7 @@ class Agents(Controller):
 
     def _running(self, pod: Pod) -> dict[str, Any]:
         now = rfc3339(self.clock.now())
-        others = [conditions.document(c) for c in pod.status.conditions if c.type != "Ready"]
+        others = [conditions.to_document(c) for c in pod.status.conditions if c.type != "Ready"]
         number = next(self._addresses) if not pod.status.pod_ip else 0
         address = pod.status.pod_ip or f"10.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
         return {

@@ -14,12 +14,12 @@ from pathlib import Path
 import msgspec
 
 from kybern.clock import run_virtual
-from master.simulation import copies, scenario
+from master.simulation import initial_objects, scenario
+from master.simulation.cluster import Report, play
+from master.simulation.report import EventReport
 from master.simulation.scenario import ScenarioError
-from master.simulation.story import Chapter
-from master.simulation.world import Report, play
 
-_MOST_ROWS = 15
+_MAX_ROWS = 15
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -32,10 +32,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if os.environ.get("PYTHONHASHSEED") != "0":
         # Hash randomization changes the order of string sets, and thus of actions.
-        words = sys.argv[1:] if arguments is None else arguments
+        argv = sys.argv[1:] if arguments is None else arguments
         os.execve(  # noqa: S606 - itself
             sys.executable,
-            [sys.executable, "-P", "-m", "master.simulation.main", *words],
+            [sys.executable, "-P", "-m", "master.simulation.main", *argv],
             {**os.environ, "PYTHONHASHSEED": "0"},
         )
     logging.basicConfig(level=logging.ERROR, format="%(message)s")
@@ -46,39 +46,42 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     try:
         asked = scenario.of(options.scenario, options.folder)
-        copy = copies.read(options.copy) if options.copy is not None else []
+        copy = initial_objects.read(options.copy) if options.copy is not None else []
         report = run_virtual(play(asked, copy, say))
     except ScenarioError as error:
         print(f"kybern: {error}", file=sys.stderr)
         return 1
-    print(msgspec.json.encode(report).decode() if options.json else told(report))
+    print(msgspec.json.encode(report).decode() if options.json else format_report(report))
     return 0
 
 
-def told(report: Report) -> str:
+def format_report(report: Report) -> str:
     """Format a report as text."""
     lines = [f"{report.nodes} nodes, {report.pods} pods, {report.seconds:g} s of cluster time, seed {report.seed}"]
     for chapter in (report.beginning, *report.events):
-        lines += ["", f"{chapter.at:g} s: {chapter.what}", *_chapter(chapter)]
+        lines += ["", f"{chapter.at:g} s: {chapter.what}", *_format_event(chapter)]
     return "\n".join(lines)
 
 
-def _chapter(chapter: Chapter) -> list[str]:
+def _format_event(chapter: EventReport) -> list[str]:
     gone, came = sum(m.gone for m in chapter.moved), sum(m.came for m in chapter.moved)
     if not gone and not came:
         lines = ["  no pod changed"]
     else:
         lines = [f"  {gone} pods ended, {came} were placed; the last change came after {chapter.settled:g} s"]
         rows = [m for m in chapter.moved if m.gone] or []
-        for moved in rows[:_MOST_ROWS]:
+        for moved in rows[:_MAX_ROWS]:
             whole = f"recovered after {moved.whole:g} s" if moved.whole is not None else "not recovered by the end"
             lines.append(f"  {moved.workload}: {moved.gone} ended, {moved.came} placed; {whole}")
-        if len(rows) > _MOST_ROWS:
-            lines.append(f"  and {len(rows) - _MOST_ROWS} more workloads (-o json has all)")
-    for waiting in chapter.waiting[:_MOST_ROWS]:
+        if len(rows) > _MAX_ROWS:
+            lines.append(f"  and {len(rows) - _MAX_ROWS} more workloads (-o json has all)")
+    for waiting in chapter.waiting[:_MAX_ROWS]:
         lines.append(f"  WAITING {waiting.workload}: {waiting.pods} pods: {waiting.reason}")
-    if len(chapter.waiting) > _MOST_ROWS:
-        lines.append(f"  and pods of {len(chapter.waiting) - _MOST_ROWS} more workloads wait")
+    if len(chapter.waiting) > _MAX_ROWS:
+        lines.append(f"  and pods of {len(chapter.waiting) - _MAX_ROWS} more workloads wait")
+    lines += [f"  HELD {held.workload}: {held.pods} pods: {held.reason}" for held in chapter.held[:_MAX_ROWS]]
+    if len(chapter.held) > _MAX_ROWS:
+        lines.append(f"  and pods of {len(chapter.held) - _MAX_ROWS} more workloads are held")
     return lines
 
 

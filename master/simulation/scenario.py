@@ -10,15 +10,16 @@ import yaml
 
 from kybern import manifest_yaml
 from kybern.api import names, quantity
-from kybern.clock import parse_duration
+from kybern.config import yaml_file
+from kybern.document import Document
+from kybern.duration import parse_duration
 from kybern.struct import Frozen
 
-MOST_NODES = 10_000
-MOST_PODS = 200_000
-LONGEST = 30 * 86_400.0
+MAX_NODES = 10_000
+MAX_PODS = 200_000
+MAX_DURATION = 30 * 86_400.0
 
 Count = Annotated[int, msgspec.Meta(ge=1)]
-Document = dict[str, Any]
 
 
 class ScenarioError(ValueError):
@@ -61,7 +62,7 @@ class Scale(Frozen, forbid_unknown_fields=True):
     replicas: Annotated[int, msgspec.Meta(ge=0)]
 
 
-class Happening(Frozen, forbid_unknown_fields=True):
+class ScenarioEvent(Frozen, forbid_unknown_fields=True):
     """What happens at a moment; several things may happen at once.
 
     `lose` are nodes that fall silent, `restore` those that are back, `drain` those that are cordoned and emptied:
@@ -93,7 +94,7 @@ class Scenario(Frozen, forbid_unknown_fields=True):
     duration: Duration = Duration(3600)
     nodes: list[Nodes] = msgspec.field(default_factory=list)
     workloads: list[Workload] = msgspec.field(default_factory=list)
-    events: list[Happening] = msgspec.field(default_factory=list)
+    events: list[ScenarioEvent] = msgspec.field(default_factory=list)
     pods: Pods = msgspec.field(default_factory=Pods)
     # Settings of the cluster, as in master.yaml.
     cluster: Document = msgspec.field(default_factory=dict)
@@ -106,7 +107,8 @@ def read(path: Path) -> Scenario:
         ScenarioError: naming the field and the rule that it breaks.
     """
     try:
-        document = manifest_yaml.load(path.read_bytes())
+        yaml_file.check(data := path.read_bytes())
+        document = manifest_yaml.load(data)
     except (OSError, yaml.YAMLError, ValueError) as error:
         raise ScenarioError(f"cannot read {path}: {' '.join(str(error).split())}") from error
     try:
@@ -138,23 +140,23 @@ def of(document: Any, folder: Path) -> Scenario:
 
 
 def _check(scenario: Scenario) -> None:
-    if not 0 < scenario.duration <= LONGEST:
+    if not 0 < scenario.duration <= MAX_DURATION:
         raise ScenarioError("duration must be positive and at most 30 days")
     late = [e.at for e in scenario.events if not 0 <= e.at <= scenario.duration]
     if late:
         raise ScenarioError(f"events: at {late[0]:g} s is not within the duration, {scenario.duration:g} s")
     nodes = [*scenario.nodes, *(n for e in scenario.events for n in e.add)]
     workloads = [*scenario.workloads, *(w for e in scenario.events for w in e.run)]
-    if sum(n.count for n in nodes) > MOST_NODES:
-        raise ScenarioError(f"nodes: at most {MOST_NODES} can be simulated")
-    if sum(w.count * w.replicas for w in workloads) > MOST_PODS:
-        raise ScenarioError(f"workloads: at most {MOST_PODS} pods can be simulated")
+    if sum(n.count for n in nodes) > MAX_NODES:
+        raise ScenarioError(f"nodes: at most {MAX_NODES} can be simulated")
+    if sum(w.count * w.replicas for w in workloads) > MAX_PODS:
+        raise ScenarioError(f"workloads: at most {MAX_PODS} pods can be simulated")
     for part, kinds in (("nodes", nodes), ("workloads", workloads)):
-        for one in kinds:
-            if wrong := names.label(one.name):
-                raise ScenarioError(f"{part}: name {one.name!r}: {wrong[0]}")
+        for group in kinds:
+            if wrong := names.label(group.name):
+                raise ScenarioError(f"{part}: name {group.name!r}: {wrong[0]}")
             for field in ("cpu", "memory"):
                 try:
-                    quantity.parse(getattr(one, field))
+                    quantity.parse(getattr(group, field))
                 except ValueError as error:
-                    raise ScenarioError(f"{part}: {one.name}.{field}: {error}") from error
+                    raise ScenarioError(f"{part}: {group.name}.{field}: {error}") from error

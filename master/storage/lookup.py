@@ -11,6 +11,7 @@ from functools import lru_cache
 
 from kybern.api import resources
 from kybern.api.resources import Resource
+from kybern.api.selectors import Selector
 from master.storage.cache.cacher import Cacher
 from master.storage.cache.resource import Listener
 from master.storage.cache.selection import Selection, select
@@ -48,6 +49,19 @@ class Lookup:
     def pods_of_node(self, node: str) -> Iterable[Entry]:
         """The pods that the cache knows on a node."""
         return self._cacher.of(resources.PODS).at_index(node) if self._cacher.ready else ()
+
+    def complete(self, resource: Resource, namespace: str = "") -> Iterable[Entry]:
+        """As `all`, for guards, which must not overlook an object.
+
+        Raises:
+            StatusError: the cache is not filled, or one of the objects cannot be read.
+        """
+        self._cacher.of(resource).check(namespace)
+        return self.all(resource, namespace)
+
+    def labelled(self, resource: Resource, namespace: str, labels: Selector) -> Iterable[Entry]:
+        """Those objects of a namespace that may have some labels, going by the index; the caller checks each."""
+        return self._cacher.of(resource).candidates(Selection(resource, namespace, labels))
 
     def all(self, resource: Resource, namespace: str = "") -> Iterable[Entry]:
         """What the cache knows of a resource, in the order of the keys; all namespaces when none is named."""

@@ -14,7 +14,7 @@ from kybern.api import errors
 from kybern.api.resources import Resource
 from kybern.client.interface import Fence
 from kybern.client.store import (
-    Compacted,
+    CompactedError,
     Compare,
     Delete,
     Get,
@@ -23,8 +23,8 @@ from kybern.client.store import (
     Put,
     RangeResult,
     StoreClient,
-    StoreRefused,
-    StoreUnavailable,
+    StoreRefusedError,
+    StoreUnavailableError,
     Target,
 )
 from master.storage import keys
@@ -77,9 +77,9 @@ def store_errors() -> Iterator[None]:
     """Maps an unreachable store to 503, and its errors to 500."""
     try:
         yield
-    except StoreUnavailable as error:
+    except StoreUnavailableError as error:
         raise errors.unavailable(f"the store is not responding: {error}") from error
-    except StoreRefused as error:
+    except StoreRefusedError as error:
         raise errors.internal(f"the store refuses the request: {error}") from error
 
 
@@ -97,15 +97,15 @@ class Storage:
     async def read(self, resource: Resource, namespace: str, name: str) -> Entry | None:
         """An object as of now."""
         with store_errors():
-            found = await self.store.range(keys.object_key(resource, namespace, name))
-        return from_store(found.items[0], namespace, name) if found.items else None
+            page = await self.store.range(keys.object_key(resource, namespace, name))
+        return from_store(page.items[0], namespace, name) if page.items else None
 
-    async def range(self, start: bytes, end: bytes, *, limit: int = 0, revision: int = 0) -> RangeResult:
+    async def range(self, start: bytes, end: bytes | None, *, limit: int = 0, revision: int = 0) -> RangeResult:
         """Keys in order; StatusError 410 when the revision is no longer kept."""
         try:
             with store_errors():
                 return await self.store.range(start, end, limit=limit, revision=revision)
-        except Compacted as error:
+        except CompactedError as error:
             raise errors.expired(
                 f"The provided resource version is too old: {revision} ({error.compact_revision})"
             ) from error
@@ -125,8 +125,8 @@ class Storage:
         room = max(MAX_OPERATIONS - len(operations), 0)
         with store_errors():
             try:
-                result = await self.store.txn(compares, [*operations, *releases[:room]], _questions(change))
-            except StoreRefused as error:
+                result = await self.store.txn(compares, [*operations, *releases[:room]], _reads_on_failure(change))
+            except StoreRefusedError as error:
                 if change.lease:
                     raise LeaseEndedError from error
                 raise
@@ -136,7 +136,7 @@ class Storage:
                 with store_errors():
                     await self.store.txn((), releases[at : at + MAX_OPERATIONS])
             return Outcome(True, result.revision)
-        return _refusal(change, result.revision, result.reads)
+        return _failed_outcome(change, result.revision, result.reads)
 
 
 def _operations(change: Change) -> list[Operation]:
@@ -151,14 +151,14 @@ def _operations(change: Change) -> list[Operation]:
     return operations
 
 
-def _questions(change: Change) -> list[Operation]:
-    asked = [change.key, *(key for key, _ in change.guards), *(c.key for c in change.claims)]
+def _reads_on_failure(change: Change) -> list[Operation]:
+    read_keys = [change.key, *(key for key, _ in change.guards), *(c.key for c in change.claims)]
     if change.fence is not None:
-        asked.append(keys.fence_key(change.fence))
-    return [Get(key) for key in asked]
+        read_keys.append(keys.fence_key(change.fence))
+    return [Get(key) for key in read_keys]
 
 
-def _refusal(change: Change, revision: int, reads: Sequence[KeyValue | None]) -> Outcome:
+def _failed_outcome(change: Change, revision: int, reads: Sequence[KeyValue | None]) -> Outcome:
     current, guards = reads[0], reads[1 : 1 + len(change.guards)]
     at = 1 + len(change.guards)
     taken = frozenset(c for c, r in zip(change.claims, reads[at : at + len(change.claims)], strict=True) if r)

@@ -2,7 +2,7 @@
 
 Each subject has a row: the last hour by minutes, six hours by five minutes and a day by quarters of an hour. Coarser
 points are the means of finer ones. A number takes two bytes: its logarithm in 65,535 steps, which is accurate to 0.1
-percent. With `MOST` rows that is 30 MB; a small cluster has few.
+percent. With `MAX_SUBJECTS` rows that is 30 MB; a small cluster has few.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from master.usage.rates import Use
+from master.usage.rates import ResourceUsage
 
 # Maximum number of subjects.
-MOST = 16_000
+MAX_SUBJECTS = 16_000
 _FIRST_ROWS = 64
 
 _MINUTE = 60
@@ -38,7 +38,7 @@ class Tier(NamedTuple):
 TIERS: Mapping[str, Tier] = {"1h": Tier(1, 60), "6h": Tier(5, 72), "24h": Tier(15, 96)}
 _FINEST, *_COARSER = TIERS.values()
 _DAY = 24 * 60
-_MEASURES = len(Use._fields)
+_MEASURES = len(ResourceUsage._fields)
 
 # A millionth of a core, 1 KiB, and 1 byte a second: much smaller values round to zero.
 _UNITS = np.array([1e-6, 1024.0, 1.0, 1.0])
@@ -56,7 +56,7 @@ class Subject(NamedTuple):
 
 
 class Series(NamedTuple):
-    """A subject's points, oldest first, under the field names of `Use`; None for no data."""
+    """A subject's points, oldest first, under the field names of `ResourceUsage`; None for no data."""
 
     subject: Subject
     values: Mapping[str, Sequence[float | None]]
@@ -77,8 +77,8 @@ def decode(codes: Codes) -> NDArray[np.float64]:
 class History:
     """The usage history. `now` is Unix time; if it jumps back by minutes, the history is reset."""
 
-    def __init__(self, most: int = MOST) -> None:
-        self._most = most
+    def __init__(self, most: int = MAX_SUBJECTS) -> None:
+        self._max_subjects = most
         self._clear(0)
 
     def _clear(self, minute: int) -> None:
@@ -93,7 +93,7 @@ class History:
         # How many subjects found no room in the present minute.
         self.left_out = 0
 
-    def record(self, uses: Iterable[tuple[Subject, Use]], now: float) -> None:
+    def record(self, uses: Iterable[tuple[Subject, ResourceUsage]], now: float) -> None:
         """Remember what subjects used during the minute that ends about now."""
         self._advance(int(now) // _MINUTE)
         rows, values = [], []
@@ -131,17 +131,17 @@ class History:
 
     def _means(self, rows: slice | Sequence[int], minutes: range) -> NDArray[np.float64]:
         """Row means over minutes that are still held at full resolution."""
-        found = decode(self._codes[_FINEST][rows][:, [m % _FINEST.columns for m in minutes]])
-        known = ~np.isnan(found)
-        count = known.sum(axis=1)
-        return np.where(count > 0, np.where(known, found, 0).sum(axis=1) / np.maximum(count, 1), np.nan)
+        values = decode(self._codes[_FINEST][rows][:, [m % _FINEST.columns for m in minutes]])
+        has_value = ~np.isnan(values)
+        count = has_value.sum(axis=1)
+        return np.where(count > 0, np.where(has_value, values, 0).sum(axis=1) / np.maximum(count, 1), np.nan)
 
     def _row(self, subject: Subject) -> int | None:
         """A subject's row. When full, evicts the subject that has been gone longest, but never a live one."""
         row = self._rows.get(subject)
         if row is not None:
             return row
-        if not self._free and len(self._written) < self._most:
+        if not self._free and len(self._written) < self._max_subjects:
             self._grow()
         if not self._free:
             oldest = int(self._written.argmin())
@@ -153,7 +153,7 @@ class History:
 
     def _grow(self) -> None:
         have = len(self._written)
-        more = min(max(have, _FIRST_ROWS), self._most - have)
+        more = min(max(have, _FIRST_ROWS), self._max_subjects - have)
         for tier, codes in self._codes.items():
             self._codes[tier] = np.concatenate([codes, np.zeros((more, *codes.shape[1:]), np.uint16)])
         self._written = np.concatenate([self._written, np.zeros(more, np.int64)])
@@ -183,12 +183,12 @@ class History:
         """The points of some subjects; the last one may be the mean of a step that is under way."""
         chosen = [(s, self._rows[s]) for s in subjects if s in self._rows]
         rows, last = [row for _, row in chosen], self._last(tier)
-        found = decode(self._codes[tier][rows][:, np.arange(last - tier.points + 1, last + 1) % tier.columns])
+        values = decode(self._codes[tier][rows][:, np.arange(last - tier.points + 1, last + 1) % tier.columns])
         if tier is not _FINEST and last == self._minute // tier.minutes:
-            found[:, -1] = self._means(rows, range(last * tier.minutes, self._minute))
-        names = Use._fields
+            values[:, -1] = self._means(rows, range(last * tier.minutes, self._minute))
+        names = ResourceUsage._fields
         return [
-            Series(s, {n: _plain(found[i, :, m], n) for m, n in enumerate(names)}) for i, (s, _) in enumerate(chosen)
+            Series(s, {n: _plain(values[i, :, m], n) for m, n in enumerate(names)}) for i, (s, _) in enumerate(chosen)
         ]
 
 

@@ -14,11 +14,11 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 # Younger containers have no metrics: their first seconds are not representative.
-YOUNGEST = 10.0
+MIN_CONTAINER_AGE = 10.0
 _NANO = 1e9
 
 
-class Use(NamedTuple):
+class ResourceUsage(NamedTuple):
     """CPU in cores, memory in bytes, and traffic in bytes per second; None if not reported."""
 
     cpu: float
@@ -27,7 +27,7 @@ class Use(NamedTuple):
     sent: float | None = None
 
 
-class ContainerUse(NamedTuple):
+class ContainerUsage(NamedTuple):
     """What one container uses."""
 
     name: str
@@ -35,11 +35,11 @@ class ContainerUse(NamedTuple):
     memory: int
 
 
-class PodUse(NamedTuple):
+class PodUsage(NamedTuple):
     """What the containers of a pod use, each measured over at most `window` seconds."""
 
     window: float
-    containers: tuple[ContainerUse, ...]
+    containers: tuple[ContainerUsage, ...]
 
 
 class Span:
@@ -50,7 +50,7 @@ class Span:
         self._after = after
         self._began = _seconds(before.time)
         self.seconds = _seconds(after.time) - self._began
-        self._pods: Mapping[tuple[str, str], PodUse] | None = None
+        self._pods: Mapping[tuple[str, str], PodUsage] | None = None
 
     @property
     def at(self) -> datetime:
@@ -62,38 +62,38 @@ class Span:
         """Whether rates can be computed: time has passed and the node did not reboot."""
         return self.seconds > 0 and self._after.node.cpu_nanoseconds >= self._before.node.cpu_nanoseconds
 
-    def node(self) -> Use:
+    def node(self) -> ResourceUsage:
         """What the whole node uses."""
         spent = self._after.node.cpu_nanoseconds - self._before.node.cpu_nanoseconds
         before = self._before.network if self._before.HasField("network") else None
         after = self._after.network if self._after.HasField("network") else None
         traffic = self._traffic(before, after)
-        return Use(spent / _NANO / self.seconds, self._after.node.memory_working_set_bytes, *traffic)
+        return ResourceUsage(spent / _NANO / self.seconds, self._after.node.memory_working_set_bytes, *traffic)
 
-    def pod(self, namespace: str, name: str) -> PodUse | None:
+    def pod(self, namespace: str, name: str) -> PodUsage | None:
         """A pod's current usage; None until all its containers have metrics."""
         if self._pods is None:
             # Rarely needed, so built on first use.
             self._pods = {(p.namespace, p.pod): use for p, use in self._present() if use is not None}
         return self._pods.get((namespace, name))
 
-    def _present(self) -> Iterator[tuple[pb.PodStats, PodUse | None]]:
+    def _present(self) -> Iterator[tuple[pb.PodStats, PodUsage | None]]:
         earlier = self._containers()
         for pod in self._after.pods:
-            window, found = self.seconds, []
+            window, uses = self.seconds, []
             for container in pod.containers:
                 spent = self._spent(container, earlier.get((pod.pod_uid, container.name)))
                 age = _seconds(self._after.time) - _seconds(container.started)
                 seconds = min(self.seconds, age) if container.HasField("started") else self.seconds
-                if spent is None or (seconds < self.seconds and seconds < YOUNGEST):
+                if spent is None or (seconds < self.seconds and seconds < MIN_CONTAINER_AGE):
                     break
                 window = min(window, seconds)
                 memory = container.usage.memory_working_set_bytes
-                found.append(ContainerUse(container.name, spent / _NANO / seconds, memory))
+                uses.append(ContainerUsage(container.name, spent / _NANO / seconds, memory))
             else:
-                yield pod, PodUse(window, tuple(found)) if found else None
+                yield pod, PodUsage(window, tuple(uses)) if uses else None
 
-    def means(self) -> Iterator[tuple[tuple[str, str], Use]]:
+    def means(self) -> Iterator[tuple[tuple[str, str], ResourceUsage]]:
         """Each pod's average usage over the span, by namespace and name."""
         earlier = self._containers()
         traffic = {p.pod_uid: p.network for p in self._before.pods if p.HasField("network")}
@@ -104,7 +104,7 @@ class Span:
             before = traffic.get(pod.pod_uid)
             # A pod's interface begins at zero with the pod.
             rates = self._traffic(before or (pb.Traffic() if self._is_new(pod) else None), after)
-            yield (pod.namespace, pod.pod), Use(sum(spent) / _NANO / self.seconds, memory, *rates)
+            yield (pod.namespace, pod.pod), ResourceUsage(sum(spent) / _NANO / self.seconds, memory, *rates)
 
     def _is_new(self, pod: pb.PodStats) -> bool:
         return all(c.HasField("started") and _seconds(c.started) >= self._began for c in pod.containers)

@@ -3,67 +3,76 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
-from kybern.backoff import Backoff
+from kybern.api.types import Pod
 from kybern.client import kinds
 from kybern.client.events import EventRecorder
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config import thresholds
-from kybern.config.families import second_family
-from kybern.config.models import NodeConfig
-from node.agent import host
-from node.agent.admission import Admission
+from kybern.config.dualstack import ipv6_ranges
+from kybern.config.models import FakeRuntime, NodeConfig
+from kybern.tasks import supervise
+from node.agent.admission import PodAdmitter
+from node.agent.api_sources import ApiSources
+from node.agent.containers.env import EnvironmentBuilder
+from node.agent.containers.log_links import LogLinks
 from node.agent.context import NodeContext
-from node.agent.environment import Environment
-from node.agent.eviction import Evictions, Measure
-from node.agent.gate import NetworkGate
-from node.agent.image_garbage import ImageGarbage
-from node.agent.image_volumes import ImageVolumes
-from node.agent.images import ImageService
-from node.agent.lease import NodeLease
-from node.agent.log_links import LogLinks
-from node.agent.measure import NodeMeasure
+from node.agent.devices.manager import DeviceManager, NodeView
+from node.agent.devices.plugins import PluginServer
+from node.agent.eviction.manager import EvictionManager, StatsProvider
+from node.agent.eviction.stats import NodeStatsProvider
+from node.agent.images.cluster import ClusterImages
+from node.agent.images.gc import ImageGC
+from node.agent.images.manager import ImageManager
+from node.agent.images.pull_records import PullRecords
+from node.agent.images.volumes import ImageVolumes
 from node.agent.metrics import AgentMetrics
-from node.agent.mirrors import Mirrors, is_mirror
-from node.agent.node_status import Health, resources_of
-from node.agent.observer import Observer
-from node.agent.prober import NetworkProber
-from node.agent.probes import Prober
-from node.agent.registration import Registration
-from node.agent.resizing import room_beside
+from node.agent.network_gate import NetworkGate
+from node.agent.nodestatus import machine_info
+from node.agent.nodestatus.lease import NodeLease
+from node.agent.nodestatus.registration import NodeRegistration
+from node.agent.nodestatus.status import NodeHealth, eviction_margin, resources_of
+from node.agent.pleg import PLEG
+from node.agent.pod.workers import PodWorkers
+from node.agent.prober.prober import NetworkProber
+from node.agent.prober.worker import Prober
 from node.agent.shutdown import stop_pods
-from node.agent.sources import ApiSources
-from node.agent.static_pods import StaticPods
-from node.agent.statuses import StatusWriter
-from node.agent.workers import Workers
+from node.agent.slots import Slots
+from node.agent.state.resize import allocation_without
+from node.agent.staticpods.file_source import StaticPodSource, is_static
+from node.agent.staticpods.mirror_pods import MirrorPodManager, is_mirror
+from node.agent.status.images import node_images
+from node.agent.status.manager import StatusManager
 from node.network.interface import PodNetwork
-from node.runtime.interface import Runtime, RuntimeFailure
+from node.runtime.interface import ContainerRuntimeError, Runtime
 from node.volumes.csi import CsiVolumes
-from node.volumes.csi_drivers import Drivers
-from node.volumes.expansion import Expander
+from node.volumes.csi_drivers import DriverRegistry
+from node.volumes.csi_expansion import NodeExpander
+from node.volumes.fs.mounts import LinuxMounter
 from node.volumes.interface import Blocking, HostFacts, Mounter, run_in_thread
 from node.volumes.manager import VolumeManager
-from node.volumes.mounts import LinuxMounter
-from node.volumes.reclaiming import Reclaimer
+from node.volumes.reclaimer import Reclaimer
 
 log = logging.getLogger(__name__)
 
 _HEALTH_INTERVAL = 5.0
+_IMAGE_LIST_INTERVAL = 30.0
 
 
 @dataclass(frozen=True)
-class Edges:
-    """What tests put something else in the place of."""
+class AgentDependencies:
+    """The parts that tests replace."""
 
     blocking: Blocking = run_in_thread
     mounter: Mounter | None = None
     prober: Prober | None = None
-    measure: Measure | None = None
+    measure: StatsProvider | None = None
 
 
 class Agent:
@@ -82,90 +91,148 @@ class Agent:
         informers: Informers,
         *,
         gate: NetworkGate | None = None,
-        edges: Edges | None = None,
+        dependencies: AgentDependencies | None = None,
+        images: ClusterImages | None = None,
     ) -> None:
-        edges = edges or Edges()
+        dependencies = dependencies or AgentDependencies()
         self._runtime = runtime
         self._gate = gate or NetworkGate()
         self._version = ""
-        found = host.capacity(config.data_dir)
-        size = (found.cpu_milli, found.memory_bytes, found.storage_bytes)
-        facts = HostFacts(config.name, config.address, *size, second_family(config.cluster))
         sources = ApiSources(client)
         self._hooks = NetworkProber(runtime)
         # This node's pods; the network follows them as well.
         self.pods = Informer(client, kinds.PODS, fields=f"spec.nodeName={config.name}")
-        self.registration = Registration(
+        self.registration = NodeRegistration(
             config, client, clock, informers.of(kinds.NODES), self._health, lambda: self._version
         )
-        self._images = ImageService(runtime, sources)
-        self._drivers = Drivers(
-            client, lambda: (config.name, self.registration.uid), config.kubelet_dir, edges.blocking
+        records = PullRecords(config.data_dir / "image-pulls.json", dependencies.blocking)
+        verify = config.image_pull_credentials_verification != "NeverVerify"
+        self._images = ImageManager(runtime, sources, records, dependencies.blocking, verify=verify, cluster=images)
+        self._drivers = DriverRegistry(
+            client, lambda: (config.name, self.registration.uid), config.kubelet_dir, dependencies.blocking
         )
-        csi = CsiVolumes(self._drivers, sources, sources.document, edges.blocking, config.kubelet_dir, config.name)
-        starts = asyncio.Semaphore(config.parallel_starts)
-        observer = Observer(runtime, network)
-        self._node = NodeContext(
-            config=config,
-            clock=clock,
-            runtime=runtime,
-            network=network,
-            gate=self._gate,
-            observer=observer,
-            admission=Admission(self.registration.node, self.pods.all, lambda uid: uid in observer.pods()),
-            volumes=VolumeManager(
-                config.data_dir,
-                sources,
-                facts,
-                clock,
-                edges.mounter or LinuxMounter(),
-                edges.blocking,
-                sources.document,
-                ImageVolumes(runtime, self._images, edges.blocking).set_up,
-                csi,
-            ),
-            images=self._images,
-            environment=Environment(sources, facts),
-            services=informers.of(kinds.SERVICES),
-            statuses=StatusWriter(client, busy=starts.locked),
-            events=EventRecorder(client, "kubelet", clock, host=config.name, busy=starts.locked),
-            prober=edges.prober or self._hooks,
-            hooks=self._hooks,
-            host=facts,
-            blocking=edges.blocking,
-            starts=starts,
-            sandbox_turns=asyncio.Semaphore(config.parallel_starts),
-            read=sources.document,
-            room=lambda pod: room_beside(pod, self.pods.all(), resources_of(config, found)[1]),
+        csi = CsiVolumes(
+            self._drivers, sources, sources.document, dependencies.blocking, config.kubelet_dir, config.name
         )
-        static = StaticPods(config.static_pods, config.name) if config.static_pods is not None else None
-        self._mirrors = Mirrors(
+        self._node = self._build_context(config, client, clock, network, informers, sources, csi, dependencies)
+        self.devices = self._node.devices
+        self.registration.devices = self.devices.counts
+        self._device_plugins = PluginServer(config.kubelet_dir, self.devices.register, dependencies.blocking)
+        self._drivers.device_plugins = self._device_plugins.connect
+        static = StaticPodSource(config.static_pods, config.name) if config.static_pods is not None else None
+        self._mirrors = MirrorPodManager(
             client,
             self._node.statuses,
             self.pods,
             lambda: static.documents if static is not None else {},
             lambda: (config.name, self.registration.uid),
         )
-        self.workers = Workers(self._node, self.pods, static, replace(self._node, statuses=self._mirrors))
+        self.workers = PodWorkers(self._node, self.pods, static, replace(self._node, statuses=self._mirrors))
         self._lease = NodeLease(config, client, clock, lambda: self.registration.uid, self.workers.started.is_set)
         self.metrics = AgentMetrics(self._node, self.workers)
-        measure = NodeMeasure(runtime, self._node.observer, self._node.volumes, config.data_dir, edges.blocking)
-        self._garbage = ImageGarbage(runtime, clock, measure.image_usage)
-        self._evictions = Evictions(
-            thresholds.parse("eviction", config.eviction),
-            edges.measure or measure,
-            # Static pods are never evicted.
-            lambda: (p for p in self.pods.all() if not p.finished and not p.deleting and not is_mirror(p)),
-            self.workers.evict,
-            lambda: self._garbage.collect(everything=True),
-        )
-        self._reclaimer = Reclaimer(client, config.name, self.pods.all, self._node.events, edges.blocking)
-        self._expander = Expander(client, sources.document, csi, self.pods.all, self._node.events)
-        logs = getattr(config.runtime, "log_directory", None)
-        self._log_links = LogLinks(self._node.observer, logs, edges.blocking) if logs is not None else None
+        self._build_housekeeping(client, sources, csi, dependencies)
         # Set once the runtime has answered for the first time.
         self.runtime_ready = asyncio.Event()
         config.data_dir.mkdir(parents=True, exist_ok=True)
+
+    def _build_context(
+        self,
+        config: NodeConfig,
+        client: Client,
+        clock: Clock,
+        network: PodNetwork,
+        informers: Informers,
+        sources: ApiSources,
+        csi: CsiVolumes,
+        dependencies: AgentDependencies,
+    ) -> NodeContext:
+        runtime = self._runtime
+        capacity = machine_info.capacity(config.data_dir)
+        margin = eviction_margin(config, thresholds.MEMORY, capacity.memory_bytes)
+        size = (capacity.cpu_milli, capacity.memory_bytes, capacity.storage_bytes)
+        facts = HostFacts(config.name, config.address, *size, ipv6_ranges(config.cluster))
+        starts = Slots(config.parallel_starts)
+        pleg = PLEG(runtime, network)
+        devices = self._build_devices(config, pleg, dependencies.blocking)
+        return NodeContext(
+            config=config,
+            clock=clock,
+            runtime=runtime,
+            network=network,
+            gate=self._gate,
+            pleg=pleg,
+            admission=PodAdmitter(
+                self.registration.node,
+                self.pods.all,
+                lambda uid: uid in pleg.pods(),
+                devices,
+                config.allowed_unsafe_sysctls,
+            ),
+            volumes=VolumeManager(
+                config.data_dir,
+                sources,
+                facts,
+                clock,
+                dependencies.mounter or LinuxMounter(),
+                dependencies.blocking,
+                sources.document,
+                ImageVolumes(runtime, self._images, dependencies.blocking).set_up,
+                csi,
+            ),
+            devices=devices,
+            images=self._images,
+            environment=EnvironmentBuilder(sources, facts),
+            services=informers.of(kinds.SERVICES),
+            statuses=StatusManager(client, busy=starts.locked),
+            events=EventRecorder(client, "kubelet", clock, host=config.name, busy=starts.locked),
+            prober=dependencies.prober or self._hooks,
+            hooks=self._hooks,
+            host=facts,
+            blocking=dependencies.blocking,
+            starts=starts,
+            sandbox_slots=Slots(config.parallel_starts),
+            read=sources.document,
+            room=lambda pod: allocation_without(pod, self.pods.all(), resources_of(config, capacity)[1], margin),
+        )
+
+    def _build_devices(self, config: NodeConfig, pleg: PLEG, blocking: Blocking) -> DeviceManager:
+        def active_pods() -> list[Pod]:
+            static = (worker.pod for worker in self.workers if is_static(worker.pod))
+            pods = (*self.pods.all(), *static)
+            return [pod for pod in pods if not pod.finished and not pod.deleting]
+
+        def synced() -> bool:
+            return self.workers.started.is_set()
+
+        view = NodeView(active_pods, synced, pleg.pods, self.registration.node, self.registration.check)
+        return DeviceManager(config.data_dir / "devices.json", machine_info.boot_id(), view, blocking)
+
+    def _build_housekeeping(
+        self, client: Client, sources: ApiSources, csi: CsiVolumes, dependencies: AgentDependencies
+    ) -> None:
+        """Image garbage collection, eviction, reclaiming and expanding volumes, and links to logs."""
+        config, clock, runtime = self._node.config, self._node.clock, self._runtime
+        stats_provider = NodeStatsProvider(
+            runtime, self._node.pleg, self._node.volumes, config.data_dir, dependencies.blocking
+        )
+        self._image_gc = ImageGC(runtime, clock, stats_provider.image_usage, self._images.prune_records)
+        self._eviction_manager = EvictionManager(
+            thresholds.parse("eviction", config.eviction),
+            dependencies.measure or stats_provider,
+            # Static pods are never evicted.
+            lambda: (p for p in self.pods.all() if not p.finished and not p.deleting and not is_mirror(p)),
+            self.workers.evict,
+            lambda: self._image_gc.collect(everything=True),
+            self.workers.is_cleaned_up,
+        )
+        self._eviction_manager.on_change = self.registration.check
+        self.registration.low_signals = lambda: self._eviction_manager.low
+        self._reclaimer = Reclaimer(
+            client, config.name, self.pods, self._node.events, dependencies.blocking, self._node.volumes.placement
+        )
+        self._expander = NodeExpander(client, sources.document, csi, self.pods.all, self._node.events)
+        logs = getattr(config.runtime, "log_directory", None)
+        self._log_links = LogLinks(self._node.pleg, logs, dependencies.blocking) if logs is not None else None
 
     async def run(self) -> None:
         """Run everything until cancelled."""
@@ -174,24 +241,29 @@ class Agent:
             "registration": self.registration.run,
             "pod informer": self.pods.run,
             "runtime health": self._watch_runtime,
-            "runtime observer": self._node.observer.run,
+            "runtime observer": self._node.pleg.run,
             "pod statuses": self._node.statuses.run,
             "events": self._node.events.run,
             "pods": self._run_pods,
             "mirror pods": self._mirrors.run,
             "storage drivers": self._drivers.run,
+            "devices": self.devices.run,
             "local volumes": self._reclaimer.run,
             "volume expansion": self._expander.run,
             "volume metrics": self.metrics.run,
-            "image garbage": self._garbage.run,
+            "image garbage": self._image_gc.run,
             "evictions": self._run_evictions,
+            "image list": self._report_images,
         }
+        # Simulated nodes share one host, and its folder.
+        if not isinstance(self._node.config.runtime, FakeRuntime):
+            parts["device plugins"] = self._device_plugins.run
         if self._log_links is not None:
             parts["log links"] = self._log_links.run
         try:
             async with asyncio.TaskGroup() as tasks:
                 for name, run in parts.items():
-                    tasks.create_task(_supervise(name, run), name=name)
+                    tasks.create_task(supervise(name, run), name=name)
         finally:
             await self._images.close()
 
@@ -203,14 +275,21 @@ class Agent:
     async def _run_evictions(self) -> None:
         # A pod that has no worker yet cannot be evicted.
         await self.workers.started.wait()
-        await self._evictions.run()
+        await self._eviction_manager.run()
+
+    async def _report_images(self) -> None:
+        await self.runtime_ready.wait()
+        while True:
+            with contextlib.suppress(ContainerRuntimeError):
+                self.registration.images = node_images(await self._runtime.images())
+            await asyncio.sleep(_IMAGE_LIST_INTERVAL)
 
     async def ready(self) -> None:
         """Wait until the node is registered and the runtime answers."""
         await self.registration.registered.wait()
         await self.runtime_ready.wait()
 
-    async def step_out(self, *, restarting: bool) -> None:
+    async def extend_lease(self, *, restarting: bool) -> None:
         """The agent stops while its pods keep running, as in an upgrade: keep them from being evicted meanwhile."""
         await self._lease.extend(restarting=restarting)
 
@@ -218,7 +297,7 @@ class Agent:
         """The host goes down: end the pods in order; `alive` is called all the while."""
         self._closing = True
         self.registration.check()
-        await stop_pods(self.workers, self._node.observer, self._node.config.shutdown_grace_seconds, alive)
+        await stop_pods(self.workers, self._node.pleg, self._node.config.shutdown_grace_seconds, alive)
 
     _closing = False
 
@@ -226,11 +305,11 @@ class Agent:
         """The node's health may have changed: report it soon."""
         self.registration.check()
 
-    def _health(self) -> Health:
+    def _health(self) -> NodeHealth:
         if self._closing:
-            return Health("node is shutting down")
+            return NodeHealth("node is shutting down")
         problem = self._runtime_problem
-        return Health("" if not problem else f"container runtime: {problem}", self._gate.problem)
+        return NodeHealth("" if not problem else f"container runtime: {problem}", self._gate.problem)
 
     _runtime_problem = "it has not answered yet"
 
@@ -249,7 +328,7 @@ class Agent:
                 self._version = f"{version.name}://{version.version}"
                 self._node.runtime_version = version
                 self.runtime_ready.set()
-            except RuntimeFailure as failure:
+            except ContainerRuntimeError as failure:
                 problem = str(failure)
             except TimeoutError:
                 problem = "it does not answer within 10 s"
@@ -257,15 +336,3 @@ class Agent:
                 self._runtime_problem = problem
                 self.registration.check()
             await asyncio.sleep(_HEALTH_INTERVAL if not problem else 1.0)
-
-
-async def _supervise(name: str, run: Callable[[], Awaitable[None]]) -> None:
-    """Each part handles the failures that it knows; one that it does not know must not end the others."""
-    backoff = Backoff(base=1.0, cap=30.0)
-    while True:
-        try:
-            await run()
-        except Exception:
-            wait = backoff.next()
-            log.exception("%s failed; starting it again in %.1f s", name, wait)
-            await asyncio.sleep(wait)

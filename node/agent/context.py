@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,16 +11,18 @@ from kybern.client.events import EventRecorder
 from kybern.client.informer import Informer
 from kybern.clock import Clock
 from kybern.config.models import NodeConfig
-from node.agent.admission import Admission
-from node.agent.environment import Environment
-from node.agent.gate import NetworkGate
-from node.agent.images import ImageService
-from node.agent.model import Room
-from node.agent.observer import Observer
-from node.agent.prober import NetworkProber
-from node.agent.probes import Prober
-from node.agent.runtime_classes import Read
-from node.agent.statuses import StatusWriter
+from node.agent.admission import PodAdmitter
+from node.agent.containers.env import EnvironmentBuilder
+from node.agent.containers.runtime_classes import Read
+from node.agent.devices.manager import DeviceManager
+from node.agent.images.manager import ImageManager
+from node.agent.network_gate import NetworkGate
+from node.agent.pleg import PLEG
+from node.agent.prober.prober import NetworkProber
+from node.agent.prober.worker import Prober
+from node.agent.slots import Slots
+from node.agent.state.model import NodeAllocation
+from node.agent.status.manager import StatusManager
 from node.network.interface import PodNetwork
 from node.runtime.interface import Runtime, RuntimeVersion
 from node.volumes.interface import Blocking, HostFacts
@@ -37,26 +38,27 @@ class NodeContext:
     runtime: Runtime
     network: PodNetwork
     gate: NetworkGate
-    observer: Observer
-    admission: Admission
+    pleg: PLEG
+    admission: PodAdmitter
     volumes: VolumeManager
-    images: ImageService
-    environment: Environment
+    devices: DeviceManager
+    images: ImageManager
+    environment: EnvironmentBuilder
     services: Informer[Service]
-    statuses: StatusWriter
+    statuses: StatusManager
     events: EventRecorder
     prober: Prober
     hooks: NetworkProber
     host: HostFacts
     blocking: Blocking
     # Limits how many sandboxes and containers start concurrently.
-    starts: asyncio.Semaphore
+    starts: Slots
     # Sandboxes queue here before they queue for `starts`, so that containers do not wait behind all of them.
-    sandbox_turns: asyncio.Semaphore
+    sandbox_slots: Slots
     # Gets an object that pods refer to: plural, name, namespace.
     read: Read
     # What there is for a pod that wants to grow.
-    room: Callable[[Pod], Room]
+    room: Callable[[Pod], NodeAllocation]
     # Kept by the node's heartbeat.
     runtime_version: RuntimeVersion = field(default=RuntimeVersion("docker", ""))
     host_resolv: Path = field(default=Path("/etc/resolv.conf"))

@@ -14,26 +14,27 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from kybern.api import quantity
 from kybern.api.errors import StatusError
 from node.agent.context import NodeContext
-from node.agent.measure import tree_size
-from node.agent.workers import Workers
+from node.agent.eviction.stats import tree_size
+from node.agent.pod.workers import PodWorkers
 from node.volumes.persistent import CLAIMS, claim_of
 
 log = logging.getLogger(__name__)
 
 # Seconds for which a claim's figures are reused, and that a scrape waits for new ones.
-_FRESH, _PATIENCE = 60.0, 3.0
+_CACHE_TTL, _SCRAPE_TIMEOUT = 60.0, 3.0
+_MEASURE_TIMEOUT = 1.0
 _SIZES = ("capacity", "used", "available")
 
 
 class AgentMetrics:
     """`run` measures claims only on demand, because that walks all their files."""
 
-    def __init__(self, node: NodeContext, workers: Workers) -> None:
+    def __init__(self, node: NodeContext, workers: PodWorkers) -> None:
         self._node = node
         self._workers = workers
         # By namespace and name: when it was measured, and the bytes of `_SIZES`.
         self._claims: dict[tuple[str, str], tuple[float, tuple[int, ...]]] = {}
-        self._asked = asyncio.Event()
+        self._requested = asyncio.Event()
         self._measured = asyncio.Event()
 
     async def probes(self) -> list[Metric]:
@@ -48,42 +49,48 @@ class AgentMetrics:
     async def volumes(self) -> list[Metric]:
         """The sizes of the claims in use here; the last known ones if measuring is slow or a share hangs."""
         self._measured.clear()
-        self._asked.set()
+        self._requested.set()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_PATIENCE):
+            async with asyncio.timeout(_SCRAPE_TIMEOUT):
                 await self._measured.wait()
         families: list[Metric] = []
-        for place, name in enumerate(_SIZES):
+        for index, name in enumerate(_SIZES):
             labels = ("namespace", "persistentvolumeclaim")
             family = GaugeMetricFamily(f"kubelet_volume_stats_{name}_bytes", f"Volume bytes: {name}", labels=labels)
-            for key, (_, figures) in self._claims.items():
-                family.add_metric(key, figures[place])
+            for key, (_, sizes) in self._claims.items():
+                family.add_metric(key, sizes[index])
             families.append(family)
         return families
 
     async def run(self) -> None:
         """Measure on request, until cancelled."""
-        while True:
-            await self._asked.wait()
-            self._asked.clear()
-            paths = {
-                (worker.pod.namespace, name): worker.volumes[volume.name]
-                for worker in self._workers
-                for volume in worker.pod.spec.volumes
-                if volume.name in worker.volumes and (name := claim_of(worker.pod, volume))
-            }
-            self._claims = {key: known for key, known in self._claims.items() if key in paths}
-            for key, path in paths.items():
-                if key not in self._claims or self._node.clock.monotonic() - self._claims[key][0] > _FRESH:
-                    await self._measure(*key, path)
-            self._measured.set()
+        running: dict[tuple[str, str], asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                await self._requested.wait()
+                self._requested.clear()
+                paths = {
+                    (worker.pod.namespace, name): worker.volumes[volume.name]
+                    for worker in self._workers
+                    for volume in worker.pod.spec.volumes
+                    if volume.name in worker.volumes and (name := claim_of(worker.pod, volume))
+                }
+                self._claims = {key: cached for key, cached in self._claims.items() if key in paths}
+                running = {key: task for key, task in running.items() if not task.done()}
+                now = self._node.clock.monotonic()
+                for key in paths.keys() - running.keys():
+                    if key not in self._claims or now - self._claims[key][0] > _CACHE_TTL:
+                        running[key] = tasks.create_task(self._measure(*key, paths[key]), name="measure-claim")
+                        # A claim that is huge or hangs goes on by itself, and is not measured again until it ends.
+                        await asyncio.wait([running[key]], timeout=_MEASURE_TIMEOUT)
+                self._measured.set()
 
     async def _measure(self, namespace: str, name: str, path: Path) -> None:
         try:
             claim = await self._node.read(CLAIMS, name, namespace) or {}
             claimed = quantity.whole(claim.get("status", {}).get("capacity", {}).get("storage"))
-            if figures := await self._node.blocking(partial(_sizes, path, claimed)):
-                self._claims[namespace, name] = (self._node.clock.monotonic(), figures)
+            if sizes := await self._node.blocking(partial(_sizes, path, claimed)):
+                self._claims[namespace, name] = (self._node.clock.monotonic(), sizes)
         except (OSError, StatusError) as error:
             log.info("cannot measure the claim %s/%s: %s", namespace, name, error)
 

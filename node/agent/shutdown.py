@@ -8,39 +8,38 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import subprocess
 from collections.abc import Callable
 
-from node.agent.model import is_live
-from node.agent.observer import Observer
-from node.agent.workers import Workers
+from kybern import command
+from node.agent.pleg import PLEG
+from node.agent.pod.workers import PodWorkers
+from node.agent.state.model import is_live
 
 log = logging.getLogger(__name__)
 
 # What critical pods get of the whole time, as with the kubelet's usual settings.
 _CRITICAL_SHARE = 1 / 3
-_LOOK = 0.2
+_POLL_INTERVAL = 0.2
 
 
-def host_goes_down() -> bool:
+def host_is_shutting_down() -> bool:
     """Whether systemd is shutting the host down; without systemd it never is."""
     return _systemctl("is-system-running") == ["stopping"]
 
 
-def agent_restarts() -> bool:
+def agent_is_restarting() -> bool:
     """Whether systemd is stopping the agent in order to start it again."""
     return "restart" in _systemctl("list-jobs", "--no-legend", "kybern-node.service")
 
 
 def _systemctl(*arguments: str) -> list[str]:
     try:
-        asked = subprocess.run(["systemctl", *arguments], capture_output=True, text=True, timeout=5, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+        return command.run(["systemctl", *arguments], timeout=5, check=False).stdout.split()
+    except command.CommandError:
         return []
-    return asked.stdout.split()
 
 
-async def stop_pods(workers: Workers, observer: Observer, seconds: float, alive: Callable[[], None]) -> None:
+async def stop_pods(workers: PodWorkers, pleg: PLEG, seconds: float, alive: Callable[[], None]) -> None:
     """Stop all pods within `seconds`, critical ones last; `alive` is called all the while."""
     for critical in (False, True):
         period = seconds * (_CRITICAL_SHARE if critical else 1 - _CRITICAL_SHARE)
@@ -49,8 +48,8 @@ async def stop_pods(workers: Workers, observer: Observer, seconds: float, alive:
         log.info("the host is shutting down: %d pods have %.0f s to stop", len(uids), period)
         try:
             async with asyncio.timeout(period):
-                while any(is_live(c) for uid in uids for c in observer.seen(uid).containers):
+                while any(is_live(c) for uid in uids for c in pleg.seen(uid).containers):
                     alive()
-                    await asyncio.sleep(_LOOK)
+                    await asyncio.sleep(_POLL_INTERVAL)
         except TimeoutError:
             log.warning("not all pods have ended within %.0f s", period)

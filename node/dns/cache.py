@@ -10,11 +10,13 @@ from kybern.clock import Clock
 from node.dns.records import Rcode, Type
 
 # Bounds of memory: an answer has some hundred bytes.
-ZONE_ENTRIES = 10_000
-FORWARD_ENTRIES = 10_000
+MAX_ZONE_ENTRIES = 10_000
+MAX_FORWARD_ENTRIES = 10_000
+# Of each cache: over TCP, a question and its answer may have 64 KiB each.
+MAX_BYTES = 16 << 20
 # Seconds for which an upstream's answer is kept at most, and a "no" at most.
-LONGEST = 30
-LONGEST_NEGATIVE = 10
+MAX_TTL = 30
+MAX_NEGATIVE_TTL = 10
 
 _HEADER = 12
 _SECTIONS = struct.Struct("!HHHH")
@@ -28,6 +30,11 @@ class Entry:
     tags: frozenset[str]
     turn: int = 0
 
+    @property
+    def size(self) -> int:
+        """In bytes."""
+        return sum(map(len, self.packets))
+
     def next(self) -> bytes:
         """One of the packets; clients that take the first record are spread."""
         self.turn += 1
@@ -37,9 +44,10 @@ class Entry:
 class ZoneCache:
     """Answers by question (the packet without its id), forgotten by tag. The oldest go when there are too many."""
 
-    def __init__(self, entries: int = ZONE_ENTRIES) -> None:
+    def __init__(self, entries: int = MAX_ZONE_ENTRIES) -> None:
         self._limit = entries
         self._entries: dict[bytes, Entry] = {}
+        self._bytes = 0
         self._tagged: dict[str, set[bytes]] = {}
 
     def get(self, question: bytes) -> Entry | None:
@@ -48,7 +56,10 @@ class ZoneCache:
 
     def put(self, question: bytes, entry: Entry) -> None:
         """Remember an answer."""
-        if len(self._entries) >= self._limit:
+        if question in self._entries:
+            self._remove(question)
+        self._bytes += len(question) + entry.size
+        while self._entries and (len(self._entries) >= self._limit or self._bytes > MAX_BYTES):
             self._remove(next(iter(self._entries)))
         self._entries[question] = entry
         for tag in entry.tags:
@@ -65,6 +76,7 @@ class ZoneCache:
 
     def _remove(self, question: bytes) -> None:
         entry = self._entries.pop(question)
+        self._bytes -= len(question) + entry.size
         for tag in entry.tags:
             questions = self._tagged[tag]
             questions.discard(question)
@@ -73,7 +85,7 @@ class ZoneCache:
 
 
 @dataclass
-class _Kept:
+class _CachedResponse:
     packet: bytearray
     since: float
     until: float
@@ -84,37 +96,44 @@ class _Kept:
 class ForwardCache:
     """Answers of upstream servers, with their TTLs counted down."""
 
-    def __init__(self, clock: Clock, entries: int = FORWARD_ENTRIES) -> None:
+    def __init__(self, clock: Clock, entries: int = MAX_FORWARD_ENTRIES) -> None:
         self._clock = clock
         self._limit = entries
-        self._entries: dict[bytes, _Kept] = {}
+        self._entries: dict[bytes, _CachedResponse] = {}
+        self._bytes = 0
 
     def get(self, question: bytes) -> bytes | None:
         """The answer without its id, if there is one that is still good."""
-        kept = self._entries.get(question)
-        if kept is None:
+        cached = self._entries.get(question)
+        if cached is None:
             return None
         now = self._clock.monotonic()
-        if now >= kept.until:
-            del self._entries[question]
+        if now >= cached.until:
+            self._remove(question)
             return None
-        age = int(now - kept.since)
-        for offset, ttl in kept.ttls:
-            struct.pack_into("!I", kept.packet, offset, max(0, ttl - age))
-        return bytes(kept.packet[2:])
+        age = int(now - cached.since)
+        for offset, ttl in cached.ttls:
+            struct.pack_into("!I", cached.packet, offset, max(0, ttl - age))
+        return bytes(cached.packet[2:])
 
     def put(self, question: bytes, packet: bytes) -> None:
         """Remember an answer for as long as it says, within bounds; failures and what cannot be read are not kept."""
-        found = lifetime(packet)
-        if found is None:
+        lifetimes = lifetime(packet)
+        if lifetimes is None:
             return
-        seconds, ttls = found
+        seconds, ttls = lifetimes
         if seconds <= 0:
             return
-        if len(self._entries) >= self._limit:
-            del self._entries[next(iter(self._entries))]
+        if question in self._entries:
+            self._remove(question)
+        self._bytes += len(question) + len(packet)
+        while self._entries and (len(self._entries) >= self._limit or self._bytes > MAX_BYTES):
+            self._remove(next(iter(self._entries)))
         now = self._clock.monotonic()
-        self._entries[question] = _Kept(bytearray(packet), now, now + seconds, ttls)
+        self._entries[question] = _CachedResponse(bytearray(packet), now, now + seconds, ttls)
+
+    def _remove(self, question: bytes) -> None:
+        self._bytes -= len(question) + len(self._entries.pop(question).packet)
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -146,9 +165,9 @@ def lifetime(packet: bytes) -> tuple[int, list[tuple[int, int]]] | None:
     except (struct.error, IndexError):
         return None
     if answers and rcode == Rcode.NOERROR:
-        return min(LONGEST, *(ttl for _, ttl in ttls)), ttls
+        return min(MAX_TTL, *(ttl for _, ttl in ttls)), ttls
     # RFC 2308: a "no" without an SOA is not to be kept.
-    return None if negative is None else (min(LONGEST_NEGATIVE, negative), ttls)
+    return None if negative is None else (min(MAX_NEGATIVE_TTL, negative), ttls)
 
 
 def _skip_name(packet: bytes, offset: int) -> int:

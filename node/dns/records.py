@@ -8,7 +8,7 @@ from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple
 
-from node.network.addresses import Address
+from node.network.ipam import Address
 
 # Seconds that clients may keep an answer. Short: an endpoint that is gone should not be asked for long. It is also how
 # long "there is no such name" is believed (the SOA's minimum).

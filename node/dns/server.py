@@ -1,4 +1,4 @@
-"""The cluster DNS server of a node: UDP and TCP on port 53 of one address."""
+"""The cluster DNS server of a node: UDP and TCP on one address."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ import contextlib
 import logging
 import socket
 import struct
+from collections import Counter
 from typing import cast
 
 from kybern.backoff import Backoff
+from kybern.tasks import spawn
 from node.dns import wire
 from node.dns.records import Rcode
 from node.dns.responder import Responder
@@ -18,9 +20,12 @@ log = logging.getLogger(__name__)
 
 # Concurrent connections, and their idle timeout in seconds.
 MAX_CONNECTIONS = 256
-IDLE = 10.0
+IDLE_TIMEOUT = 10.0
 # Maximum UDP queries waiting for an upstream server; more are refused.
 MAX_WAITING = 4000
+# The same for one client address, so that one pod cannot use up what all share.
+MAX_CLIENT_CONNECTIONS = 64
+MAX_CLIENT_WAITING = 250
 
 # linux/in.h: bind before the address is on an interface (the bridge may be made later than this server).
 _IP_FREEBIND = 15
@@ -33,10 +38,14 @@ class DnsServer:
 
     def __init__(self, responder: Responder, host: str, port: int = 53) -> None:
         self.ready = asyncio.Event()
+        # Why it does not listen; empty when it does.
+        self.problem = ""
         self._responder = responder
         self._host = host
         self._port = port
         self._connections = 0
+        self._client_connections: Counter[str] = Counter()
+        self._client_waiting: Counter[str] = Counter()
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
@@ -46,12 +55,14 @@ class DnsServer:
             try:
                 udp, tcp = self._bind()
             except OSError as error:
+                self.problem = f"cluster DNS cannot listen on {self._host}:{self._port}: {error.strerror}"
                 wait = backoff.next()
                 log.warning(
                     "cannot serve DNS on %s:%d: %s; trying again in %.1f s", self._host, self._port, error, wait
                 )
                 await asyncio.sleep(wait)
                 continue
+            self.problem = ""
             await self._serve(udp, tcp)
 
     async def _serve(self, udp: socket.socket, tcp: socket.socket) -> None:
@@ -93,12 +104,16 @@ class DnsServer:
         answer = self._responder.answer_now(data, tcp=False)
         if isinstance(answer, bytes):
             transport.sendto(answer, client)
-        elif answer is not None and len(self._tasks) >= MAX_WAITING:
+        elif answer is not None and (
+            len(self._tasks) >= MAX_WAITING or self._client_waiting[client[0]] >= MAX_CLIENT_WAITING
+        ):
             transport.sendto(wire.refuse(answer, Rcode.SERVFAIL), client)
         elif answer is not None:
-            task = asyncio.create_task(self._later(answer, client, transport))
+            task = spawn(self._later(answer, client, transport), name="dns-query")
             self._tasks.add(task)
+            self._client_waiting[client[0]] += 1
             task.add_done_callback(self._tasks.discard)
+            task.add_done_callback(lambda _: _count_down(self._client_waiting, client[0]))
 
     async def _later(self, query: wire.Query, client: tuple[str, int], transport: asyncio.DatagramTransport) -> None:
         answer = await self._answer(query, tcp=False)
@@ -115,20 +130,23 @@ class DnsServer:
     # --- TCP
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._connections >= MAX_CONNECTIONS:
+        client = (writer.get_extra_info("peername") or ("",))[0]
+        if self._connections >= MAX_CONNECTIONS or self._client_connections[client] >= MAX_CLIENT_CONNECTIONS:
             writer.close()
             return
         self._connections += 1
+        self._client_connections[client] += 1
         try:
             with contextlib.suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
-                await self._converse(reader, writer)
+                await self._serve_connection(reader, writer)
         finally:
             self._connections -= 1
+            _count_down(self._client_connections, client)
             writer.close()
 
-    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
-            async with asyncio.timeout(IDLE):
+            async with asyncio.timeout(IDLE_TIMEOUT):
                 (length,) = struct.unpack("!H", await reader.readexactly(2))
                 data = await reader.readexactly(length)
             answer = self._responder.answer_now(data, tcp=True)
@@ -137,8 +155,16 @@ class DnsServer:
             if isinstance(answer, wire.Query):
                 answer = await self._answer(answer, tcp=True)
             writer.write(struct.pack("!H", len(answer)) + answer)
-            async with asyncio.timeout(IDLE):
+            async with asyncio.timeout(IDLE_TIMEOUT):
                 await writer.drain()
+            # Queries that are buffered already would be answered one after the other without a pause.
+            await asyncio.sleep(0)
+
+
+def _count_down(counts: Counter[str], client: str) -> None:
+    counts[client] -= 1
+    if not counts[client]:
+        del counts[client]
 
 
 class _Udp(asyncio.DatagramProtocol):

@@ -11,11 +11,12 @@ import logging
 import secrets
 import struct
 from collections.abc import Sequence
-from ipaddress import IPv4Address, ip_address
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import NamedTuple, cast
 
 from kybern.clock import Clock
+from kybern.config.dns import name_server
 from node.dns import wire
 from node.dns.cache import ForwardCache
 from node.dns.records import Rcode
@@ -31,7 +32,7 @@ MAX_PENDING = 1000
 # For how long a server that did not answer is asked last.
 PENALTY = 10.0
 
-_RELOAD = 5.0
+_RELOAD_INTERVAL = 5.0
 _RESOLV_CONF = Path("/etc/resolv.conf")
 
 
@@ -45,24 +46,6 @@ class Server(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-def parse_server(text: str) -> Server:
-    """`192.0.2.1`, `192.0.2.1:5353`, `2001:db8::1` or `[2001:db8::1]:5353`.
-
-    Raises:
-        ValueError: when the host is not an address, or the port not a port.
-    """
-    host, port = text, "53"
-    if text.startswith("["):
-        host, _, rest = text[1:].partition("]")
-        port = rest.removeprefix(":") or port
-    elif text.count(":") == 1:
-        host, port = text.split(":")
-    ip_address(host.split("%", 1)[0])
-    if not port.isdigit() or not 0 < int(port) < 65536:
-        raise ValueError(f"{text!r}: {port!r} is not a port")
-    return Server(host, int(port))
-
-
 class Upstreams:
     """The name servers to ask: the configured ones, or those of resolv.conf, which is read again when it changes."""
 
@@ -72,34 +55,34 @@ class Upstreams:
         self._own = str(own)
         self._clock = clock
         self._path = resolv_conf
-        self._fixed = [parse_server(text) for text in configured]
-        self._read: list[Server] = []
+        self._configured = [Server(*name_server(text)) for text in configured]
+        self._from_resolv_conf: list[Server] = []
         self._checked: float | None = None
-        self._bad: dict[Server, float] = {}
+        self._penalized_until: dict[Server, float] = {}
 
     def current(self) -> list[Server]:
         """The servers in the order in which to ask them; never this one itself."""
         now = self._clock.monotonic()
-        servers = self._fixed or self._from_file(now)
+        servers = self._configured or self._from_file(now)
         usable = [s for s in servers if s.host != self._own]
-        return sorted(usable, key=lambda s: self._bad.get(s, 0.0) > now)
+        return sorted(usable, key=lambda s: self._penalized_until.get(s, 0.0) > now)
 
     def failed(self, server: Server) -> None:
         """The server did not answer: ask it last for a while."""
         now = self._clock.monotonic()
-        if self._bad.get(server, 0.0) <= now:
+        if self._penalized_until.get(server, 0.0) <= now:
             log.warning("the name server %s does not answer", server)
-        self._bad[server] = now + PENALTY
+        self._penalized_until[server] = now + PENALTY
 
     def answered(self, server: Server) -> None:
         """The server answered."""
-        self._bad.pop(server, None)
+        self._penalized_until.pop(server, None)
 
     def _from_file(self, now: float) -> list[Server]:
-        if self._checked is None or now - self._checked >= _RELOAD:
+        if self._checked is None or now - self._checked >= _RELOAD_INTERVAL:
             self._checked = now
-            self._read = parse_resolv_conf(self._path)
-        return self._read
+            self._from_resolv_conf = parse_resolv_conf(self._path)
+        return self._from_resolv_conf
 
 
 def parse_resolv_conf(path: Path) -> list[Server]:
@@ -114,7 +97,7 @@ def parse_resolv_conf(path: Path) -> list[Server]:
         words = line.split()
         if len(words) >= 2 and words[0] == "nameserver":
             try:
-                servers.append(parse_server(words[1]))
+                servers.append(Server(*name_server(words[1])))
             except ValueError:
                 log.warning("%s: %r is not the address of a name server", path, words[1])
     return servers
@@ -130,13 +113,13 @@ class Forwarder:
 
     def cached(self, query: bytes, *, tcp: bool) -> bytes | None:
         """The answer, if it is known."""
-        found = self._caches[tcp].get(query[2:])
-        return None if found is None else query[:2] + found
+        packet = self._caches[tcp].get(query[2:])
+        return None if packet is None else query[:2] + packet
 
     async def ask(self, query: bytes, *, tcp: bool) -> bytes | None:
         """The answer of an upstream server to a query packet; None when nobody answered in time."""
-        if (known := self.cached(query, tcp=tcp)) is not None:
-            return known
+        if (cached := self.cached(query, tcp=tcp)) is not None:
+            return cached
         key = (tcp, query[2:])
         pending = self._pending.get(key)
         if pending is not None:
@@ -144,15 +127,15 @@ class Forwarder:
         elif len(self._pending) >= MAX_PENDING:
             return None
         else:
-            answer = await self._lead(key, query, tcp=tcp)
+            answer = await self._query_once(key, query, tcp=tcp)
         return None if answer is None else query[:2] + answer[2:]
 
-    async def _lead(self, key: tuple[bool, bytes], query: bytes, *, tcp: bool) -> bytes | None:
+    async def _query_once(self, key: tuple[bool, bytes], query: bytes, *, tcp: bool) -> bytes | None:
         future = self._pending[key] = asyncio.get_running_loop().create_future()
         answer: bytes | None = None
         try:
             async with asyncio.timeout(TOTAL_TIMEOUT):
-                answer = await self._ask_all(query, tcp=tcp)
+                answer = await self._query_servers(query, tcp=tcp)
         except TimeoutError:
             pass
         finally:
@@ -162,7 +145,7 @@ class Forwarder:
             self._caches[tcp].put(query[2:], answer)
         return answer
 
-    async def _ask_all(self, query: bytes, *, tcp: bool) -> bytes | None:
+    async def _query_servers(self, query: bytes, *, tcp: bool) -> bytes | None:
         """Every server once, and then once more: a UDP packet may just have been lost."""
         failure: bytes | None = None
         for _ in range(2):
@@ -170,7 +153,7 @@ class Forwarder:
                 # An id of our own, hard to guess: the client's may be counted up.
                 packet = secrets.token_bytes(2) + query[2:]
                 try:
-                    answer = await (_ask_tcp if tcp else _ask_udp)(server, packet)
+                    answer = await (_query_tcp if tcp else _query_udp)(server, packet)
                 except (OSError, TimeoutError, asyncio.IncompleteReadError):
                     self._upstreams.failed(server)
                     continue
@@ -205,7 +188,7 @@ class _UdpQuestion(asyncio.DatagramProtocol):
             self.answer.set_exception(exc)
 
 
-async def _ask_udp(server: Server, packet: bytes) -> bytes:
+async def _query_udp(server: Server, packet: bytes) -> bytes:
     # A socket of its own for every question: its port is half of what an answer must match.
     transport, protocol = await asyncio.get_running_loop().create_datagram_endpoint(
         lambda: _UdpQuestion(packet), remote_addr=(server.host, server.port)
@@ -217,7 +200,7 @@ async def _ask_udp(server: Server, packet: bytes) -> bytes:
         transport.close()
 
 
-async def _ask_tcp(server: Server, packet: bytes) -> bytes:
+async def _query_tcp(server: Server, packet: bytes) -> bytes:
     async with asyncio.timeout(TCP_TIMEOUT):
         reader, writer = await asyncio.open_connection(server.host, server.port)
         try:

@@ -18,19 +18,21 @@ PLAIN_PAYLOAD = 512
 TCP_PAYLOAD = 65535
 
 _HEADER = struct.Struct("!HHHHHH")
-_RESPONSE, _AUTHORITATIVE, _TRUNCATED, _RECURSION_DESIRED = 0x8000, 0x0400, 0x0200, 0x0100
+_RESPONSE, _AUTHORITATIVE, _RECURSION_DESIRED = 0x8000, 0x0400, 0x0100
 _RECURSION_AVAILABLE, _CHECKING_DISABLED = 0x0080, 0x0010
 _OPCODE = 0x7800
 _IN, _ANY_CLASS = 1, 255
-_MAX_NAME = 255
+_MAX_NAME, _MAX_LABEL = 255, 63
+# A compressed name, the fixed fields, and another compressed name.
+_MIN_RECORD_SIZE = 14
 _ZONE_TRANSFERS = (251, 252)
 
 
-class Drop(Exception):  # noqa: N818 - not an error: nothing is to be said
+class NotAQueryError(Exception):
     """The packet is not a query; answering it could start a loop with the sender."""
 
 
-class Refusal(Exception):  # noqa: N818 - an answer, in the end
+class BadQueryError(Exception):
     """The query cannot be answered; `packet` is the error response."""
 
     def __init__(self, packet: bytes) -> None:
@@ -72,26 +74,26 @@ def parse_query(data: bytes) -> Query:
         Refusal: when it is not a question that can be answered.
     """
     if len(data) < _HEADER.size:
-        raise Drop
+        raise NotAQueryError
     _, flags, questions, answers, authorities, extra = _HEADER.unpack_from(data)
     if flags & _RESPONSE:
-        raise Drop
+        raise NotAQueryError
     if flags & _OPCODE:
-        raise Refusal(_bare(data, Rcode.NOTIMP))
+        raise BadQueryError(_header_only_response(data, Rcode.NOTIMP))
     if questions != 1 or answers or authorities:
-        raise Refusal(_bare(data, Rcode.FORMERR))
+        raise BadQueryError(_header_only_response(data, Rcode.FORMERR))
     try:
         labels, offset = _name(data, _HEADER.size)
         kind, klass = struct.unpack_from("!HH", data, offset)
         end = offset + 4
         payload, version = _edns(data, end, extra)
     except (struct.error, IndexError, ValueError):
-        raise Refusal(_bare(data, Rcode.FORMERR)) from None
+        raise BadQueryError(_header_only_response(data, Rcode.FORMERR)) from None
     query = Query(data, labels, kind, flags, end, payload)
     if version:
-        raise Refusal(refuse(query, Rcode.BADVERS))
+        raise BadQueryError(refuse(query, Rcode.BADVERS))
     if klass not in (_IN, _ANY_CLASS) or kind in _ZONE_TRANSFERS:
-        raise Refusal(refuse(query, Rcode.REFUSED))
+        raise BadQueryError(refuse(query, Rcode.REFUSED))
     return query
 
 
@@ -103,8 +105,10 @@ def refuse(query: Query, rcode: Rcode) -> bytes:
 
 def encode(query: Query, answer: Answer, apex: Labels, limit: int) -> bytes:
     """The answer in at most `limit` bytes: additional records are left out first, then answers, with the TC flag."""
-    answers = [_resource(query, record) for record in answer.answers]
-    additional = [_resource(query, record) for record in answer.additional]
+    # One more than can fit, so that it is known to be truncated.
+    max_records = limit // _MIN_RECORD_SIZE + 1
+    answers = [_resource(query, record) for record in answer.answers[:max_records]]
+    additional = [_resource(query, record) for record in answer.additional[:max_records]]
     negative = not answers
 
     def build(count: int, *, extra: bool) -> bytes:
@@ -122,7 +126,7 @@ def encode(query: Query, answer: Answer, apex: Labels, limit: int) -> bytes:
     if len(packet) > limit and additional:
         packet = build(len(answers), extra=False)
     if len(packet) > limit:
-        packet = _most(len(answers), limit, lambda count: build(count, extra=False))
+        packet = _truncate(len(answers), limit, lambda count: build(count, extra=False))
     return packet
 
 
@@ -132,18 +136,18 @@ def encode_alias(query: Query, alias: Sequence[Record], reply: bytes, limit: int
     Raises:
         dnslib.DNSError: when the reply cannot be read.
     """
-    there = dnslib.DNSRecord.parse(reply)
-    answers = [_resource(query, record) for record in alias] + list(there.rr)
+    upstream = dnslib.DNSRecord.parse(reply)
+    answers = [_resource(query, record) for record in alias] + list(upstream.rr)
 
     def build(count: int) -> bytes:
-        record = _reply(query, Rcode(there.header.rcode & 0xF), authoritative=False)
-        record.header.tc = int(count < len(answers) or bool(there.header.tc))
+        record = _reply(query, Rcode(upstream.header.rcode & 0xF), authoritative=False)
+        record.header.tc = int(count < len(answers) or bool(upstream.header.tc))
         record.add_answer(*answers[:count])
-        record.add_auth(*there.auth)
+        record.add_auth(*upstream.auth)
         return bytes(record.pack())
 
     packet = build(len(answers))
-    return packet if len(packet) <= limit else _most(len(answers), limit, build)
+    return packet if len(packet) <= limit else _truncate(len(answers), limit, build)
 
 
 def question(name: Labels, kind: int, identity: int) -> bytes:
@@ -152,6 +156,11 @@ def question(name: Labels, kind: int, identity: int) -> bytes:
     encoded = b"".join(bytes([len(label)]) + label.encode("latin-1") for label in name)
     edns = b"\0" + struct.pack("!HHIH", Type.OPT, UDP_PAYLOAD, 0, 0)
     return header + encoded + b"\0" + struct.pack("!HH", kind, _IN) + edns
+
+
+def is_name(name: Labels) -> bool:
+    """Whether a message can hold the name. Kubernetes allows labels in an ExternalName that are too long for DNS."""
+    return all(0 < len(label) <= _MAX_LABEL for label in name) and sum(map(len, name)) + len(name) < _MAX_NAME
 
 
 def question_of(data: bytes) -> bytes:
@@ -168,23 +177,18 @@ def rcode_of(data: bytes) -> int:
     return data[3] & 0xF
 
 
-def is_truncated(data: bytes) -> bool:
-    """Whether the answer did not fit."""
-    return bool(data[2] & (_TRUNCATED >> 8))
-
-
 def is_answer_to(query: bytes, data: bytes) -> bool:
     """Whether a packet answers that query: same id, same question."""
     if len(data) < _HEADER.size or data[:2] != query[:2] or not data[2] & 0x80:
         return False
-    asked = question_of(query)
-    return question_of(data).lower() == asked.lower()
+    question_bytes = question_of(query)
+    return question_of(data).lower() == question_bytes.lower()
 
 
 # --- within
 
 
-def _most(count: int, limit: int, build: Callable[[int], bytes]) -> bytes:
+def _truncate(count: int, limit: int, build: Callable[[int], bytes]) -> bytes:
     """The packet with the most answers that fits."""
     low, high = 0, count
     while low < high:
@@ -201,7 +205,7 @@ def _name(data: bytes, offset: int) -> tuple[tuple[bytes, ...], int]:
     labels = []
     start = offset
     while (length := data[offset]) != 0:
-        if length > 63 or offset + 1 + length > len(data) or offset - start > _MAX_NAME:
+        if length > _MAX_LABEL or offset + 1 + length > len(data) or offset + length + 2 - start > _MAX_NAME:
             raise ValueError("not a name")
         labels.append(data[offset + 1 : offset + 1 + length])
         offset += 1 + length
@@ -210,7 +214,7 @@ def _name(data: bytes, offset: int) -> tuple[tuple[bytes, ...], int]:
 
 def _edns(data: bytes, offset: int, records: int) -> tuple[int | None, int]:
     """The client's payload size and EDNS version from the OPT record among the additional records."""
-    found: int | None = None
+    payload_size: int | None = None
     version = 0
     for _ in range(records):
         labels, offset = _name(data, offset)
@@ -219,17 +223,17 @@ def _edns(data: bytes, offset: int, records: int) -> tuple[int | None, int]:
         if offset > len(data):
             raise ValueError("a record ends behind the packet")
         if kind == Type.OPT:
-            if found is not None or labels:
+            if payload_size is not None or labels:
                 raise ValueError("more than one OPT record, or one with a name")
-            found, version = klass, ttl >> 16 & 0xFF
-    return found, version
+            payload_size, version = klass, ttl >> 16 & 0xFF
+    return payload_size, version
 
 
-def _bare(data: bytes, rcode: Rcode) -> bytes:
+def _header_only_response(data: bytes, rcode: Rcode) -> bytes:
     """An answer to a question that could not be read."""
     identity, flags = struct.unpack_from("!HH", data)
-    kept = flags & (_OPCODE | _RECURSION_DESIRED)
-    return _HEADER.pack(identity, _RESPONSE | kept | rcode, 0, 0, 0, 0)
+    echoed_flags = flags & (_OPCODE | _RECURSION_DESIRED)
+    return _HEADER.pack(identity, _RESPONSE | echoed_flags | rcode, 0, 0, 0, 0)
 
 
 def _reply(query: Query, rcode: Rcode, *, authoritative: bool) -> dnslib.DNSRecord:
@@ -245,7 +249,7 @@ def _reply(query: Query, rcode: Rcode, *, authoritative: bool) -> dnslib.DNSReco
 
 
 def _resource(query: Query, record: Record) -> dnslib.RR:
-    name = _spelled(query, record.name)
+    name = _with_query_case(query, record.name)
     if record.type is Type.SOA:
         return _soa(query, record.name, record.name)
     return dnslib.RR(name, int(record.type), _IN, TTL, _data(query, record))
@@ -260,26 +264,26 @@ def _data(query: Query, record: Record) -> dnslib.RD:
         return dnslib.TXT(cast(str, record.data))
     if record.type is Type.SRV:
         srv = cast(Srv, record.data)
-        return dnslib.SRV(srv.priority, srv.weight, srv.port, _spelled(query, srv.target))
-    name = _spelled(query, cast(Labels, record.data))
+        return dnslib.SRV(srv.priority, srv.weight, srv.port, _with_query_case(query, srv.target))
+    name = _with_query_case(query, cast(Labels, record.data))
     kinds = {Type.CNAME: dnslib.CNAME, Type.PTR: dnslib.PTR, Type.NS: dnslib.NS}
     return kinds[record.type](name)
 
 
-def _spelled(query: Query, name: Labels) -> dnslib.DNSLabel:
+def _with_query_case(query: Query, name: Labels) -> dnslib.DNSLabel:
     """A name with the question's case where it is the question's name or ends like it, as DNS servers do."""
     labels = [label.encode("latin-1") for label in name]
-    asked = query.labels
-    for count in range(min(len(labels), len(asked)), 0, -1):
-        if [label.lower() for label in asked[-count:]] == labels[-count:]:
-            labels[-count:] = asked[-count:]
+    query_labels = query.labels
+    for count in range(min(len(labels), len(query_labels)), 0, -1):
+        if [label.lower() for label in query_labels[-count:]] == labels[-count:]:
+            labels[-count:] = query_labels[-count:]
             break
     return dnslib.DNSLabel(labels)
 
 
 def _soa(query: Query, name: Labels, apex: Labels) -> dnslib.RR:
-    server = _spelled(query, ("ns", "dns", *apex))
-    mailbox = _spelled(query, ("hostmaster", *apex))
+    server = _with_query_case(query, ("ns", "dns", *apex))
+    mailbox = _with_query_case(query, ("hostmaster", *apex))
     # Serial, refresh, retry, expire (the zone is never transferred), and the negative TTL.
     data = dnslib.SOA(server, mailbox, (1, 7200, 1800, 86400, TTL))
-    return dnslib.RR(_spelled(query, name), int(Type.SOA), _IN, TTL, data)
+    return dnslib.RR(_with_query_case(query, name), int(Type.SOA), _IN, TTL, data)

@@ -26,8 +26,11 @@ class NetworkInformers:
         """The EndpointSlices of a Service. A live view: do not await while iterating over it."""
         return self.slices.indexed(BY_SERVICE, str(service))
 
-    def on_service_change(self, handler: Callable[[Key], None]) -> None:
-        """Call `handler` with the key of every Service that changed, itself or by its endpoints."""
+    def on_service_change(self, handler: Callable[[Key], None]) -> list[Callable[[], None]]:
+        """Call `handler` with the key of every Service that changed, itself or by its endpoints.
+
+        Returns the functions that unsubscribe.
+        """
 
         def service_changed(old: Service | None, new: Service | None) -> None:
             state = new or old
@@ -38,8 +41,7 @@ class NetworkInformers:
             for key in {service_of(s) for s in (old, new) if s is not None and s.service}:
                 handler(key)
 
-        self.services.on_change(service_changed)
-        self.slices.on_change(slice_changed)
+        return [self.services.on_change(service_changed), self.slices.on_change(slice_changed)]
 
     @property
     def has_synced(self) -> bool:

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address
 from kybern.api.types import Pod
 from kybern.client.informer import Informer
 from kybern.key import Key
-from node.network.addresses import parse_address
+from node.network.ipam import parse_address
 
 
 @dataclass(frozen=True)
@@ -30,7 +30,9 @@ class LocalPods:
     def __init__(self) -> None:
         self._informer: Informer[Pod] | None = None
         # By key: the pod's uid and what the agent said.
-        self._told: dict[Key, tuple[str, IPv4Address]] = {}
+        self._assigned: dict[Key, tuple[str, IPv4Address]] = {}
+        # The pod that was given each address last. A pod whose sandbox died keeps its old one in its status.
+        self._holders: dict[IPv4Address, Key] = {}
         self._handlers: list[Callable[[Key], None]] = []
 
     def follow(self, informer: Informer[Pod]) -> None:
@@ -49,9 +51,13 @@ class LocalPods:
 
     def place(self, pod: Pod, address: IPv4Address) -> None:
         """Record the address of the pod's sandbox."""
-        if self._told.get(pod.key) != (pod.uid, address):
-            self._told[pod.key] = (pod.uid, address)
-            self._notify(pod.key)
+        if self._assigned.get(pod.key) == (pod.uid, address) and self._holders.get(address) == pod.key:
+            return
+        displaced = [placed.pod.key for placed in self.all() if placed.address == address and placed.pod.key != pod.key]
+        self._assigned[pod.key] = (pod.uid, address)
+        self._holders[address] = pod.key
+        for key in (*displaced, pod.key):
+            self._notify(key)
 
     def get(self, key: Key) -> PlacedPod | None:
         """The pod, if it has an address of its own and has not ended."""
@@ -66,13 +72,16 @@ class LocalPods:
     def _placed(self, pod: Pod) -> PlacedPod | None:
         if pod.spec.host_network or pod.finished:
             return None
-        uid, told = self._told.get(pod.key, ("", None))
-        address = told if uid == pod.uid else parse_address(pod.status.pod_ip)
-        return None if address is None else PlacedPod(pod, address)
+        uid, assigned = self._assigned.get(pod.key, ("", None))
+        address = assigned if uid == pod.uid else parse_address(pod.status.pod_ip)
+        if address is None or self._holders.get(address, pod.key) != pod.key:
+            return None
+        return PlacedPod(pod, address)
 
     def _on_pod(self, old: Pod | None, new: Pod | None) -> None:
         if new is None and old is not None:
-            self._told.pop(old.key, None)
+            self._assigned.pop(old.key, None)
+            self._holders = {address: key for address, key in self._holders.items() if key != old.key}
         changed = new or old
         if changed is not None:
             self._notify(changed.key)

@@ -12,8 +12,9 @@ from kybern.api.types import Node
 from kybern.backoff import Backoff
 from kybern.client.informer import Informer
 from kybern.key import Key
-from node.network.addresses import parse_network
-from node.network.peers import Peer, peers_of
+from kybern.sync_loop import SyncLoop
+from node.network.ipam import parse_network
+from node.network.overlay.peers import Peer, peers_of
 from node.network.settings import NetworkSettings
 
 log = logging.getLogger(__name__)
@@ -43,44 +44,41 @@ class NetworkReconciler:
         tunnelled: Callable[[frozenset[IPv4Address]], None] = lambda addresses: None,
     ) -> None:
         self.ready = asyncio.Event()
+        # Why links or routes are not as they should be; empty when they are.
+        self.problem = ""
         self._settings = settings
         self._nodes = nodes
         self._network = network
         self._tunnelled = tunnelled
-        self._wake = asyncio.Event()
+        self._loop = SyncLoop(batch=BATCH)
         self._waiting = False
-        nodes.on_change(lambda old, new: self._wake.set())
+        nodes.on_change(lambda old, new: self._loop.changed())
 
     def check(self) -> None:
         """Reconcile soon, because something may have changed in the kernel."""
-        self._wake.set()
+        self._loop.changed()
 
     async def run(self) -> None:
         """Reconcile until cancelled. Leaves everything as it is."""
         await self._nodes.synced()
         backoff = Backoff(base=0.5, cap=30.0)
-        while True:
-            self._wake.clear()
-            try:
-                await self._reconcile()
-            except OSError as error:
-                wait = backoff.next()
-                log.warning("the pod network is not as it should be: %s; trying again in %.1f s", error.strerror, wait)
-                await asyncio.sleep(wait)
-                continue
-            backoff.reset()
-            try:
-                async with asyncio.timeout(INTERVAL):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
-            await asyncio.sleep(BATCH)
+        await self._loop.run(
+            self._sync, retry_on=(OSError,), on_error=self._on_error, backoff=backoff, interval=INTERVAL
+        )
+
+    async def _sync(self, _full: bool) -> None:
+        await self._reconcile()
+        self.problem = ""
+
+    def _on_error(self, error: OSError, wait: float) -> None:
+        self.problem = f"links and routes cannot be written: {error.strerror}"
+        log.warning("cannot sync the pod network: %s; trying again in %.1f s", error.strerror, wait)
 
     async def _reconcile(self) -> None:
         pods = self._own_range()
         if pods is None:
             return
-        peers = peers_of(self._nodes.all(), self._settings.node)
+        peers = peers_of(self._nodes.all(), self._settings.node, self._settings.pods)
         self._tunnelled(await self._network.configure(pods, peers))
         self.ready.set()
 

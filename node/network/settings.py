@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from pathlib import Path
 
-from kybern.config import checking
-from kybern.config.families import SecondFamily, second_family
-from kybern.config.models import NodeConfig
+from kybern.config import validation
+from kybern.config.dualstack import Ipv6Ranges, ipv6_ranges
+from kybern.config.models import Cluster, NodeConfig
 from kybern.daemon import StartupError
+from kybern.host_ports import reserved_host_ports
+from node.network.ipam import Address, parse_any
+
+DNS_PORT = 53
+# DNAT leads here, so that port 53 stays free for a name server on the host or in a hostNetwork pod.
+_DNS_LISTEN_PORT = 10053
 
 
 @dataclass(frozen=True)
@@ -23,22 +29,40 @@ class NetworkSettings:
     services: IPv4Network
     dns: IPv4Address
     domain: str
-    # The address pools for load balancers.
-    balancers: tuple[IPv4Network, ...] = ()
-    balancers_v6: tuple[IPv6Network, ...] = ()
+    # The address pools for load balancers. `set_pools` changes them in place, for all parts at once.
+    balancers: list[IPv4Network] = field(default_factory=list)
+    balancers_v6: list[IPv6Network] = field(default_factory=list)
     # The IPv6 ranges of a dual-stack cluster.
-    second: SecondFamily | None = None
-    # How packets get to other nodes' pods (see node.network.transport).
+    ipv6: Ipv6Ranges | None = None
+    # How packets get to other nodes' pods (see node.network.overlay.transport).
     transport: str = "auto"
     vxlan_port: int = 4789
     wireguard_port: int = 51820
     # The file of this node's private key for WireGuard.
     wireguard_key: Path = Path("wireguard.key")
+    # What Services and host ports must leave alone (see node.proxy.reserved): ports of all hosts by protocol in lower
+    # case, TCP ports of this one, and the masters.
+    reserved_ports: frozenset[tuple[str, int]] = frozenset()
+    local_ports: frozenset[int] = frozenset()
+    masters: frozenset[Address] = frozenset()
+    node_ports: range = range(0)
 
     @property
     def by_cni(self) -> bool:
         """Whether a CNI plugin makes the pod network: pods are then known by their addresses, not by our bridge."""
         return self.transport == "cni"
+
+    @property
+    def dns_port(self) -> int:
+        """Where the cluster DNS listens. Under a CNI plugin that is 53, the only port that its policies allow."""
+        return DNS_PORT if self.by_cni or self.dns.version != 4 else _DNS_LISTEN_PORT
+
+    def set_pools(self, cluster: Cluster) -> bool:
+        """Take the pools from validated settings; returns whether they changed."""
+        pools = list(validation.balancer_ranges(cluster)), list(validation.balancer_ranges_v6(cluster))
+        changed = pools != (self.balancers, self.balancers_v6)
+        self.balancers[:], self.balancers_v6[:] = pools
+        return changed
 
 
 def settings_of(config: NodeConfig) -> NetworkSettings:
@@ -48,27 +72,34 @@ def settings_of(config: NodeConfig) -> NetworkSettings:
         StartupError: when an address or a range is not valid, or two ranges overlap; the text names the field.
     """
     try:
-        found = checking.ranges(config.cluster)
-        address = checking.check_host("address", config.address, found)
-        balancers = checking.balancer_ranges(config.cluster)
-        balancers_v6 = checking.balancer_ranges_v6(config.cluster)
-        second = second_family(config.cluster)
+        ranges = validation.ranges(config.cluster)
+        address = validation.check_host("address", config.address, ranges)
+        balancers = validation.balancer_ranges(config.cluster)
+        balancers_v6 = validation.balancer_ranges_v6(config.cluster)
+        ipv6 = ipv6_ranges(config.cluster)
     except ValueError as error:
         raise StartupError(str(error)) from error
-    if config.cluster.pod_transport == "cni" and second is not None:
+    if config.cluster.pod_transport == "cni" and ipv6 is not None:
         raise StartupError("cluster.pod_transport: cni supports only IPv4: remove pod_cidr_v6 and service_cidr_v6")
+    masters = [master.rpartition(":") for master in config.masters]
+    reserved = {(protocol.lower(), port) for protocol, port in reserved_host_ports(config.cluster)}
+    proxy = (config.ingress.http_port, config.ingress.https_port) if config.ingress is not None else ()
     return NetworkSettings(
         node=config.name,
         address=address,
-        pods=found.pods,
-        services=found.services,
-        dns=found.dns,
-        domain=found.domain,
-        balancers=balancers,
-        balancers_v6=balancers_v6,
-        second=second,
+        pods=ranges.pods,
+        services=ranges.services,
+        dns=ranges.dns,
+        domain=ranges.domain,
+        balancers=list(balancers),
+        balancers_v6=list(balancers_v6),
+        ipv6=ipv6,
         transport=config.cluster.pod_transport,
         vxlan_port=config.cluster.vxlan_port,
         wireguard_port=config.cluster.wireguard_port,
         wireguard_key=config.data_dir / "wireguard.key",
+        reserved_ports=frozenset({*reserved, *(("tcp", int(port)) for _, _, port in masters if port.isdecimal())}),
+        local_ports=frozenset({int(config.agent_address.rpartition(":")[2] or 0), *proxy} - {0}),
+        masters=frozenset(filter(None, (parse_any(host.strip("[]")) for host, _, _ in masters))),
+        node_ports=range(config.cluster.node_port_first, config.cluster.node_port_last + 1),
     )

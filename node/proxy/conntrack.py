@@ -17,9 +17,9 @@ from typing import NamedTuple, Protocol
 
 from typing_extensions import override
 
-from node.network.addresses import Address
-from node.network.links import Links
-from node.network.netlink import Netlink, NetlinkError
+from node.network.ipam import Address
+from node.network.linux.links import Links
+from node.network.linux.netlink import Netlink, NetlinkError
 from node.proxy.model import PortRoute, Target
 
 log = logging.getLogger(__name__)
@@ -44,12 +44,12 @@ class Flow(NamedTuple):
     """A tracked flow: its destination and its endpoint. `original` identifies it in the kernel."""
 
     destination: Target
-    answerer: Target
+    endpoint: Target
     original: bytes
 
 
 @dataclass
-class Expected:
+class ExpectedFlows:
     """The valid endpoints of the UDP ports of changed Services."""
 
     addresses: dict[Target, set[Target]] = field(default_factory=dict)
@@ -62,8 +62,8 @@ class Expected:
         """
         if route.protocol != "udp":
             return
-        inside = set() if gone else {*route.internal, *route.ending}
-        outside = set() if gone else {*route.external, *route.endpoints, *route.ending}
+        inside = set() if gone else {*route.internal, *route.terminating}
+        outside = set() if gone else {*route.external, *route.endpoints, *route.terminating}
         for address in route.cluster_ips:
             self.addresses.setdefault(Target(address, route.port), set()).update(inside)
         for address in (*route.external_ips, *route.ingress_ips):
@@ -76,16 +76,16 @@ class Expected:
         allowed = self.addresses.get(flow.destination)
         if allowed is None and own(flow.destination.address):
             allowed = self.node_ports.get(flow.destination.port)
-        return allowed is not None and flow.answerer not in allowed
+        return allowed is not None and flow.endpoint not in allowed
 
     def __bool__(self) -> bool:
         return bool(self.addresses or self.node_ports)
 
 
-class Flows(Protocol):
+class Conntrack(Protocol):
     """The connection tracking of this host."""
 
-    async def clear_stale(self, expected: Expected) -> int:
+    async def clear_stale(self, expected: ExpectedFlows) -> int:
         """Forget the flows that lead elsewhere than expected; returns how many those were.
 
         Raises:
@@ -94,25 +94,25 @@ class Flows(Protocol):
         ...
 
 
-class NoFlows(Flows):
-    """Implements `Flows` for addresses whose flows are left to end by themselves."""
+class NoConntrack(Conntrack):
+    """Implements `Conntrack` for addresses whose flows are left to end by themselves."""
 
     @override
-    async def clear_stale(self, _: Expected) -> int:
+    async def clear_stale(self, _: ExpectedFlows) -> int:
         return 0
 
 
-class KernelFlows(Flows):
-    """Implements `Flows` over netlink, without a process per flow."""
+class KernelConntrack(Conntrack):
+    """Implements `Conntrack` over netlink, without a process per flow."""
 
     @override
-    async def clear_stale(self, expected: Expected) -> int:
+    async def clear_stale(self, expected: ExpectedFlows) -> int:
         if not expected:
             return 0
         return await asyncio.to_thread(_clear_stale, expected)
 
 
-def _clear_stale(expected: Expected) -> int:
+def _clear_stale(expected: ExpectedFlows) -> int:
     links = Links()
     try:
         own = links.own_addresses()
@@ -196,11 +196,11 @@ def _nested(kind: int, value: bytes) -> bytes:
 
 def _attributes(data: bytes, offset: int = 0, end: int | None = None) -> Mapping[int, bytes]:
     end = len(data) if end is None else end
-    found: dict[int, bytes] = {}
+    attributes: dict[int, bytes] = {}
     while offset + _ATTRIBUTE.size <= end:
         length, kind = _ATTRIBUTE.unpack_from(data, offset)
         if length < _ATTRIBUTE.size:
             break
-        found[kind & _TYPE_MASK] = data[offset + _ATTRIBUTE.size : offset + length]
+        attributes[kind & _TYPE_MASK] = data[offset + _ATTRIBUTE.size : offset + length]
         offset += (length + 3) & ~3
-    return found
+    return attributes

@@ -13,14 +13,13 @@ from aiohttp import web
 
 from kybern.key import Key
 from node.network.informers import NetworkInformers
-from node.proxy.model import resolve
 
 log = logging.getLogger(__name__)
 
 # Changes that come together are looked at together.
 BATCH = 0.05
 # After a port that something else listens on.
-RETRY = 30.0
+RETRY_INTERVAL = 30.0
 
 
 @dataclass
@@ -32,7 +31,7 @@ class _Check:
     runner: web.AppRunner | None = field(default=None, compare=False)
 
 
-class HealthChecks:
+class HealthCheckServer:
     """Run it in a task."""
 
     def __init__(self, node: str, informers: NetworkInformers) -> None:
@@ -53,10 +52,11 @@ class HealthChecks:
                 changed, self._changed = self._changed, set()
                 for key in changed:
                     await self._update(key)
+                    await asyncio.sleep(0)
                 await self._listen()
                 waits = any(check.runner is None for check in self._checks.values())
                 try:
-                    async with asyncio.timeout(RETRY if waits else None):
+                    async with asyncio.timeout(RETRY_INTERVAL if waits else None):
                         await self._wake.wait()
                 except TimeoutError:
                     continue
@@ -71,17 +71,28 @@ class HealthChecks:
         if service is not None and service.spec.external_traffic_policy == "Local":
             port = service.spec.health_check_node_port
         old = self._ports.pop(key, 0)
-        if old and old != port:
+        # The port may have passed to another Service already.
+        if old and old != port and old in self._checks and self._checks[old].service == key:
             await self._close(old)
         if service is None or not port:
             return
         self._ports[key] = port
         check = self._checks.setdefault(port, _Check(key))
         family = "IPv6" if ":" in service.spec.cluster_ip else "IPv4"
-        routes = resolve(service, self._informers.slices_of(key), self._node, family)
+        slices = (
+            endpoint_slice for endpoint_slice in self._informers.slices_of(key) if endpoint_slice.address_type == family
+        )
+        local = (
+            endpoint
+            for endpoint_slice in slices
+            for endpoint in endpoint_slice.endpoints
+            if endpoint.node_name == self._node
+        )
         check.service = key
         # A terminating endpoint may still serve, but should get no new clients.
-        check.endpoints = len({t.address for route in routes for t in route.local if t not in route.ending})
+        check.endpoints = len(
+            {e.addresses[:1] for e in local if e.conditions.ready is not False and not e.conditions.terminating}
+        )
 
     async def _listen(self) -> None:
         for port, check in self._checks.items():
@@ -90,7 +101,7 @@ class HealthChecks:
 
     async def _start(self, port: int, check: _Check) -> None:
         async def answer(_: web.Request) -> web.Response:
-            return answer_of(check.service, check.endpoints)
+            return health_response(check.service, check.endpoints)
 
         application = web.Application()
         application.router.add_get("/{path:.*}", answer)
@@ -114,7 +125,7 @@ class HealthChecks:
         self._wake.set()
 
 
-def answer_of(service: Key, endpoints: int) -> web.Response:
+def health_response(service: Key, endpoints: int) -> web.Response:
     """What load balancers read: the status; and people: the rest."""
     body = {
         "service": {"namespace": service.namespace, "name": service.name},

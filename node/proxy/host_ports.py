@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 
 from kybern.api.types import Pod
 from kybern.api.types.pods import ContainerPort
-from kybern.config.families import SecondFamily
+from kybern.config.dualstack import Ipv6Ranges
 from kybern.key import Key
-from node.network.addresses import Address, parse_any
+from node.network.ipam import Address, parse_any
 from node.network.local_pods import PlacedPod
 from node.proxy.model import PROTOCOLS, PortRoute, Target
-
-log = logging.getLogger(__name__)
 
 # No namespace has this in its name, so a pod is never taken for a Service.
 _PREFIX = "pods/"
@@ -33,32 +30,35 @@ def pod_of(owner: Key) -> Key | None:
 
 def has_host_ports(pod: Pod) -> bool:
     """Whether any port of the host leads to it."""
-    return any(True for _ in _ports(pod))
+    return any(True for _ in declared_ports(pod))
 
 
-def host_ports_of(placed: PlacedPod, second: SecondFamily | None = None) -> tuple[PortRoute, ...]:
-    """The routes from host ports to the pod; with `second`, the IPv6 ones."""
-    own: Address | None = placed.address if second is None else second.address(placed.address)
+def host_ports_of(
+    placed: PlacedPod, ipv6: Ipv6Ranges | None = None, problems: list[str] | None = None
+) -> tuple[PortRoute, ...]:
+    """The routes from host ports to the pod; with `ipv6`, the IPv6 ones. `problems` gets what is left out."""
+    problems = [] if problems is None else problems
+    own: Address | None = placed.address if ipv6 is None else ipv6.address(placed.address)
     if own is None:
         return ()
     owner = owner_of(placed.pod.key)
-    found = []
-    for port in _ports(placed.pod):
+    routes: dict[tuple[Address, str, int], PortRoute] = {}
+    for port in declared_ports(placed.pod):
         protocol = port.protocol.lower()
         address = parse_any(port.host_ip) if port.host_ip else type(own)(0)
         if address is not None and address.version != own.version:
             continue
-        if protocol not in PROTOCOLS or address is None or address.is_loopback:
-            log.warning(
-                "pod %s: host port %s/%s on %s cannot be served",
-                placed.pod.key,
-                port.host_port,
-                port.protocol,
-                port.host_ip or "all addresses",
-            )
+        if address is not None and address.is_loopback and protocol in ("tcp", "udp"):
+            # See `node.proxy.loopback`.
+            continue
+        valid = protocol in PROTOCOLS and all(0 < number < 65536 for number in (port.host_port, port.container_port))
+        if not valid or address is None or address.is_loopback:
+            where = port.host_ip[:64] or "all addresses"
+            problems.append(f"hostPort {port.host_port}/{port.protocol[:16]} cannot be served on {where}")
             continue
         target = (Target(own, port.container_port),)
-        found.append(
+        routes.setdefault(
+            (address, protocol, port.host_port),
             PortRoute(
                 # One port may lead to several places, by address.
                 service=owner if address.is_unspecified else Key(owner.namespace, f"{owner.name}@{address}"),
@@ -77,12 +77,13 @@ def host_ports_of(placed: PlacedPod, second: SecondFamily | None = None) -> tupl
                 # The pod sees its clients as they are.
                 external_local=True,
                 here=target,
-            )
+            ),
         )
-    return tuple(found)
+    return tuple(routes.values())
 
 
-def _ports(pod: Pod) -> Iterator[ContainerPort]:
+def declared_ports(pod: Pod) -> Iterator[ContainerPort]:
+    """The ports with a `hostPort`."""
     sidecars = (c for c in pod.spec.init_containers if c.restart_policy == "Always")
     for container in (*pod.spec.containers, *sidecars):
         yield from (port for port in container.ports if port.host_port)

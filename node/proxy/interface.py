@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol
 
 from typing_extensions import override
 
 from kybern.key import Key
-from node.network.addresses import Address
-from node.network.tools import RoutingError
+from node.network.ipam import Address
+from node.network.linux.commands import RoutingError
 from node.proxy.model import PortRoute
 
 __all__ = ["FakeRouting", "RoutingBackend", "RoutingError"]
@@ -37,6 +37,14 @@ class RoutingBackend(Protocol):
         """
         ...
 
+    async def check(self, services: Mapping[Key, Sequence[PortRoute]]) -> None:
+        """Try the rules of these Services alone, without effect.
+
+        Raises:
+            RoutingError: when the packet filter would refuse them.
+        """
+        ...
+
     async def resync(self) -> int:
         """Compare everything with what the packet filter has, and repair it; returns how much differed.
 
@@ -57,6 +65,8 @@ class FakeRouting(RoutingBackend):
         self.syncs = 0
         self.resyncs = 0
         self.fail = 0
+        # Services whose rules it refuses.
+        self.refuses: set[Key] = set()
 
     @override
     def set_nodes(self, addresses: Collection[Address]) -> None:
@@ -79,10 +89,17 @@ class FakeRouting(RoutingBackend):
         self.resyncs += 1
         return self._write()
 
+    @override
+    async def check(self, services: Mapping[Key, Sequence[PortRoute]]) -> None:
+        if not self.refuses.isdisjoint(services):
+            raise RoutingError("told to refuse")
+
     def _write(self) -> int:
         if self.fail:
             self.fail -= 1
             raise RoutingError("told to fail")
+        if not self.refuses.isdisjoint(self.services):
+            raise RoutingError("told to refuse")
         changed = len(self.services.items() ^ self.active.items())
         self.active = dict(self.services)
         return changed

@@ -5,7 +5,6 @@ What is written is one transaction per table: packets see the rules before or af
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -15,14 +14,14 @@ from typing import Protocol
 from typing_extensions import override
 
 from kybern.key import Key
-from node.network.addresses import Address
+from node.network.ipam import Address
+from node.network.linux.commands import offload, run_tool
 from node.network.settings import NetworkSettings
-from node.network.tools import run_tool
-from node.proxy.base import HOOKS, compile_base
-from node.proxy.compiler import compile_service
+from node.proxy.base_rules import HOOKS, compile_base
 from node.proxy.interface import RoutingBackend, RoutingError
+from node.proxy.iptables_rules import compile_service
 from node.proxy.model import PortRoute
-from node.proxy.rules import PREFIX, Chain, Compiled, Hook, RuleBook
+from node.proxy.rules import PREFIX, Chain, Compiled, Hook, Ruleset
 
 log = logging.getLogger(__name__)
 
@@ -51,6 +50,10 @@ class Iptables(Protocol):
         """
         ...
 
+    async def check(self, text: str) -> None:
+        """As `restore`, but nothing takes effect."""
+        ...
+
 
 class IptablesCommands(Iptables):
     """Runs the commands of this host, in this process's network namespace: those of `iptables` or `ip6tables`."""
@@ -65,6 +68,11 @@ class IptablesCommands(Iptables):
     @override
     async def restore(self, text: str) -> None:
         await run_tool(text, f"{self._program}-restore", "--noflush", "--wait", _LOCK_WAIT, package="iptables")
+
+    @override
+    async def check(self, text: str) -> None:
+        command = (f"{self._program}-restore", "--test", "--noflush", "--wait", _LOCK_WAIT)
+        await run_tool(text, *command, package="iptables")
 
 
 @dataclass
@@ -100,7 +108,7 @@ def parse_saved(text: str, tables: Collection[str]) -> Saved:
             first.setdefault(chain, hook)
             if _JUMP.search(hook.rule):
                 hooks.append(hook)
-    return Saved({chain: tuple(found) for chain, found in rules.items()}, hooks, set(first.values()))
+    return Saved({chain: tuple(chain_rules) for chain, chain_rules in rules.items()}, hooks, set(first.values()))
 
 
 @dataclass(frozen=True)
@@ -156,9 +164,9 @@ class IptablesRouting(RoutingBackend):
         self._base = base
         self._hooks = hooks
         self._commands: Iptables = commands or IptablesCommands()
-        self._book = RuleBook()
+        self._ruleset = Ruleset()
         # False until the kernel's rules are known to match the book, apart from its dirty chains.
-        self._known = False
+        self._in_sync = False
         # Chains that this iptables prints differently from how we write them, in both forms.
         self._spelling: dict[Chain, tuple[Rules, Rules]] = {}
         # Whether the kernel knows SCTP; asked as soon as a Service needs it. The Services that do, with all routes.
@@ -168,45 +176,61 @@ class IptablesRouting(RoutingBackend):
 
     @override
     def set_nodes(self, addresses: Collection[Address]) -> None:
-        self._book.put("base", self._base(self._settings, addresses))
+        self._ruleset.put("base", self._base(self._settings, addresses))
 
     @override
     def set_service(self, service: Key, routes: Sequence[PortRoute]) -> None:
         self._sctp_services.pop(service, None)
         if any(route.protocol == "sctp" for route in routes):
             self._sctp_services[service] = routes
-            if self._sctp is False:
-                routes = [route for route in routes if route.protocol != "sctp"]
-        compiled = compile_service(routes, self._settings.pods, self._settings.services)
-        self._book.put(f"service {service}", compiled)
+        self._ruleset.put(f"service {service}", self._compile(routes))
+
+    def _compile(self, routes: Sequence[PortRoute]) -> Compiled:
+        usable = [route for route in routes if route.protocol != "sctp" or self._sctp is not False]
+        return compile_service(usable, self._settings.pods, self._settings.services)
+
+    @override
+    async def check(self, services: Mapping[Key, Sequence[PortRoute]]) -> None:
+        def text() -> str:
+            book = Ruleset()
+            book.put("base", self._base(self._settings, ()))
+            for service, routes in services.items():
+                book.put(f"service {service}", self._compile(routes))
+            return restore_text(Changes(written={chain: book.rules(chain) or () for chain in book.chains()}))
+
+        await self._commands.check(await offload(self._ruleset.size, text))
 
     @override
     async def sync(self) -> int:
-        if not self._known:
+        if not self._in_sync:
             return await self.resync()
         await self._check_sctp()
-        delta = self._book.take_delta()
-        wanted = {chain: self._book.rules(chain) for chain in delta.changed}
-        changes = Changes(
-            written={c: rules for c, rules in wanted.items() if rules is not None and c not in delta.added},
-            # Appending takes a millisecond or two. Rewriting a chain takes ten times as long, because the kernel waits
-            # for all readers before it frees the old rules.
-            appended=delta.added,
-            removed=[chain for chain, rules in wanted.items() if rules is None],
-        )
+        changes = await offload(self._ruleset.pending_size(), self._pending)
         await self._write(changes)
         return len(changes)
 
+    def _pending(self) -> Changes:
+        delta = self._ruleset.take_delta()
+        desired = {chain: self._ruleset.rules(chain) for chain in delta.changed}
+        return Changes(
+            written={c: rules for c, rules in desired.items() if rules is not None and c not in delta.added},
+            # Appending takes a millisecond or two. Rewriting a chain takes ten times as long, because the kernel waits
+            # for all readers before it frees the old rules.
+            appended=delta.added,
+            removed=[chain for chain, rules in desired.items() if rules is None],
+        )
+
     @override
     async def resync(self) -> int:
-        first = not self._known
-        self._known = False
+        first = not self._in_sync
+        self._in_sync = False
         await self._check_sctp()
-        changes = await self._differences()
+        self._ruleset.take_delta()
+        changes = await offload(self._ruleset.size, self._differences, await self._saved())
         await self._write(changes)
         if changes.written and not first:
             # Repaired: were they changed, or does this iptables spell them in another way?
-            await self._learn_spelling(changes.written)
+            await offload(self._ruleset.size, self._learn_spelling, changes.written, await self._saved())
         return len(changes)
 
     async def _check_sctp(self) -> None:
@@ -232,42 +256,39 @@ class IptablesRouting(RoutingBackend):
             return False
         return True
 
-    async def _differences(self) -> Changes:
-        self._book.take_delta()
-        saved = await self._saved()
-        wanted = {chain: self._book.rules(chain) or () for chain in self._book.chains()}
+    def _differences(self, saved: Saved) -> Changes:
+        desired = {chain: self._ruleset.rules(chain) or () for chain in self._ruleset.chains()}
         # Docker also inserts its rules at the top, on every start. The order must not depend on who wrote last.
         settled = {hook for hook in self._hooks if hook in saved.first and saved.hooks.count(hook) == 1}
         return Changes(
-            written={chain: rules for chain, rules in wanted.items() if not self._is_there(chain, rules, saved)},
-            removed=[chain for chain in saved.chains if chain not in wanted],
+            written={chain: rules for chain, rules in desired.items() if not self._is_current(chain, rules, saved)},
+            removed=[chain for chain in saved.chains if chain not in desired],
             hooked=[hook for hook in self._hooks if hook not in settled],
             unhooked=[hook for hook in saved.hooks if hook not in settled],
         )
 
-    def _is_there(self, chain: Chain, rules: Rules, saved: Saved) -> bool:
+    def _is_current(self, chain: Chain, rules: Rules, saved: Saved) -> bool:
         present = saved.chains.get(chain)
-        if present is not None and self._book.is_set(chain):
+        if present is not None and self._ruleset.is_set(chain):
             present = tuple(sorted(present))
         return present == rules or (present is not None and self._spelling.get(chain) == (rules, present))
 
-    async def _learn_spelling(self, written: Mapping[Chain, Rules]) -> None:
-        saved = await self._saved()
+    def _learn_spelling(self, written: Mapping[Chain, Rules], saved: Saved) -> None:
         for chain, rules in written.items():
             present = saved.chains.get(chain)
             if present is not None and present != rules and len(present) == len(rules):
-                if self._book.is_set(chain):
+                if self._ruleset.is_set(chain):
                     present = tuple(sorted(present))
                 self._spelling[chain] = (rules, present)
 
     async def _saved(self) -> Saved:
         text = await self._commands.save()
-        # Tens of thousands of lines with ten thousand services: not on the loop.
-        return await asyncio.to_thread(parse_saved, text, TABLES)
+        return await offload(text.count("\n"), parse_saved, text, TABLES)
 
     async def _write(self, changes: Changes) -> None:
         if len(changes):
-            self._known = False
-            await self._commands.restore(restore_text(changes))
+            self._in_sync = False
+            size = sum(map(len, (*changes.written.values(), *changes.appended.values()))) + len(changes.removed)
+            await self._commands.restore(await offload(size, restore_text, changes))
             log.debug("iptables: %d chains written, %d removed", len(changes.written), len(changes.removed))
-        self._known = True
+        self._in_sync = True

@@ -5,24 +5,34 @@ Backends compile this; they never look at a Service themselves.
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
-from ipaddress import ip_network
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
 from typing import NamedTuple
+from zlib import crc32
 
+from kybern.api import ip
 from kybern.api.types import Endpoint, EndpointSlice, Service, ServicePort
+from kybern.api.wellknown import NODE_LOCAL
 from kybern.key import Key
-from node.network.addresses import Address, Network, parse_any
+from node.network.ipam import Address, Network, parse_any
 
-log = logging.getLogger(__name__)
-
-# Services with this annotation are answered by the node itself (the cluster DNS).
-NODE_LOCAL = "kybern.io/node-local"
-# Services with this label belong to another proxy.
-OTHER_PROXY = "service.kubernetes.io/service-proxy-name"
+# Services with the first label belong to another proxy. kube-proxy also skips those with the second.
+OTHER_PROXY, _HEADLESS = "service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"
 
 PROTOCOLS = ("tcp", "udp", "sctp")
+
+# The most entries (see `entries_of`) that a node makes for one Service.
+MAX_SERVICE_ENTRIES = 50_000
+# With an affinity, each endpoint of each port has a list of clients, which costs the kernel as much as this many rules.
+_AFFINITY_ENTRIES = 50
+_DEFAULT_AFFINITY, _MAX_AFFINITY = 10800, 86400
+_MAX_SEARCHED_SLICES = 16
+# What iptables takes in a comment, and prints back unchanged.
+_UNSAFE, _MAX_COMMENT = re.compile(r"[^-\w./:@]", re.ASCII), 255
+_WITH_NODE_PORTS = ("NodePort", "LoadBalancer")
 
 
 class Target(NamedTuple):
@@ -61,7 +71,7 @@ class PortRoute:
     # Endpoints that may be on this node, including those that name no node (hand-written slices).
     here: tuple[Target, ...] = ()
     # Endpoints that end and still serve: new clients get others, flows that they have stay with them.
-    ending: tuple[Target, ...] = ()
+    terminating: tuple[Target, ...] = ()
 
     @property
     def internal(self) -> tuple[Target, ...]:
@@ -81,36 +91,69 @@ class PortRoute:
     @property
     def label(self) -> str:
         """`namespace/name:port`, for comments and logs."""
-        return f"{self.service}:{self.name or self.port}"
+        return _UNSAFE.sub("_", f"{self.service}:{self.name or self.port}")[:_MAX_COMMENT]
+
+
+def entries_of(routes: Iterable[PortRoute]) -> int:
+    """The size of routes in the packet filter: for each port, its addresses times its endpoints and source ranges."""
+    total = 0
+    for route in routes:
+        addresses = len(route.cluster_ips) + len(route.external_ips) + len(route.ingress_ips) + bool(route.node_port)
+        total += (addresses + (_AFFINITY_ENTRIES if route.affinity else 0)) * max(1, len(route.endpoints))
+        total += len(route.ingress_ips) * len(route.sources or ())
+    return total
 
 
 def resolve(
-    service: Service, slices: Iterable[EndpointSlice], node: str, family: str = "IPv4"
+    service: Service,
+    slices: Iterable[EndpointSlice],
+    node: str,
+    family: str = "IPv4",
+    *,
+    limit: int = MAX_SERVICE_ENTRIES,
+    problems: list[str] | None = None,
 ) -> tuple[PortRoute, ...]:
     """The routes of a Service on the node of that name; none when there is nothing to route.
 
-    `family`: of which addresses, as EndpointSlices call it.
+    Args:
+        service: as it is stored, which may be older than today's validation.
+        slices: its EndpointSlices.
+        node: the node's name.
+        family: of which addresses, as EndpointSlices call it.
+        limit: the most entries. Beyond it each node uses a part of the endpoints, then gives up external addresses.
+        problems: gets a message for everything that is left out.
     """
+    problems = [] if problems is None else problems
     spec = service.spec
-    cluster_ips = _addresses(service, "clusterIPs", spec.cluster_ips or (spec.cluster_ip,), family)
-    if not cluster_ips or spec.type == "ExternalName" or _is_left_alone(service):
+    cluster_ips = _addresses(spec.cluster_ips or (spec.cluster_ip,), family, problems)
+    if not cluster_ips or spec.type == "ExternalName" or _should_skip(service):
         return ()
-    affinity = 0
-    if spec.session_affinity == "ClientIP":
-        config = spec.session_affinity_config
-        affinity = config.client_ip.timeout_seconds if config and config.client_ip else 10800
-    balanced = service.status.load_balancer.ingress if spec.type == "LoadBalancer" else ()
-    present = [found for found in slices if found.address_type == family]
+    affinity = _affinity(service)
+    outside = _ExternalAddresses.of(service, family, problems)
+    # Entries for each port and endpoint.
+    width = len(cluster_ips) + (_AFFINITY_ENTRIES if affinity else 0) + any(port.node_port for port in spec.ports)
+    room = limit // max(1, len(spec.ports))
+    max_endpoints = (room - len(outside.ingress) * len(outside.sources or ())) // (width + outside.size)
+    excess = f"it exceeds the limit of {MAX_SERVICE_ENTRIES:,} entries on a node, or what its namespace has left"
+    if max_endpoints < 1:
+        outside, max_endpoints = _ExternalAddresses(), room // width
+        problems.append(f"{'its external addresses are' if max_endpoints else 'it is'} not served: {excess}")
+        if not max_endpoints:
+            return ()
+    pool = _Endpoints(
+        [endpoint_slice for endpoint_slice in slices if endpoint_slice.address_type == family],
+        node,
+        family,
+        max_endpoints,
+        problems,
+    )
     routes = []
     for port in spec.ports:
         protocol = port.protocol.lower()
         if protocol not in PROTOCOLS or not _is_port(port.port):
-            log.warning("service %s: port %s/%s cannot be routed", service.key, port.port, port.protocol)
+            problems.append(f"port {port.port}/{port.protocol[:16]} is not valid")
             continue
-        # A refused port belongs to something else, such as the node's sshd.
-        ingress = [i.ip for i in balanced if i.ip and i.ip_mode != "Proxy" and i.serves(port)]
-        offered = _offered(port, present)
-        endpoints, local = _serving(offered), _serving([pair for pair in offered if pair[0].node_name == node])
+        endpoints, local, here, terminating = pool.of(port)
         routes.append(
             PortRoute(
                 service=service.key,
@@ -118,91 +161,183 @@ def resolve(
                 protocol=protocol,
                 port=port.port,
                 cluster_ips=cluster_ips,
-                external_ips=_addresses(service, "externalIPs", spec.external_ips, family),
-                ingress_ips=_addresses(service, "ingress", ingress, family),
-                sources=_sources(service, spec.load_balancer_source_ranges, family),
-                node_port=port.node_port if spec.type in ("NodePort", "LoadBalancer") else 0,
+                external_ips=outside.external_ips,
+                # A refused port belongs to something else, such as the node's sshd.
+                ingress_ips=tuple(a for a, refused in outside.ingress if (port.protocol, port.port) not in refused),
+                sources=outside.sources,
+                node_port=port.node_port if spec.type in _WITH_NODE_PORTS and _is_port(port.node_port) else 0,
                 affinity=affinity,
                 endpoints=endpoints,
                 local=local,
                 internal_local=spec.internal_traffic_policy == "Local",
                 external_local=spec.external_traffic_policy == "Local",
-                here=tuple(sorted({*local, *(set(endpoints) & {t for e, t in offered if not e.node_name})})),
-                ending=tuple(sorted({target for endpoint, target in offered if _ends(endpoint)})),
+                here=here,
+                terminating=terminating,
             )
         )
+    if pool.truncated:
+        problems.append(f"this node uses only a part of its endpoints: {excess}")
     return tuple(routes)
 
 
-def _is_left_alone(service: Service) -> bool:
-    return service.metadata.annotations.get(NODE_LOCAL) == "true" or OTHER_PROXY in service.metadata.labels
+def _should_skip(service: Service) -> bool:
+    labels = service.metadata.labels
+    return service.metadata.annotations.get(NODE_LOCAL) == "true" or OTHER_PROXY in labels or _HEADLESS in labels
 
 
-def _offered(port: ServicePort, slices: Sequence[EndpointSlice]) -> list[tuple[Endpoint, Target]]:
-    """All endpoints of a port, whatever their state."""
-    everywhere: list[tuple[Endpoint, Target]] = []
-    for found in slices:
-        for offered in found.ports:
-            if offered.name == port.name and offered.protocol == port.protocol and _is_port(offered.port):
-                everywhere += _targets(found.endpoints, offered.port or 0)
-    return everywhere
+def _affinity(service: Service) -> int:
+    if service.spec.session_affinity != "ClientIP":
+        return 0
+    config = service.spec.session_affinity_config
+    seconds = config.client_ip.timeout_seconds if config and config.client_ip else _DEFAULT_AFFINITY
+    return seconds if 0 < seconds <= _MAX_AFFINITY else _DEFAULT_AFFINITY
 
 
-def _targets(endpoints: Iterable[Endpoint], port: int) -> Iterable[tuple[Endpoint, Target]]:
-    for endpoint in endpoints:
-        # All addresses of an endpoint are the same pod; by convention the first is used.
-        for address in endpoint.addresses[:1]:
-            parsed = parse_any(address)
-            if parsed is None:
-                log.warning("the endpoint address %r is not an IP address", address)
-            else:
-                yield endpoint, Target(parsed, port)
+@dataclass(frozen=True)
+class _ExternalAddresses:
+    """A Service's addresses for clients outside; those of its load balancer come with the ports that they refuse."""
+
+    external_ips: tuple[Address, ...] = ()
+    ingress: tuple[tuple[Address, set[tuple[str, int]]], ...] = ()
+    sources: tuple[Network, ...] | None = None
+
+    @classmethod
+    def of(cls, service: Service, family: str, problems: list[str]) -> _ExternalAddresses:
+        entries = service.status.load_balancer.ingress if service.spec.type == "LoadBalancer" else ()
+        ingress = {
+            address: entry.refused_ports()
+            for entry in entries
+            if entry.ip_mode != "Proxy"
+            for address in _addresses([entry.ip], family, problems)
+        }
+        external_ips = _addresses(service.spec.external_ips, family, problems)
+        return cls(external_ips, tuple(ingress.items()), _sources(service.source_ranges, family, problems))
+
+    @property
+    def size(self) -> int:
+        return len(self.external_ips) + len(self.ingress)
 
 
-def _serving(candidates: Collection[tuple[Endpoint, Target]]) -> tuple[Target, ...]:
-    """The ready endpoints or, failing that, the terminating ones that still serve."""
-    chosen = {target for endpoint, target in candidates if endpoint.conditions.ready is not False}
-    if not chosen:
-        chosen = {target for endpoint, target in candidates if _ends(endpoint)}
-    return tuple(sorted(chosen))
+@dataclass
+class _Slice:
+    """A slice's addresses by their state."""
+
+    ready: list[Address] = field(default_factory=list)
+    terminating: list[Address] = field(default_factory=list)
+    local_ready: list[Address] = field(default_factory=list)
+    local_terminating: list[Address] = field(default_factory=list)
+    # Those that name no node.
+    unplaced: set[Address] = field(default_factory=set)
 
 
-def _ends(endpoint: Endpoint) -> bool:
-    """Whether it is on its way out and still serves."""
-    return bool(endpoint.conditions.terminating) and endpoint.conditions.serving is not False
+class _Endpoints:
+    """A Service's endpoints, read once for all of its ports; no port gets more than `max_endpoints`."""
+
+    def __init__(
+        self, slices: list[EndpointSlice], node: str, family: str, max_endpoints: int, problems: list[str]
+    ) -> None:
+        self.truncated = False
+        self._max_endpoints = max_endpoints
+        self._by_port: dict[tuple[str, str], list[tuple[_Slice, int]]] = defaultdict(list)
+        # Each node has an order of its own, so that all endpoints get clients when no node uses all of them.
+        salt = crc32(node.encode()) | 1
+        for endpoint_slice in sorted(slices, key=lambda s: _shuffled(crc32(s.name.encode()), salt)):
+            read = _Slice()
+            usable = [(a, e) for e in endpoint_slice.endpoints if (a := _address_of(e, family, problems)) is not None]
+            for address, endpoint in sorted(usable, key=lambda pair: _shuffled(int(pair[0]), salt)):
+                _classify(read, address, endpoint, node)
+            for port in endpoint_slice.ports:
+                if port.port is not None and _is_port(port.port):
+                    self._by_port[port.name, port.protocol].append((read, port.port))
+
+    def of(self, port: ServicePort) -> tuple[tuple[Target, ...], ...]:
+        """A port's `endpoints`, `local`, `here` and `terminating`."""
+        offers = self._by_port.get((port.name, port.protocol), ())
+        terminating = self._take((s.terminating, number) for s, number in offers)
+        # The ready endpoints or, failing that, the terminating ones that still serve.
+        endpoints = self._take((s.ready, number) for s, number in offers) or terminating
+        local = self._take((s.local_ready, number) for s, number in offers)
+        local = local or self._take((s.local_terminating, number) for s, number in offers)
+        unplaced = [s.unplaced for s, _ in offers if s.unplaced]
+        # Many hand-written slices are not worth a search: a needless hairpin rule does no harm.
+        many = len(unplaced) > _MAX_SEARCHED_SLICES
+        here = {*local, *(t for t in endpoints if many or any(t.address in addresses for addresses in unplaced))}
+        return endpoints, local, tuple(sorted(here, key=_order)), terminating
+
+    def _take(self, offers: Iterable[tuple[list[Address], int]]) -> tuple[Target, ...]:
+        taken = list(
+            islice((Target(a, number) for addresses, number in offers for a in addresses), self._max_endpoints + 1)
+        )
+        self.truncated |= len(taken) > self._max_endpoints
+        return tuple(sorted(set(taken[: self._max_endpoints]), key=_order))
 
 
-def _is_port(number: int | None) -> bool:
-    return number is not None and 0 < number < 65536
+def _shuffled(number: int, salt: int) -> int:
+    return number * salt & 0xFFFFFFFF
 
 
-def _addresses(service: Service, field: str, texts: Iterable[str], family: str) -> tuple[Address, ...]:
+def _order(target: Target) -> tuple[int, int]:
+    return int(target.address), target.port
+
+
+def _address_of(endpoint: Endpoint, family: str, problems: list[str]) -> Address | None:
+    # All addresses of an endpoint are the same pod; by convention the first is used.
+    text = endpoint.addresses[0] if endpoint.addresses else ""
+    address = parse_any(text)
+    if address is None or not _is_of(text, family):
+        problems.append(f"endpoint {text[:64]!r} is left out: it is not an {family} address")
+    elif problem := ip.special_purpose(address):
+        problems.append(f"endpoint {address} is left out: it {problem}")
+    else:
+        return address
+    return None
+
+
+def _classify(into: _Slice, address: Address, endpoint: Endpoint, node: str) -> None:
+    conditions, local = endpoint.conditions, endpoint.node_name == node
+    if conditions.ready is not False:
+        into.ready.append(address)
+        into.local_ready += [address] if local else []
+    # On its way out, and still serving.
+    if conditions.terminating and conditions.serving is not False:
+        into.terminating.append(address)
+        into.local_terminating += [address] if local else []
+    if not endpoint.node_name:
+        into.unplaced.add(address)
+
+
+def _is_port(number: int) -> bool:
+    return 0 < number < 65536
+
+
+def _addresses(texts: Iterable[str], family: str, problems: list[str]) -> tuple[Address, ...]:
     """The addresses of the family among the texts."""
-    found = []
+    addresses = []
     for text in texts:
         if not text or text == "None" or not _is_of(text, family):
             continue
         parsed = parse_any(text)
         if parsed is None:
-            log.warning("service %s: %s: %r is not an address", service.key, field, text)
+            problems.append(f"{text[:64]!r} is not served: it is not an IP address")
         else:
-            found.append(parsed)
-    return tuple(dict.fromkeys(found))
+            addresses.append(parsed)
+    return tuple(dict.fromkeys(addresses))
 
 
-def _sources(service: Service, texts: Sequence[str], family: str) -> tuple[Network, ...] | None:
+def _sources(texts: Sequence[str], family: str, problems: list[str]) -> tuple[Network, ...] | None:
     """The ranges of the family among the texts. A list without any is a closed door, no list an open one."""
     if not texts:
         return None
-    found = []
+    networks = []
     for text in texts:
         if not _is_of(text, family):
             continue
-        try:
-            found.append(ip_network(text.strip(), strict=False))
-        except ValueError:
-            log.warning("service %s: loadBalancerSourceRanges: %r is not a range", service.key, text)
-    return tuple(found)
+        network = ip.parse_cidr(text)
+        if network is None:
+            problems.append(f"source range {text[:64]!r} admits nobody: it is not a CIDR range")
+        else:
+            networks.append(network)
+    return tuple(dict.fromkeys(networks))
 
 
 def _is_of(text: str, family: str) -> bool:

@@ -11,20 +11,21 @@ traffic past Docker's default drop.
 from __future__ import annotations
 
 import hashlib
+import itertools
 import shutil
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from typing_extensions import override
 
 from kybern.key import Key
-from node.network.addresses import Address
-from node.network.links import BRIDGE
-from node.network.nft import NOTHING, Element, Rules, Share, Table
-from node.network.settings import NetworkSettings
-from node.network.words import in_ipv6
-from node.proxy.base import ADMITTING_HOOKS, compile_admission
+from node.network.ipam import Address, collapsed
+from node.network.linux.links import BRIDGE
+from node.network.linux.nft import NOTHING, Element, Rules, RulesetFragment, Table
+from node.network.linux.nft_ipv6 import in_ipv6
+from node.network.settings import DNS_PORT, NetworkSettings
+from node.proxy.base_rules import ADMITTING_HOOKS, compile_admission
 from node.proxy.interface import RoutingBackend, RoutingError
 from node.proxy.iptables import IptablesCommands, IptablesRouting
 from node.proxy.model import PortRoute, Target
@@ -43,29 +44,30 @@ HOOKS = {
 
 _BY_ADDRESS = "ip daddr . meta l4proto . th dport"
 _BY_PORT = "meta l4proto . th dport"
-_DRAWN = "numgen random mod"
+_RANDOM = "numgen random mod"
 _SETS = {
     "services": "{ type ipv4_addr . inet_proto . inet_service : verdict; }",
     "node-ports": "{ type inet_proto . inet_service : verdict; }",
     # (The type of a drawn number has no name; any modulus stands for it.)
-    "endpoints": f"{{ typeof {_BY_ADDRESS} . {_DRAWN} 2 : ip daddr . th dport; }}",
-    "local-endpoints": f"{{ typeof {_BY_ADDRESS} . {_DRAWN} 2 : ip daddr . th dport; }}",
-    "port-endpoints": f"{{ typeof {_BY_PORT} . {_DRAWN} 2 : ip daddr . th dport; }}",
-    "port-local-endpoints": f"{{ typeof {_BY_PORT} . {_DRAWN} 2 : ip daddr . th dport; }}",
+    "endpoints": f"{{ typeof {_BY_ADDRESS} . {_RANDOM} 2 : ip daddr . th dport; }}",
+    "local-endpoints": f"{{ typeof {_BY_ADDRESS} . {_RANDOM} 2 : ip daddr . th dport; }}",
+    "port-endpoints": f"{{ typeof {_BY_PORT} . {_RANDOM} 2 : ip daddr . th dport; }}",
+    "port-local-endpoints": f"{{ typeof {_BY_PORT} . {_RANDOM} 2 : ip daddr . th dport; }}",
     "refused": "{ type ipv4_addr . inet_proto . inet_service : verdict; }",
     "refused-ports": "{ type inet_proto . inet_service : verdict; }",
     "hairpin": "{ type ipv4_addr . ipv4_addr; }",
     "nodes": "{ type ipv4_addr; }",
 }
-# As in node.proxy.compiler: a packet that came in by an external address or a NodePort.
+# As in node.proxy.iptables_rules: a packet that came in by an external address or a NodePort.
 _MARK = "meta mark set meta mark | 0x8000"
 _MASQUERADE = "masquerade fully-random"
 _REFUSE = "goto refuse"
 
 
-def frame(settings: NetworkSettings, nodes: Iterable[Address]) -> Share:
-    """What holds without any Service; see node.proxy.base for the reasons."""
+def base_rules(settings: NetworkSettings, nodes: Iterable[Address]) -> RulesetFragment:
+    """What holds without any Service; see node.proxy.base_rules for the reasons."""
     pods, services, dns = settings.pods, settings.services, settings.dns
+    dns_protocols = ("udp", "tcp") if settings.dns_port != DNS_PORT else ()
     pool = ", ".join(map(str, settings.balancers))
     refused = (
         f"ct state new {_BY_ADDRESS} vmap @refused",
@@ -76,6 +78,7 @@ def frame(settings: NetworkSettings, nodes: Iterable[Address]) -> Share:
         "output": ("goto translate",),
         "translate": (
             f"ip saddr != {pods} ip daddr {services} {_MARK}",
+            *(f"ip daddr {dns} {name} dport {DNS_PORT} dnat to {dns}:{settings.dns_port}" for name in dns_protocols),
             f"{_BY_ADDRESS} vmap @services",
             f"ip daddr {services} return",
             f"ip daddr != 127.0.0.0/8 fib daddr type local {_BY_PORT} vmap @node-ports",
@@ -101,11 +104,11 @@ def frame(settings: NetworkSettings, nodes: Iterable[Address]) -> Share:
         "filter-output": (*refused, f"ip daddr {services} fib daddr type != local {_REFUSE}"),
         "refuse": ("reject",),
     }
-    return Share(_SETS, chains, frozenset(Element("nodes", str(address)) for address in nodes))
+    return RulesetFragment(_SETS, chains, frozenset(Element("nodes", str(address)) for address in nodes))
 
 
 @dataclass(frozen=True)
-class _Door:
+class _Frontend:
     """A way into a port of a Service: what its packets are looked up by, and where."""
 
     key: str
@@ -123,7 +126,7 @@ class _Output:
     elements: set[Element] = field(default_factory=set)
 
 
-def compile_routes(routes: Sequence[PortRoute], settings: NetworkSettings) -> Share:
+def compile_routes(routes: Sequence[PortRoute], settings: NetworkSettings) -> RulesetFragment:
     """The elements and chains of one Service."""
     if not routes:
         return NOTHING
@@ -131,41 +134,43 @@ def compile_routes(routes: Sequence[PortRoute], settings: NetworkSettings) -> Sh
     for route in routes:
         output.elements.update(Element("hairpin", f"{t.address} . {t.address}") for t in route.here)
         for address in route.cluster_ips:
-            _inside(route, _by_address(route, address), output)
+            _compile_internal(route, _by_address(route, address), output)
         for address in dict.fromkeys((*route.external_ips, *route.ingress_ips)):
             limited = address not in route.external_ips and route.sources is not None
-            _outside(route, _by_address(route, address), settings, output, limited=limited)
+            _compile_external(route, _by_address(route, address), settings, output, limited=limited)
         if route.node_port:
             key = f"{route.protocol} . {route.node_port}"
-            door = _Door(key, "node-ports", "refused-ports", "port-endpoints", "port-local-endpoints", _BY_PORT)
-            _outside(route, door, settings, output, limited=False)
-    return Share(output.sets, output.chains, frozenset(output.elements))
+            frontend = _Frontend(key, "node-ports", "refused-ports", "port-endpoints", "port-local-endpoints", _BY_PORT)
+            _compile_external(route, frontend, settings, output, limited=False)
+    return RulesetFragment(output.sets, output.chains, frozenset(output.elements))
 
 
-def _by_address(route: PortRoute, address: Address) -> _Door:
+def _by_address(route: PortRoute, address: Address) -> _Frontend:
     key = f"{address} . {route.protocol} . {route.port}"
-    return _Door(key, "services", "refused", "endpoints", "local-endpoints", _BY_ADDRESS)
+    return _Frontend(key, "services", "refused", "endpoints", "local-endpoints", _BY_ADDRESS)
 
 
-def _inside(route: PortRoute, door: _Door, output: _Output) -> None:
+def _compile_internal(route: PortRoute, frontend: _Frontend, output: _Output) -> None:
     if route.internal:
-        chain = _choose(route, door, door.endpoints, route.internal, output)
-        output.elements.add(Element(door.services, door.key, f"goto {chain}"))
+        chain = _choose(route, frontend, frontend.endpoints, route.internal, output)
+        output.elements.add(Element(frontend.services, frontend.key, f"goto {chain}"))
     else:
-        output.elements.add(Element(door.refused, door.key, _REFUSE))
+        output.elements.add(Element(frontend.refused, frontend.key, _REFUSE))
 
 
-def _outside(route: PortRoute, door: _Door, settings: NetworkSettings, output: _Output, *, limited: bool) -> None:
+def _compile_external(
+    route: PortRoute, frontend: _Frontend, settings: NetworkSettings, output: _Output, *, limited: bool
+) -> None:
     if not route.external:
-        output.elements.add(Element(door.refused, door.key, "drop" if route.endpoints else _REFUSE))
+        output.elements.add(Element(frontend.refused, frontend.key, "drop" if route.endpoints else _REFUSE))
     elif limited:
         # Clients outside the source ranges.
-        output.elements.add(Element(door.refused, door.key, "drop"))
+        output.elements.add(Element(frontend.refused, frontend.key, "drop"))
     if not route.endpoints:
         return
-    everywhere = _choose(route, door, door.endpoints, route.endpoints, output)
+    everywhere = _choose(route, frontend, frontend.endpoints, route.endpoints, output)
     if route.external_local:
-        here = [f"goto {_choose(route, door, door.local, route.local, output)}"] if route.local else []
+        here = [f"goto {_choose(route, frontend, frontend.local, route.local, output)}"] if route.local else []
         rules = [
             # The policy is about clients outside: pods, and processes of the node, get the cluster's endpoints.
             f"ip saddr {settings.pods} goto {everywhere}",
@@ -175,36 +180,36 @@ def _outside(route: PortRoute, door: _Door, settings: NetworkSettings, output: _
     else:
         rules = [f"{_MARK} goto {everywhere}"]
     if limited:
-        sources = ", ".join(map(str, route.sources or ()))
+        sources = ", ".join(map(str, collapsed(route.sources or ())))
         rules = [f"ip saddr {{ {sources} }} {rule}" for rule in rules] if sources else []
     if rules:
         chain = _name("from-outside", *rules)
         output.chains[chain] = tuple(rules)
-        output.elements.add(Element(door.services, door.key, f"goto {chain}"))
+        output.elements.add(Element(frontend.services, frontend.key, f"goto {chain}"))
 
 
-def _choose(route: PortRoute, door: _Door, endpoints: str, targets: Sequence[Target], output: _Output) -> str:
+def _choose(route: PortRoute, frontend: _Frontend, endpoints: str, targets: Sequence[Target], output: _Output) -> str:
     """The chain that leads to one of the targets."""
     if route.affinity:
-        return _remember(route, targets, output)
+        return _affinity_chain(route, targets, output)
     for number, target in enumerate(targets):
-        output.elements.add(Element(endpoints, f"{door.key} . {number}", f"{target.address} . {target.port}"))
+        output.elements.add(Element(endpoints, f"{frontend.key} . {number}", f"{target.address} . {target.port}"))
     chain = f"{endpoints}-{len(targets)}"
-    output.chains[chain] = (f"dnat ip to {door.fields} . {_DRAWN} {len(targets)} map @{endpoints}",)
+    output.chains[chain] = (f"dnat ip to {frontend.fields} . {_RANDOM} {len(targets)} map @{endpoints}",)
     return chain
 
 
-def _remember(route: PortRoute, targets: Sequence[Target], output: _Output) -> str:
+def _affinity_chain(route: PortRoute, targets: Sequence[Target], output: _Output) -> str:
     """Each endpoint has a set of its clients, shared by all doors of the port."""
-    known, chosen = [], []
+    affinity_rules, verdicts = [], []
     for number, target in enumerate(targets):
         name = _name("client", route.service, route.port, route.protocol, target, route.affinity)
         output.sets[name] = f"{{ type ipv4_addr; size 65535; flags dynamic,timeout; timeout {route.affinity}s; }}"
         output.chains[f"to-{name}"] = (f"update @{name} {{ ip saddr }} meta l4proto {route.protocol} dnat to {target}",)
-        known.append(f"ip saddr @{name} goto to-{name}")
-        chosen.append(f"{number} : goto to-{name}")
-    chain = _name("sticky", *known)
-    output.chains[chain] = (*known, f"{_DRAWN} {len(targets)} vmap {{ {', '.join(chosen)} }}")
+        affinity_rules.append(f"ip saddr @{name} goto to-{name}")
+        verdicts.append(f"{number} : goto to-{name}")
+    chain = _name("sticky", *affinity_rules)
+    output.chains[chain] = (*affinity_rules, f"{_RANDOM} {len(targets)} vmap {{ {', '.join(verdicts)} }}")
     return chain
 
 
@@ -220,10 +225,10 @@ class NftablesRouting(RoutingBackend):
         settings: NetworkSettings,
         table: Table | None = None,
         admission: RoutingBackend | None = None,
-        words: Callable[[Share], Share] = lambda share: share,
+        translate: Callable[[RulesetFragment], RulesetFragment] = lambda fragment: fragment,
     ) -> None:
-        """`admission` lets pods through iptables, by default where that is installed; `words`: see `ipv6_routing`."""
-        self._words = words
+        """`admission` lets pods through iptables, by default where it is installed; `translate`: see `ipv6_routing`."""
+        self._translate = translate
         self._settings = settings
         self._table = table or Table("ip", SERVICE_TABLE, HOOKS)
         if admission is None and shutil.which("iptables-save") is not None:
@@ -233,13 +238,13 @@ class NftablesRouting(RoutingBackend):
 
     @override
     def set_nodes(self, addresses: Collection[Address]) -> None:
-        known = [address for address in addresses if address.version == self._settings.dns.version]
-        self._table.put("frame", self._words(frame(self._settings, known)))
+        same_family = [address for address in addresses if address.version == self._settings.dns.version]
+        self._table.put("frame", self._translate(base_rules(self._settings, same_family)))
 
     @override
     def set_service(self, service: Key, routes: Sequence[PortRoute]) -> None:
-        share = compile_routes(routes, self._settings)
-        self._table.put(f"service {service}", share if share is NOTHING else self._words(share))
+        fragment = compile_routes(routes, self._settings)
+        self._table.put(f"service {service}", fragment if fragment is NOTHING else self._translate(fragment))
 
     @override
     async def sync(self) -> int:
@@ -250,22 +255,27 @@ class NftablesRouting(RoutingBackend):
             return await self._table.resync()
 
     @override
+    async def check(self, services: Mapping[Key, Sequence[PortRoute]]) -> None:
+        fragments = (compile_routes(routes, self._settings) for routes in services.values())
+        await self._table.check(map(self._translate, itertools.chain([base_rules(self._settings, ())], fragments)))
+
+    @override
     async def resync(self) -> int:
-        admitted = 0 if self._admission is None else await self._admission.resync()
-        return admitted + await self._table.resync()
+        repaired = await self._table.resync()
+        return repaired + (0 if self._admission is None else await self._admission.resync())
 
 
 def ipv6_routing(settings: NetworkSettings) -> NftablesRouting | None:
     """The backend for IPv6 Services, which is always nftables; None without dual stack."""
-    second = settings.second
-    if second is None:
+    ipv6 = settings.ipv6
+    if ipv6 is None:
         return None
     # The compiler works with either family. DNS is not served over IPv6, so its rules get an address that no Service is
     # given.
     ranges: Any = {
-        "pods": second.pods,
-        "services": second.services,
-        "dns": second.services[-1],
+        "pods": ipv6.pods,
+        "services": ipv6.services,
+        "dns": ipv6.services[-1],
         "balancers": settings.balancers_v6,
     }
     own = replace(settings, **ranges)

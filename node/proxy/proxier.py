@@ -4,30 +4,32 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from ipaddress import IPv4Address
 
-from kybern.backoff import Backoff
 from kybern.clock import Clock
-from kybern.config.families import SecondFamily
+from kybern.config.dualstack import Ipv6Ranges
 from kybern.key import Key
-from node.network.addresses import parse_address
 from node.network.informers import NetworkInformers
+from node.network.ipam import parse_address
+from node.network.linux.commands import offload
 from node.network.local_pods import LocalPods
-from node.proxy.conntrack import Expected, Flows
-from node.proxy.followed import Following
-from node.proxy.host_ports import has_host_ports, host_ports_of, owner_of, pod_of
+from node.network.problems import ObjectProblems
+from node.network.rule_sync import Quarantine, RuleSyncLoop
+from node.proxy.conntrack import Conntrack, ExpectedFlows
+from node.proxy.host_ports import has_host_ports, owner_of, pod_of
 from node.proxy.interface import RoutingBackend, RoutingError
-from node.proxy.model import PortRoute, resolve
+from node.proxy.model import PortRoute, entries_of
+from node.proxy.planner import Input, Plan, Planner, ServiceInput, size_of
+from node.proxy.propagation import PropagationTracker
+from node.proxy.reserved import API_SERVICE, Reserved
 
 log = logging.getLogger(__name__)
 
-# Changes that come together are written together: what a rolling update does within this many seconds is one write.
-BATCH = 0.02
 # How often everything is compared with the packet filter; but not more than this part of the time is spent on it.
 RESYNC_INTERVAL = 60.0
-RESYNC_SHARE = 0.02
-# Reading the Services of a large cluster must not hold up the rest of the process.
-_SLICE = 200
+RESYNC_DUTY_CYCLE = 0.02
 
 
 class Proxier:
@@ -38,60 +40,55 @@ class Proxier:
         node: str,
         informers: NetworkInformers,
         backend: RoutingBackend,
-        flows: Flows,
+        flows: Conntrack,
         clock: Clock,
         pods: LocalPods | None = None,
-        second: SecondFamily | None = None,
+        ipv6: Ipv6Ranges | None = None,
+        *,
+        reserved: Callable[[], Reserved] = Reserved,
+        problems: ObjectProblems | None = None,
     ) -> None:
-        """With `second` it routes IPv6 instead of IPv4. Without `pods` there are no host ports."""
-        self._second = second
-        self._family = "IPv4" if second is None else "IPv6"
+        """With `ipv6` it routes IPv6 instead of IPv4. Without `pods` there are no host ports.
+
+        `reserved` is asked again when nodes or masters change, and after `hosts_changed`.
+        """
+        self._family = "IPv4" if ipv6 is None else "IPv6"
         self.ready = asyncio.Event()
-        self._node = node
+        self.loop = RuleSyncLoop(f"the {self._family} rules of Services", clock)
+        self.following = PropagationTracker(informers, clock)
         self._informers = informers
         self._pods = pods or LocalPods()
         self._backend = backend
         self._flows = flows
-        self.following = Following(informers, clock)
-        self._clock = clock
+        self._read_reserved = reserved
+        self._reserved = Reserved()
+        self._problems = problems or ObjectProblems()
+        self._planner = Planner(node, ipv6)
+        self._quarantine = Quarantine(clock)
         self._changed: set[Key] = set()
-        self._nodes_changed = True
+        self._with_host_ports: set[Key] = set()
+        self._hosts_changed = True
         self._tunnelled: frozenset[IPv4Address] = frozenset()
-        self._wake = asyncio.Event()
-        # Changes seen, changes in force, and the waiters.
-        self._seen = 0
-        self._in_force = 0
-        self._progress = asyncio.Condition()
         # The routes of every Service, and of every pod with host ports, as they were last handed to the backend.
         self._routes: dict[Key, tuple[PortRoute, ...]] = {}
+        # Those that the packet filter has not accepted yet.
+        self._unwritten: set[Key] = set()
         # UDP routes that were changed, and whose flows were not cleared yet.
         self._udp: dict[Key, set[PortRoute]] = {}
         informers.on_service_change(self._on_change)
         self._pods.on_change(self._on_pod)
-        informers.nodes.on_change(lambda old, new: self._on_node())
+        informers.nodes.on_change(lambda old, new: self.hosts_changed())
 
     async def run(self) -> None:
         """Write rules until cancelled. Leaves them in force."""
         await self._informers.synced()
         await self._pods.synced()
-        backoff = Backoff(base=0.5, cap=30.0)
-        due = self._clock.monotonic()
-        while True:
-            started = self._clock.monotonic()
-            full = started >= due
-            try:
-                await self._write(full=full)
-            except RoutingError as error:
-                wait = backoff.next()
-                log.warning("service routing is not up to date: %s; trying again in %.1f s", error, wait)
-                await asyncio.sleep(wait)
-                continue
-            backoff.reset()
-            if full:
-                self._first_time()
-                ended = self._clock.monotonic()
-                due = ended + max(RESYNC_INTERVAL, (ended - started) / RESYNC_SHARE)
-            await self._next_change(due)
+        await self.loop.keep_written(self._write, RESYNC_INTERVAL, RESYNC_DUTY_CYCLE)
+
+    def hosts_changed(self) -> None:
+        """The addresses or ports of a node or a master may be different."""
+        self._hosts_changed = True
+        self.loop.changed()
 
     def set_tunnelled(self, nodes: frozenset[IPv4Address]) -> None:
         """Say which nodes' pods are behind a tunnel.
@@ -100,74 +97,110 @@ class Proxier:
         """
         if nodes != self._tunnelled:
             self._tunnelled = nodes
-            self._on_node()
+            self.hosts_changed()
 
     async def in_force(self) -> None:
         """Wait until the rules reflect the informers' current state."""
-        seen = self._seen
-        async with self._progress:
-            await self._progress.wait_for(lambda: self._in_force >= seen)
+        await self.loop.synced()
 
     async def enforced(self, pod: Key) -> None:
         """A pod without host ports waits for nothing."""
-        if self._has_routes(pod):
+        if pod in self._with_host_ports:
             await self.in_force()
 
-    async def _write(self, *, full: bool) -> None:
-        seen = self._seen
+    async def _write(self, full: bool) -> None:
         self.following.begin()
         await self._update()
-        if not full or self.ready.is_set():
-            await self._backend.sync()
-        if full:
-            repaired = await self._backend.resync()
-            if repaired and self.ready.is_set():
-                log.warning("service routing had been changed by somebody else: repaired %d places", repaired)
+        try:
+            await self._sync(full=full)
+        except RoutingError:
+            refused = await self._quarantine.find(self._unwritten & self._routes.keys(), self._check)
+            if not refused:
+                raise
+            self._changed.update(refused)
+            await self._update()
+            await self._sync(full=full)
+        self._unwritten.clear()
         self.following.end()
         await self._clear_flows()
-        async with self._progress:
-            self._in_force = seen
-            self._progress.notify_all()
+        if full:
+            self._first_time()
+            for key in (*self._quarantine.release_expired(), *self._planner.starved):
+                self._on_change(key)
+
+    async def _sync(self, *, full: bool) -> None:
+        if not full:
+            await self._backend.sync()
+            return
+        if self.ready.is_set():
+            # It fails when the rules were flushed; the comparison then writes these changes too.
+            with suppress(RoutingError):
+                await self._backend.sync()
+        repaired = await self._backend.resync()
+        if repaired and self.ready.is_set():
+            log.warning("service routing had been changed by somebody else: repaired %d places", repaired)
+            # Flows that began without the rules were not translated, and would never be.
+            for key, routes in self._routes.items():
+                self._note_udp(key, (), routes)
+
+    async def _check(self, keys: Sequence[Key]) -> None:
+        await self._backend.check({key: self._routes[key] for key in keys})
 
     async def _update(self) -> None:
         """Pass the changes to the backend. Changes that arrive meanwhile are handled in the next round."""
-        if self._nodes_changed:
-            self._nodes_changed = False
+        if self._hosts_changed:
+            self._hosts_changed = False
             self._backend.set_nodes(self._node_addresses())
+            before, self._reserved = self._reserved, self._read_reserved()
+            if self._reserved != before:
+                self._changed |= self._planner.exposed
         changed, self._changed = self._changed, set()
-        for number, key in enumerate(changed):
-            if number % _SLICE == _SLICE - 1:
-                await asyncio.sleep(0)
-            try:
-                self._update_routes(key)
-            except Exception:
-                # One Service that this code cannot read must not keep the others from their changes.
-                log.exception("service %s cannot be routed", key)
+        inputs = {key: self._input(key) for key in changed}
+        size = sum(size_of(source) + len(self._routes.get(key, ())) for key, source in inputs.items())
+        plans = await offload(size, self._planner.update, inputs, self._reserved)
+        desired = {key: () if self._quarantine.reason(key) else plan.routes for key, plan in plans.items()}
+        size = sum(entries_of((*routes, *self._routes.get(key, ()))) for key, routes in desired.items())
+        await offload(size, self._set_routes, desired)
+        for key, plan in plans.items():
+            self._report(key, plan)
 
-    def _resolve(self, key: Key) -> tuple[PortRoute, ...]:
+    def _input(self, key: Key) -> Input | None:
         pod = pod_of(key)
         if pod is not None:
-            placed = self._pods.get(pod)
-            return () if placed is None else host_ports_of(placed, self._second)
+            return self._pods.get(pod)
         service = self._informers.services.get(key)
-        return () if service is None else resolve(service, self._informers.slices_of(key), self._node, self._family)
+        return None if service is None else ServiceInput(service, tuple(self._informers.slices_of(key)))
 
-    def _update_routes(self, key: Key) -> None:
-        routes = self._resolve(key)
-        old = self._routes.get(key, ())
-        if routes == old:
+    def _set_routes(self, desired: Mapping[Key, tuple[PortRoute, ...]]) -> None:
+        for key, routes in desired.items():
+            old = self._routes.get(key, ())
+            if routes == old:
+                continue
+            try:
+                self._backend.set_service(key, routes)
+            except Exception:
+                # One Service that this code cannot compile must not keep the others from their changes.
+                log.exception("service %s cannot be routed", key)
+                continue
+            self._note_udp(key, old, routes)
+            self._unwritten.add(key)
+            if routes:
+                self._routes[key] = routes
+            else:
+                del self._routes[key]
+
+    def _report(self, key: Key, plan: Plan) -> None:
+        if plan.about is None:
+            pod = pod_of(key)
+            self._problems.forget("Service" if pod is None else "Pod", pod or key)
             return
-        self._note_udp(key, old, routes)
-        self._backend.set_service(key, routes)
-        if routes:
-            self._routes[key] = routes
-        else:
-            del self._routes[key]
+        refused = self._quarantine.reason(key)
+        self._problems.report(self._family, plan.about, f"it is not served: {refused}" if refused else plan.problem)
 
     def _node_addresses(self) -> set[IPv4Address]:
         """Of the nodes that know the way back to this node's pods by the link that they are asked on."""
-        found = (parse_address(node.internal_ip) for node in self._informers.nodes.all())
-        return {address for address in found if address is not None} - self._tunnelled
+        addresses = (parse_address(node.internal_ip) for node in self._informers.nodes.all())
+        return {address for address in addresses if address is not None} - self._tunnelled
 
     def _note_udp(self, key: Key, old: tuple[PortRoute, ...], new: tuple[PortRoute, ...]) -> None:
         changed = {route for route in (*old, *new) if route.protocol == "udp"}
@@ -178,13 +211,7 @@ class Proxier:
         """Call this after writing the rules, or a packet in between would recreate the old flow."""
         if not self._udp:
             return
-        expected = Expected()
-        for key, changed in self._udp.items():
-            present = self._routes.get(key, ())
-            for route in changed:
-                expected.add(route, gone=True)
-            for route in present:
-                expected.add(route)
+        expected = await offload(sum(map(entries_of, self._udp.values())), self._expected_flows)
         try:
             await self._flows.clear_stale(expected)
         except OSError as error:
@@ -193,35 +220,32 @@ class Proxier:
             return
         self._udp.clear()
 
+    def _expected_flows(self) -> ExpectedFlows:
+        expected = ExpectedFlows()
+        for key, changed in self._udp.items():
+            for route in changed:
+                expected.add(route, gone=True)
+            for route in self._routes.get(key, ()):
+                expected.add(route)
+        return expected
+
     def _first_time(self) -> None:
         if not self.ready.is_set():
             log.info("service routing is in force: %d services", len(self._routes))
             self.ready.set()
 
-    async def _next_change(self, due: float) -> None:
-        try:
-            async with asyncio.timeout(max(0.0, due - self._clock.monotonic())):
-                await self._wake.wait()
-        except TimeoutError:
-            return
-        await asyncio.sleep(BATCH)
-        self._wake.clear()
-
     def _on_change(self, key: Key) -> None:
         self._changed.add(key)
-        self._seen += 1
-        self._wake.set()
+        self._quarantine.release(key)
+        self._hosts_changed |= key == API_SERVICE
+        self.loop.changed()
 
     def _on_pod(self, pod: Key) -> None:
-        if self._has_routes(pod):
-            self._on_change(owner_of(pod))
-
-    def _has_routes(self, pod: Key) -> bool:
-        """Whether it has host ports, or had some."""
         placed = self._pods.get(pod)
-        return owner_of(pod) in self._routes or (placed is not None and has_host_ports(placed.pod))
-
-    def _on_node(self) -> None:
-        self._nodes_changed = True
-        self._seen += 1
-        self._wake.set()
+        if placed is not None and has_host_ports(placed.pod):
+            self._with_host_ports.add(pod)
+        elif pod in self._with_host_ports:
+            self._with_host_ports.remove(pod)
+        else:
+            return
+        self._on_change(owner_of(pod))

@@ -44,6 +44,11 @@ class Compiled:
     chains: Mapping[Chain, tuple[str, ...]] = field(default_factory=dict)
     entries: frozenset[Entry] = frozenset()
 
+    @property
+    def size(self) -> int:
+        """The number of its rules."""
+        return sum(map(len, self.chains.values())) + len(self.entries)
+
 
 NOTHING = Compiled()
 
@@ -62,7 +67,7 @@ class Delta:
     added: dict[Chain, list[str]] = field(default_factory=dict)
 
 
-class RuleBook:
+class Ruleset:
     """The rules of all owners. Remembers what changed since it was last asked for that."""
 
     def __init__(self) -> None:
@@ -70,22 +75,25 @@ class RuleBook:
         self._own: dict[Chain, tuple[str, ...]] = {}
         self._shared: dict[Chain, Counter[str]] = {}
         self._delta = Delta()
+        # The number of all owners' rules.
+        self.size = 0
 
-    def put(self, owner: str, share: Compiled) -> None:
+    def put(self, owner: str, fragment: Compiled) -> None:
         """Replace an owner's share; `NOTHING` removes it."""
         old = self._owners.pop(owner, NOTHING)
-        if share is not NOTHING:
-            self._owners[owner] = share
-        for chain, rules in share.chains.items():
+        if fragment is not NOTHING:
+            self._owners[owner] = fragment
+        self.size += fragment.size - old.size
+        for chain, rules in fragment.chains.items():
             if self._own.get(chain) != rules:
                 self._own[chain] = rules
                 self._differs(chain)
-        for chain in old.chains.keys() - share.chains.keys():
+        for chain in old.chains.keys() - fragment.chains.keys():
             del self._own[chain]
             self._differs(chain)
-        for entry in share.entries - old.entries:
+        for entry in fragment.entries - old.entries:
             self._add(entry)
-        for entry in old.entries - share.entries:
+        for entry in old.entries - fragment.entries:
             self._remove(entry)
 
     def rules(self, chain: Chain) -> tuple[str, ...] | None:
@@ -102,6 +110,10 @@ class RuleBook:
     def chains(self) -> Iterable[Chain]:
         """All chains in use."""
         return self._own.keys() | self._shared.keys()
+
+    def pending_size(self) -> int:
+        """The number of rules in the chains that changed."""
+        return sum(1 + len(self._own.get(c, ())) + len(self._shared.get(c, ())) for c in self._delta.changed)
 
     def take_delta(self) -> Delta:
         """What changed since the last call."""

@@ -1,0 +1,1 @@
+"""The container runtime interface and its backends: Kubernetes' CRI and its client."""

@@ -1,15 +1,15 @@
 """What the agent needs of a container runtime: an interface shaped like the CRI.
 
-Backends: `node.runtime.docker` (docker-py), `node.runtime.cri` (containerd, CRI-O) and `node.runtime.fake` (in memory,
-virtual clock).
+Backends: `node.runtime.docker.runtime` (docker-py), `node.runtime.cri.runtime` (containerd, CRI-O) and
+`node.runtime.fake.runtime` (in memory, virtual clock).
 The runtime is the memory: labels on sandboxes and containers carry the pod's identity, so that an agent that restarts
 adopts what runs. Everything but `run_sandbox` and `create_container` is idempotent.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 from pathlib import Path
@@ -19,7 +19,7 @@ from typing import Protocol, runtime_checkable
 IDS_PER_POD = 65536
 
 
-class RuntimeFailure(Exception):  # noqa: N818
+class ContainerRuntimeError(Exception):
     """The runtime refused or failed. `reason` goes into the pod's status (`ErrImagePull`, ...).
 
     `gone` tells that the thing does not exist (any more); `unavailable` that the runtime itself does not answer.
@@ -50,16 +50,6 @@ class PodIdentity:
     namespace: str
     name: str
     uid: str
-
-
-@dataclass(frozen=True, slots=True)
-class PortMapping:
-    """A port of the host that leads into the pod."""
-
-    container_port: int
-    host_port: int
-    protocol: str = "TCP"
-    host_ip: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,10 +112,17 @@ class Device:
     host_path: Path
     container_path: str
     read_only: bool = False
+    # Letters of `rwm`, where a device plugin names them.
+    permissions: str = ""
+
+    @property
+    def cgroup_permissions(self) -> str:
+        """What the container may do with it."""
+        return self.permissions or ("rm" if self.read_only else "rwm")
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class ContainerResources:
     """What the kernel enforces; zero is no limit."""
 
     cpu_shares: int = 0
@@ -136,7 +133,7 @@ class Limits:
 
 
 @dataclass(frozen=True, slots=True)
-class Security:
+class ContainerSecurityContext:
     """The container's user and privileges."""
 
     # `uid`, `uid:gid` or empty for the image's user.
@@ -173,10 +170,10 @@ class ContainerConfig:
     env: Sequence[tuple[str, str]] = ()
     mounts: Sequence[Mount] = ()
     devices: Sequence[Device] = ()
-    limits: Limits = Limits()
+    limits: ContainerResources = ContainerResources()
     # For all containers of the pod together; set with each, so that none starts without them.
-    pod_limits: Limits | None = None
-    security: Security = Security()
+    pod_limits: ContainerResources | None = None
+    security: ContainerSecurityContext = ContainerSecurityContext()
     tty: bool = False
     stdin: bool = False
     stdin_once: bool = False
@@ -186,6 +183,21 @@ class ContainerConfig:
     stop_signal: str = ""
     # Further facts for labels (`kybern.io/hash`: hash of the container's spec, to notice changes).
     labels: Mapping[str, str] = field(default_factory=dict)
+    # What to run, if the runtime does not know it by the name in `image`.
+    image_id: str = ""
+    # From device plugins: annotations for a CRI runtime, and CDI devices (`VENDOR/CLASS=NAME`).
+    annotations: Mapping[str, str] = field(default_factory=dict)
+    cdi_devices: Sequence[str] = ()
+
+    def with_paths(self, mounts: Iterable[Mount], devices: Iterable[Device]) -> ContainerConfig:
+        """A copy with more mounts and devices. Of two at one path the first stays: Docker refuses both."""
+        all_mounts = {mount.container_path: mount for mount in self.mounts}
+        all_devices = {device.container_path: device for device in self.devices}
+        for mount in mounts:
+            all_mounts.setdefault(mount.container_path, mount)
+        for device in devices:
+            all_devices.setdefault(device.container_path, device)
+        return replace(self, mounts=list(all_mounts.values()), devices=list(all_devices.values()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -299,6 +311,8 @@ class ContainerUsage:
     details: UsageDetails | None = None
     # Of the pod's interface: bytes and packets received, bytes and packets sent.
     traffic: tuple[int, int, int, int] | None = None
+    # The main process on the host; 0 where the kernel's files do not show the container.
+    pid: int = 0
 
 
 class ProcessStream(Protocol):
@@ -330,16 +344,25 @@ class ProcessStream(Protocol):
 
 
 @runtime_checkable
-class ImageFiles(Protocol):
+class ImageExporter(Protocol):
     """Implemented by runtimes that support image volumes."""
 
     async def export_image(self, reference: str, directory: Path) -> None:
-        """Write the files of an image on this node into a directory. Raises RuntimeFailure."""
+        """Write the files of an image on this node into a directory. Raises ContainerRuntimeError."""
+        ...
+
+
+@runtime_checkable
+class ImageRenamer(Protocol):
+    """Implemented by runtimes that can take images from the agent: pushed ones, and those from mirrors."""
+
+    async def rename_image(self, current: str, new: str) -> None:
+        """Give an image the full name and tag `new` in place of `current`. Raises ContainerRuntimeError."""
         ...
 
 
 class Runtime(Protocol):
-    """Every method raises RuntimeFailure."""
+    """Every method raises ContainerRuntimeError."""
 
     async def version(self) -> RuntimeVersion:
         """Also the health check: raises `unavailable` when the runtime does not answer."""
@@ -360,7 +383,7 @@ class Runtime(Protocol):
     def events(self) -> AsyncIterator[RuntimeEvent]:
         """Starts and ends of containers and sandboxes.
 
-        Ends with RuntimeFailure when the runtime is lost; then subscribe again and look at everything.
+        Ends with ContainerRuntimeError when the runtime is lost; then subscribe again and look at everything.
         """
         ...
 
@@ -392,7 +415,7 @@ class Runtime(Protocol):
         """Remove it with its log, running or not."""
         ...
 
-    async def update_container(self, container_id: str, limits: Limits) -> None:
+    async def update_container(self, container_id: str, limits: ContainerResources) -> None:
         """Give a running container other limits; processor and memory only, zero again for none."""
         ...
 
@@ -421,7 +444,7 @@ class Runtime(Protocol):
         ...
 
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        """Run a command to its end. Raises RuntimeFailure with reason `Timeout` when that takes too long."""
+        """Run a command to its end. Raises ContainerRuntimeError with reason `Timeout` when that takes too long."""
         ...
 
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:

@@ -18,7 +18,7 @@ import struct
 import tarfile
 from collections.abc import Callable, Mapping
 
-from node.runtime.interface import RuntimeFailure
+from node.runtime.interface import ContainerRuntimeError
 
 # The tag changes with the program.
 PAUSE_IMAGE = "kybern/pause:1"
@@ -88,12 +88,12 @@ def program(machine: str = "") -> bytes:
     """The static ELF for a machine (as `uname -m` names it; this host's by default).
 
     Raises:
-        RuntimeFailure: for a machine that it is not written for.
+        ContainerRuntimeError: for a machine that it is not written for.
     """
-    found = _MACHINES.get(machine or platform.machine())
-    if found is None:
-        raise RuntimeFailure(f"there is no pause program for {machine or platform.machine()}")
-    number, assemble = found
+    target = _MACHINES.get(machine or platform.machine())
+    if target is None:
+        raise ContainerRuntimeError(f"there is no pause program for {machine or platform.machine()}")
+    number, assemble = target
     # The code's length does not depend on the address of the data behind it.
     length = len(assemble(_BASE))
     body = assemble(_BASE + _HEADERS + length) + _DATA
@@ -124,7 +124,7 @@ def image_tar(machine: str = "") -> bytes:
     """The image's files, as an engine imports them.
 
     Raises:
-        RuntimeFailure: for a machine that there is no program for.
+        ContainerRuntimeError: for a machine that there is no program for.
     """
     data = program(machine)
     buffer = io.BytesIO()

@@ -7,11 +7,11 @@ kernel's files, or through systemd where the group is a slice, since systemd wou
 from __future__ import annotations
 
 import contextlib
-import subprocess
 from pathlib import Path
 
-from node.runtime.cgroups import CGROUPS
-from node.runtime.interface import Limits, RuntimeFailure
+from kybern import command
+from node.runtime.interface import ContainerResources, ContainerRuntimeError
+from node.runtime.stats.cgroups import CGROUPS
 
 _SLICE = ".slice"
 _PERIOD_US = 100_000
@@ -29,11 +29,11 @@ def name_of(parent: str, uid: str) -> str:
     return f"{parent}/pod{uid}"
 
 
-def limit(group: str, limits: Limits, root: Path = CGROUPS) -> None:
+def limit(group: str, limits: ContainerResources, root: Path = CGROUPS) -> None:
     """Set the limits of a group that exists.
 
     Raises:
-        RuntimeFailure: when the kernel or systemd refuses.
+        ContainerRuntimeError: when the kernel or systemd refuses.
     """
     try:
         if group.endswith(_SLICE):
@@ -43,7 +43,7 @@ def limit(group: str, limits: Limits, root: Path = CGROUPS) -> None:
             (root / hierarchy / group.lstrip("/") / name).write_text(value)
     except OSError as error:
         text = f"cannot apply the pod's resources to its control group: {error}"
-        raise RuntimeFailure(text, reason="CreateContainerError") from error
+        raise ContainerRuntimeError(text, reason="CreateContainerError") from error
 
 
 def remove(group: str, root: Path = CGROUPS) -> None:
@@ -58,14 +58,14 @@ def remove(group: str, root: Path = CGROUPS) -> None:
             (hierarchy / group.lstrip("/")).rmdir()
 
 
-def properties(limits: Limits) -> list[str]:
+def properties(limits: ContainerResources) -> list[str]:
     """The limits as properties of a systemd slice. Pure."""
     # Whole percents, rounded up: a container's quota must fit into its parent's.
     quota = f"{-(-limits.cpu_quota_us * 100 // _PERIOD_US)}%" if limits.cpu_quota_us else ""
     return [f"CPUWeight={_weight(limits)}", f"CPUQuota={quota}", f"MemoryMax={limits.memory_bytes or 'infinity'}"]
 
 
-def _files(limits: Limits, *, unified: bool) -> dict[tuple[str, str], str]:
+def _files(limits: ContainerResources, *, unified: bool) -> dict[tuple[str, str], str]:
     if unified:
         return {
             ("", "cpu.weight"): str(_weight(limits)),
@@ -79,15 +79,10 @@ def _files(limits: Limits, *, unified: bool) -> dict[tuple[str, str], str]:
     }
 
 
-def _weight(limits: Limits) -> int:
+def _weight(limits: ContainerResources) -> int:
     """Shares run from 2 to 262,144 and weights from 1 to 10,000."""
     return 1 + max(0, limits.cpu_shares - 2) * 9999 // 262_142
 
 
-def _systemctl(*words: str) -> None:
-    try:
-        done = subprocess.run(["systemctl", *words], capture_output=True, text=True, timeout=30, check=False)
-    except subprocess.TimeoutExpired as error:
-        raise OSError("systemd does not answer") from error
-    if done.returncode != 0:
-        raise OSError(done.stderr.strip())
+def _systemctl(*arguments: str) -> None:
+    command.run(["systemctl", *arguments], timeout=30)

@@ -11,10 +11,10 @@ from kybern.linux import signal_if
 
 def signal_of(name: str) -> int | None:
     """The number of a signal such as SIGUSR1 or SIGRTMIN+3; None when there is none of that name."""
-    found = re.fullmatch(r"([A-Z0-9]+)([+-]\d+)?", name)
-    if found is None or found[1] not in signal.Signals.__members__:
+    match = re.fullmatch(r"([A-Z0-9]+)([+-]\d+)?", name)
+    if match is None or match[1] not in signal.Signals.__members__:
         return None
-    return signal.Signals[found[1]] + int(found[2] or 0)
+    return signal.Signals[match[1]] + int(match[2] or 0)
 
 
 def kill_member(pid: int, container_id: str, number: int = signal.SIGKILL) -> bool:

@@ -11,19 +11,36 @@ import contextlib
 import socket
 
 from kybern.daemon import StartupError
-from kybern.rpc.server import HANDSHAKE_SECONDS, check_address
+from kybern.rpc.server import HANDSHAKE_TIMEOUT, check_address
+from kybern.tasks import spawn
 from node.serving.alpn import offered
 
-MOST_CONNECTIONS = 4096
+MAX_CONNECTIONS = 4096
+# linux/in.h
+_IP_FREEBIND = 15
 _HANDSHAKE_RECORD = 22
-_LARGEST_RECORD = 16 * 1024
-_PIECE = 256 * 1024
+_MAX_RECORD_BYTES = 16 * 1024
+_CHUNK_SIZE = 256 * 1024
+
+
+def _bind_freely(host: str, port: int) -> socket.socket:
+    listening = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    try:
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listening.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+        listening.bind((host, port))
+    except OSError:
+        listening.close()
+        raise
+    return listening
 
 
 class Multiplexer:
     """Listens at `address`; `grpc` and `https` are the Unix sockets of the two servers."""
 
-    def __init__(self, address: str, grpc: str, https: str) -> None:
+    def __init__(self, address: str, grpc: str, https: str, *, freebind: bool = False) -> None:
+        """With `freebind` it listens on an IPv4 address that the host has lost, so that the node can report that."""
+        self._freebind = freebind
         self._address = address
         self._grpc = grpc
         self._https = https
@@ -36,13 +53,20 @@ class Multiplexer:
         Raises:
             StartupError: when the address cannot be listened on.
         """
-        check_address(self._address)
+        if not self._freebind:
+            check_address(self._address)
         host, _, port = self._address.rpartition(":")
         # To gRPC, either wildcard means both families.
         where = None if host in ("0.0.0.0", "[::]") else host.strip("[]")
         try:
-            self._listener = await asyncio.start_server(self._accept, where, int(port), limit=_PIECE)
+            if self._freebind and where is not None and ":" not in where:
+                listening = _bind_freely(where, int(port))
+                self._listener = await asyncio.start_server(self._accept, sock=listening, limit=_CHUNK_SIZE)
+            else:
+                self._listener = await asyncio.start_server(self._accept, where, int(port), limit=_CHUNK_SIZE)
         except OSError as error:
+            # It has clearer words for the usual reasons.
+            check_address(self._address)
             raise StartupError(f"cannot listen on {self._address}: {error.strerror}", retry=True) from error
 
     async def stop(self) -> None:
@@ -54,26 +78,26 @@ class Multiplexer:
         await asyncio.gather(*self._connections, return_exceptions=True)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if len(self._connections) >= MOST_CONNECTIONS:
+        if len(self._connections) >= MAX_CONNECTIONS:
             writer.close()
             return
-        task = asyncio.create_task(self._relay(reader, writer))
+        task = spawn(self._relay(reader, writer), name="agent-connection")
         self._connections[task] = writer
         task.add_done_callback(lambda done: self._connections.pop(done).close())
 
     async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, EOFError):
             writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            async with asyncio.timeout(HANDSHAKE_SECONDS):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 head = await reader.readexactly(5)
                 length = int.from_bytes(head[3:])
-                if head[0] != _HANDSHAKE_RECORD or length > _LARGEST_RECORD:
+                if head[0] != _HANDSHAKE_RECORD or length > _MAX_RECORD_BYTES:
                     writer.write(b"HTTP/1.0 400 Bad Request\r\n\r\nThis port speaks TLS: use https.\n")
                     return
                 hello = await reader.readexactly(length)
             protocols = offered(hello)
             path = self._grpc if b"h2" in protocols and b"http/1.1" not in protocols else self._https
-            answers, server = await asyncio.open_unix_connection(sock=_connected(path), limit=_PIECE)
+            answers, server = await asyncio.open_unix_connection(sock=_connected(path), limit=_CHUNK_SIZE)
             with contextlib.closing(server):
                 server.write(head + hello)
                 async with asyncio.TaskGroup() as tasks:
@@ -92,6 +116,6 @@ def _connected(path: str) -> socket.socket:
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.suppress(OSError), contextlib.closing(writer):
-        while (data := await reader.read(_PIECE)) and not writer.is_closing():
+        while (data := await reader.read(_CHUNK_SIZE)) and not writer.is_closing():
             writer.write(data)
             await writer.drain()

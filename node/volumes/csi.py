@@ -11,8 +11,8 @@ import base64
 import hashlib
 import json
 import logging
-import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -20,18 +20,21 @@ from weakref import WeakValueDictionary
 
 import grpc.aio
 
+from kybern import atomic_file
+from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.types import Pod
+from kybern.api.helpers.volume_binding import unique_name
+from kybern.api.types import Node, Pod, decode
 from kybern.api.types.pods import Volume
 from kybern.pb.csi import csi_pb2 as pb
 from kybern.pb.csi import csi_pb2_grpc
-from node.volumes.csi_drivers import Driver, Drivers, channel, said
+from node.volumes.csi_drivers import Driver, DriverRegistry, channel, error_message
 from node.volumes.interface import Blocking, Sources, VolumeError
 
 log = logging.getLogger(__name__)
 
-_SECONDS = 120.0
-_DATA = "vol_data.json"
+_RPC_TIMEOUT = 120.0
+_VOLUME_DATA_FILE = "vol_data.json"
 _PLUGINS = Path("plugins", "kubernetes.io", "csi")
 _MODES = {
     "ReadWriteOnce": pb.VolumeCapability.AccessMode.SINGLE_NODE_WRITER,
@@ -42,7 +45,7 @@ _MODES = {
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class CsiVolumeSpec:
     """A volume of a driver, as a PersistentVolume or a pod describes it."""
 
     driver: str
@@ -62,15 +65,15 @@ class Wanted:
     expand_secret: tuple[str, str] | None = None
 
 
-def of_persistent(name: str, spec: Mapping[str, Any], *, read_only: bool) -> Wanted:
+def of_persistent(name: str, spec: Mapping[str, Any], *, read_only: bool) -> CsiVolumeSpec:
     """What the spec of a PersistentVolume asks for. Pure."""
     csi = spec["csi"]
 
     def secret(key: str) -> tuple[str, str] | None:
-        found = csi.get(key)
-        return (found.get("namespace", ""), found.get("name", "")) if found else None
+        reference = csi.get(key)
+        return (reference.get("namespace", ""), reference.get("name", "")) if reference else None
 
-    return Wanted(
+    return CsiVolumeSpec(
         driver=csi["driver"],
         handle=csi["volumeHandle"],
         name=name,
@@ -86,13 +89,13 @@ def of_persistent(name: str, spec: Mapping[str, Any], *, read_only: bool) -> Wan
     )
 
 
-def of_pod(pod: Pod, volume: Volume) -> Wanted:
+def of_pod(pod: Pod, volume: Volume) -> CsiVolumeSpec:
     """What a pod's own volume asks for; the driver makes it, and it goes with the pod. Pure."""
     source = volume.csi
     assert source is not None  # noqa: S101 - asked before
     handle = "csi-" + hashlib.sha256(f"{pod.namespace}{pod.uid}{volume.name}".encode()).hexdigest()
     secret = source.node_publish_secret_ref
-    return Wanted(
+    return CsiVolumeSpec(
         driver=source.driver,
         handle=handle,
         name=volume.name,
@@ -104,14 +107,14 @@ def of_pod(pod: Pod, volume: Volume) -> Wanted:
     )
 
 
-def capability(wanted: Wanted, group: int | None = None) -> pb.VolumeCapability:
+def capability(volume_spec: CsiVolumeSpec, group: int | None = None) -> pb.VolumeCapability:
     """The CSI capability for a volume. Pure."""
-    mode = pb.VolumeCapability.AccessMode(mode=_MODES.get(wanted.modes[0], pb.VolumeCapability.AccessMode.UNKNOWN))
-    if wanted.block:
+    mode = pb.VolumeCapability.AccessMode(mode=_MODES.get(volume_spec.modes[0], pb.VolumeCapability.AccessMode.UNKNOWN))
+    if volume_spec.block:
         return pb.VolumeCapability(block=pb.VolumeCapability.BlockVolume(), access_mode=mode)
-    given = "" if group is None else str(group)
+    mount_group = "" if group is None else str(group)
     mount = pb.VolumeCapability.MountVolume(
-        fs_type=wanted.fs_type, mount_flags=wanted.options, volume_mount_group=given
+        fs_type=volume_spec.fs_type, mount_flags=volume_spec.options, volume_mount_group=mount_group
     )
     return pb.VolumeCapability(mount=mount, access_mode=mode)
 
@@ -121,19 +124,26 @@ def attachment_name(handle: str, driver: str, node: str) -> str:
     return "csi-" + hashlib.sha256(f"{handle}{driver}{node}".encode()).hexdigest()
 
 
-def owns_files(wanted: Wanted, policy: str) -> bool:
+def supports_fs_group(volume_spec: CsiVolumeSpec, policy: str) -> bool:
     """Whether the driver's fsGroupPolicy gives the files to the pod's fsGroup. Pure."""
+    if volume_spec.read_only:
+        return False
     if policy == "File":
         return True
-    usual = bool(wanted.fs_type) and set(wanted.modes) <= {"ReadWriteOnce", "ReadWriteOncePod"}
-    return policy in ("", "ReadWriteOnceWithFSType") and usual and not wanted.read_only
+    single_node = not {"ReadWriteOnce", "ReadWriteOncePod"}.isdisjoint(volume_spec.modes)
+    return policy in ("", "ReadWriteOnceWithFSType") and bool(volume_spec.fs_type) and single_node
+
+
+# The names that version 0.1.0 has.
+Wanted = CsiVolumeSpec
+owns_files = supports_fs_group
 
 
 class CsiVolumes:
     """Sets up and tears down volumes; all calls are idempotent."""
 
     def __init__(
-        self, drivers: Drivers, sources: Sources, read: Any, blocking: Blocking, root: Path, node: str
+        self, drivers: DriverRegistry, sources: Sources, read: Any, blocking: Blocking, root: Path, node: str
     ) -> None:
         """`read` as `node.volumes.persistent.Read`; `root` is the kubelet's folder."""
         self._drivers = drivers
@@ -144,86 +154,96 @@ class CsiVolumes:
         self._node = node
         # A volume is staged and unstaged by one pod at a time.
         self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
+        self._reporting = asyncio.Lock()
         # By pod uid and name, the volumes whose driver has `requiresRepublish`.
-        self._republished: dict[str, dict[str, Wanted]] = {}
+        self._republished: dict[str, dict[str, CsiVolumeSpec]] = {}
 
-    async def set_up(self, pod: Pod, wanted: Wanted) -> tuple[Path, bool]:
+    async def set_up(self, pod: Pod, volume_spec: CsiVolumeSpec) -> tuple[Path, bool]:
         """Publish a volume; returns its path and whether the pod's fsGroup should own the files.
 
         Raises:
             VolumeError: with the driver's message.
             StatusError: when the API does not answer.
         """
-        driver = self._drivers.get(wanted.driver)
-        settings = ((await self._read("csidrivers", wanted.driver, "")) or {}).get("spec") or {}
-        if wanted.ephemeral and "Ephemeral" not in (settings.get("volumeLifecycleModes") or ()):
-            text = f"volume mode Ephemeral not supported by driver {wanted.driver}"
+        driver = self._drivers.get(volume_spec.driver)
+        settings = ((await self._read("csidrivers", volume_spec.driver, "")) or {}).get("spec") or {}
+        if volume_spec.ephemeral and "Ephemeral" not in (settings.get("volumeLifecycleModes") or ()):
+            text = f"volume mode Ephemeral not supported by driver {volume_spec.driver}"
             raise VolumeError(f"{text} (no CSIDriver object that allows it)")
         published: Mapping[str, str] = {}
-        if not wanted.ephemeral and settings.get("attachRequired", True):
-            published = await self._attached(wanted)
-        context = {**wanted.attributes, **await self._about(pod, wanted, settings)}
+        attaches = not volume_spec.ephemeral and settings.get("attachRequired", True)
+        if attaches:
+            published = await self._attached(volume_spec)
+        context = {**volume_spec.attributes, **await self._pod_info_context(pod, volume_spec, settings)}
         group = pod.spec.security_context.fs_group if driver.sets_group else None
-        use = capability(wanted, group)
-        target, staged = self._target(pod.uid, wanted), self._staged(wanted)
-        stages = driver.stages and not wanted.ephemeral
-        async with self._lock(wanted.driver, wanted.handle):
-            await self._blocking(lambda: self._remember(pod.uid, wanted, target, staged if stages else None))
+        use = capability(volume_spec, group)
+        target, staged = self._target(pod.uid, volume_spec), self._staged(volume_spec)
+        stages = driver.stages and not volume_spec.ephemeral
+        async with self._lock(volume_spec.driver, volume_spec.handle):
+            await self._blocking(
+                lambda: self._save_volume_data(pod.uid, volume_spec, target, staged if stages else None, attaches)
+            )
+            if attaches:
+                await self.report_in_use()
             if stages:
                 request = pb.NodeStageVolumeRequest(
-                    volume_id=wanted.handle,
+                    volume_id=volume_spec.handle,
                     publish_context=published,
                     staging_target_path=str(staged),
                     volume_capability=use,
-                    secrets=await self._secrets(wanted.stage_secret),
-                    volume_context=wanted.attributes,
+                    secrets=await self._secrets(volume_spec.stage_secret),
+                    volume_context=volume_spec.attributes,
                 )
                 await self._call(driver, "NodeStageVolume", request)
             publish = pb.NodePublishVolumeRequest(
-                volume_id=wanted.handle,
+                volume_id=volume_spec.handle,
                 publish_context=published,
                 staging_target_path=str(staged) if stages else "",
                 target_path=str(target),
                 volume_capability=use,
-                readonly=wanted.read_only,
-                secrets=await self._secrets(wanted.publish_secret),
+                readonly=volume_spec.read_only,
+                secrets=await self._secrets(volume_spec.publish_secret),
                 volume_context=context,
             )
             await self._call(driver, "NodePublishVolume", publish)
         if settings.get("requiresRepublish"):
-            self._republished.setdefault(pod.uid, {})[wanted.name] = wanted
-        owned = not wanted.block and group is None and owns_files(wanted, settings.get("fsGroupPolicy", ""))
+            self._republished.setdefault(pod.uid, {})[volume_spec.name] = volume_spec
+        owned = (
+            not volume_spec.block
+            and group is None
+            and supports_fs_group(volume_spec, settings.get("fsGroupPolicy", ""))
+        )
         return target, owned
 
     async def republish(self, pod: Pod) -> None:
         """Publish the pod's volumes again where the driver asks for it, typically to rotate secrets."""
-        for wanted in list(self._republished.get(pod.uid, {}).values()):
+        for volume_spec in list(self._republished.get(pod.uid, {}).values()):
             try:
-                await self.set_up(pod, wanted)
+                await self.set_up(pod, volume_spec)
             except (VolumeError, StatusError, OSError) as error:
-                log.warning("cannot republish volume %s of pod %s: %s", wanted.name, pod.key, error)
+                log.warning("cannot republish volume %s of pod %s: %s", volume_spec.name, pod.key, error)
 
     def can_expand(self) -> bool:
         """Whether `expand` can work for any volume."""
         return self._drivers.can_expand()
 
-    async def expand(self, pod: Pod, wanted: Wanted, size_bytes: int) -> None:
+    async def expand(self, pod: Pod, volume_spec: CsiVolumeSpec, size_bytes: int) -> None:
         """Grow the file system of a volume that is published for the pod.
 
         Raises:
             VolumeError: with the driver's message.
             StatusError: when the API does not answer.
         """
-        driver = self._drivers.get(wanted.driver)
+        driver = self._drivers.get(volume_spec.driver)
         request = pb.NodeExpandVolumeRequest(
-            volume_id=wanted.handle,
-            volume_path=str(self._target(pod.uid, wanted)),
+            volume_id=volume_spec.handle,
+            volume_path=str(self._target(pod.uid, volume_spec)),
             capacity_range=pb.CapacityRange(required_bytes=size_bytes),
-            staging_target_path=str(self._staged(wanted)) if driver.stages else "",
-            volume_capability=capability(wanted),
-            secrets=await self._secrets(wanted.expand_secret),
+            staging_target_path=str(self._staged(volume_spec)) if driver.stages else "",
+            volume_capability=capability(volume_spec),
+            secrets=await self._secrets(volume_spec.expand_secret),
         )
-        async with self._lock(wanted.driver, wanted.handle):
+        async with self._lock(volume_spec.driver, volume_spec.handle):
             await self._call(driver, "NodeExpandVolume", request)
 
     async def tear_down(self, uid: str) -> None:
@@ -234,10 +254,10 @@ class CsiVolumes:
         """
         self._republished.pop(uid, None)
         root = self._pod(uid)
-        for file in await self._blocking(lambda: sorted(root.glob(f"*/{_DATA}"))):
-            await self._take_away(file)
+        for file in await self._blocking(lambda: sorted(root.glob(f"*/{_VOLUME_DATA_FILE}"))):
+            await self._unpublish(file)
 
-    async def _take_away(self, file: Path) -> None:
+    async def _unpublish(self, file: Path) -> None:
         data = json.loads(await self._blocking(file.read_text))
         driver, handle, target = self._drivers.get(data["driverName"]), data["volumeHandle"], Path(data["target"])
         async with self._lock(driver.name, handle):
@@ -259,6 +279,31 @@ class CsiVolumes:
                     _remove_empty(folder)
 
             await self._blocking(forget)
+        if "inUse" in data:
+            # It is unmounted whether or not the API hears of it; `resync` tells it later.
+            with suppress(StatusError):
+                await self.report_in_use()
+
+    async def report_in_use(self) -> None:
+        """Write the attached volumes that may be mounted to the Node's status.volumesInUse, which holds off detaching.
+
+        Raises:
+            StatusError: when the API does not answer.
+        """
+        client = self._sources.client
+        async with self._reporting:
+            names = await self._blocking(lambda: sorted({d["inUse"] for _, d in self._records() if "inUse" in d}))
+            if decode(await client.get(resources.NODES, self._node), Node).status.volumes_in_use != tuple(names):
+                patch = {"status": {"volumesInUse": names or None}}
+                await client.patch(resources.NODES, self._node, patch, subresource="status")
+
+    async def resync(self) -> None:
+        """Make up for a report that failed, on a node that has drivers."""
+        if self._drivers.registered():
+            try:
+                await self.report_in_use()
+            except (StatusError, OSError) as error:
+                log.info("cannot report the volumes in use: %s", error)
 
     def _lock(self, driver: str, handle: str) -> asyncio.Lock:
         return self._locks.setdefault((driver, handle), asyncio.Lock())
@@ -268,64 +313,78 @@ class CsiVolumes:
     def _pod(self, uid: str) -> Path:
         return self._root / "pods" / uid / "volumes" / "kubernetes.io~csi"
 
-    def _target(self, uid: str, wanted: Wanted) -> Path:
-        if wanted.block:
-            return self._root / _PLUGINS / "volumeDevices" / "publish" / wanted.name / uid
-        return self._pod(uid) / wanted.name / "mount"
+    def _target(self, uid: str, volume_spec: CsiVolumeSpec) -> Path:
+        if volume_spec.block:
+            return self._root / _PLUGINS / "volumeDevices" / "publish" / volume_spec.name / uid
+        return self._pod(uid) / volume_spec.name / "mount"
 
-    def _staged(self, wanted: Wanted) -> Path:
-        if wanted.block:
-            return self._root / _PLUGINS / "volumeDevices" / "staging" / wanted.name
-        digest = hashlib.sha256(wanted.handle.encode()).hexdigest()
-        return self._root / _PLUGINS / wanted.driver / digest / "globalmount"
+    def _staged(self, volume_spec: CsiVolumeSpec) -> Path:
+        if volume_spec.block:
+            return self._root / _PLUGINS / "volumeDevices" / "staging" / volume_spec.name
+        digest = hashlib.sha256(volume_spec.handle.encode()).hexdigest()
+        return self._root / _PLUGINS / volume_spec.driver / digest / "globalmount"
 
-    def _remember(self, uid: str, wanted: Wanted, target: Path, staged: Path | None) -> None:
-        folder = self._pod(uid) / wanted.name
+    def _save_volume_data(
+        self, uid: str, volume_spec: CsiVolumeSpec, target: Path, staged: Path | None, attached: bool
+    ) -> None:
+        folder = self._pod(uid) / volume_spec.name
         for path in (folder, target.parent, *([staged] if staged is not None else [])):
-            path.mkdir(parents=True, exist_ok=True, mode=0o750)
-        data = {"driverName": wanted.driver, "volumeHandle": wanted.handle, "target": str(target)}
+            # Not `exist_ok`, whose stat would hang on a staged volume whose server is down.
+            atomic_file.make_directories(path.parent)
+            with suppress(FileExistsError):
+                path.mkdir(mode=0o750)
+                atomic_file.sync_directory(path.parent)
+        data = {"driverName": volume_spec.driver, "volumeHandle": volume_spec.handle, "target": str(target)}
         if staged is not None:
             data["staged"] = str(staged)
+        if attached:
+            data["inUse"] = unique_name(volume_spec.driver, volume_spec.handle)
         # Must survive a power cut: without it the volume could never be unpublished.
-        with (folder / f"{_DATA}.new").open("w") as file:
-            json.dump(data, file)
-            file.flush()
-            os.fsync(file.fileno())
-        Path(file.name).replace(folder / _DATA)
+        atomic_file.write(folder / _VOLUME_DATA_FILE, json.dumps(data).encode())
 
     def _used(self, own: Path, data: Mapping[str, str]) -> bool:
         """Whether another pod has the same volume staged."""
-        others = (f for f in self._root.glob(f"pods/*/volumes/kubernetes.io~csi/*/{_DATA}") if f != own)
-        return any(json.loads(f.read_text()).get("staged") == data["staged"] for f in others)
+        return any(file != own and other.get("staged") == data["staged"] for file, other in self._records())
+
+    def _records(self) -> Iterator[tuple[Path, Mapping[str, str]]]:
+        for file in self._root.glob(f"pods/*/volumes/kubernetes.io~csi/*/{_VOLUME_DATA_FILE}"):
+            # A pod that is torn down at the same time removes its own.
+            with suppress(FileNotFoundError):
+                yield file, json.loads(file.read_text())
 
     # --- what the driver is told
 
-    async def _attached(self, wanted: Wanted) -> Mapping[str, str]:
-        name = attachment_name(wanted.handle, wanted.driver, self._node)
-        status = ((await self._read("volumeattachments", name, "")) or {}).get("status") or {}
+    async def _attached(self, volume_spec: CsiVolumeSpec) -> Mapping[str, str]:
+        name = attachment_name(volume_spec.handle, volume_spec.driver, self._node)
+        attachment = await self._read("volumeattachments", name, "") or {}
+        if "deletionTimestamp" in (attachment.get("metadata") or {}):
+            raise VolumeError(f"attachment {name} of volume {volume_spec.name}: the volume is being detached")
+        status = attachment.get("status") or {}
         if not status.get("attached"):
-            trouble = (status.get("attachError") or {}).get("message") or "the volume is not attached to this node yet"
-            raise VolumeError(f"attachment {name} of volume {wanted.name}: {trouble}")
-        told: Mapping[str, str] = status.get("attachmentMetadata") or {}
-        return told
+            message = (status.get("attachError") or {}).get("message") or "the volume is not attached to this node yet"
+            raise VolumeError(f"attachment {name} of volume {volume_spec.name}: {message}")
+        metadata: Mapping[str, str] = status.get("attachmentMetadata") or {}
+        return metadata
 
-    async def _about(self, pod: Pod, wanted: Wanted, settings: Mapping[str, Any]) -> dict[str, str]:
-        about: dict[str, str] = {}
+    async def _pod_info_context(
+        self, pod: Pod, volume_spec: CsiVolumeSpec, settings: Mapping[str, Any]
+    ) -> dict[str, str]:
+        context: dict[str, str] = {}
         if settings.get("podInfoOnMount"):
-            about = {
+            context = {
                 "csi.storage.k8s.io/pod.name": pod.name,
                 "csi.storage.k8s.io/pod.namespace": pod.namespace,
                 "csi.storage.k8s.io/pod.uid": pod.uid,
                 "csi.storage.k8s.io/serviceAccount.name": pod.spec.service_account_name,
-                "csi.storage.k8s.io/ephemeral": str(wanted.ephemeral).lower(),
+                "csi.storage.k8s.io/ephemeral": str(volume_spec.ephemeral).lower(),
             }
         tokens = {}
-        for asked in settings.get("tokenRequests") or ():
-            audience = asked.get("audience", "")
-            token = await self._sources.token(pod, audience, int(asked.get("expirationSeconds") or 3600))
+        for token_request in settings.get("tokenRequests") or ():
+            audience = token_request.get("audience", "")
+            token = await self._sources.token(pod, audience, int(token_request.get("expirationSeconds") or 3600))
             until = token.expires_at.isoformat().replace("+00:00", "Z")
             tokens[audience] = {"token": token.text, "expirationTimestamp": until}
-        return about | ({"csi.storage.k8s.io/serviceAccount.tokens": json.dumps(tokens)} if tokens else {})
+        return context | ({"csi.storage.k8s.io/serviceAccount.tokens": json.dumps(tokens)} if tokens else {})
 
     async def _secrets(self, reference: tuple[str, str] | None) -> dict[str, str]:
         if reference is None:
@@ -338,9 +397,9 @@ class CsiVolumes:
     async def _call(self, driver: Driver, method: str, request: Any) -> None:
         async with channel(driver.endpoint) as connection:
             try:
-                await getattr(csi_pb2_grpc.NodeStub(connection), method)(request, timeout=_SECONDS)
+                await getattr(csi_pb2_grpc.NodeStub(connection), method)(request, timeout=_RPC_TIMEOUT)
             except grpc.aio.AioRpcError as error:
-                raise VolumeError(said(error)) from None
+                raise VolumeError(error_message(error)) from None
 
 
 def _remove_empty(path: Path) -> None:

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import math
 import stat
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,8 +33,8 @@ log = logging.getLogger(__name__)
 
 # How often the folder is read.
 _INTERVAL = 2.0
-_RETRY = 30.0
-_SECONDS = 15.0
+_RETRY_DELAY = 30.0
+_RPC_TIMEOUT = 15.0
 _NODE_ID = "csi.volume.kubernetes.io/nodeid"
 
 
@@ -45,7 +46,7 @@ class Driver:
     # Its own socket.
     endpoint: str
     node_id: str
-    most_volumes: int
+    max_volumes: int
     topology: Mapping[str, str]
     capabilities: frozenset[int]
 
@@ -60,7 +61,7 @@ class Driver:
         return pb.NodeServiceCapability.RPC.VOLUME_MOUNT_GROUP in self.capabilities
 
 
-class Drivers:
+class DriverRegistry:
     """`run` follows the folder; `get` gives a driver by its name."""
 
     def __init__(self, client: Client, node: Callable[[], tuple[str, str]], root: Path, blocking: Blocking) -> None:
@@ -71,8 +72,11 @@ class Drivers:
         self._folder = root / "plugins_registry"
         self._drivers: dict[str, Driver] = {}
         # By socket: when it was made, and the driver behind it.
-        self._known: dict[Path, tuple[int, str]] = {}
+        self._sockets: dict[Path, tuple[int, str]] = {}
         self._retry: dict[Path, float] = {}
+        self._publishing = asyncio.Lock()
+        # Takes the device plugins that register here: resource, socket, versions. Returns why not, if it refuses.
+        self.device_plugins: Callable[[str, str, Sequence[str]], Awaitable[str]] | None = None
 
     def get(self, name: str) -> Driver:
         """The driver of that name.
@@ -80,75 +84,99 @@ class Drivers:
         Raises:
             VolumeError: when none has registered.
         """
-        found = self._drivers.get(name)
-        if found is None:
+        driver = self._drivers.get(name)
+        if driver is None:
             raise VolumeError(f"driver name {name} not found in the list of registered CSI drivers")
-        return found
+        return driver
+
+    def registered(self) -> bool:
+        """Whether there is any driver."""
+        return bool(self._drivers)
 
     def can_expand(self) -> bool:
         """Whether any driver grows volumes on the node."""
-        return any(pb.NodeServiceCapability.RPC.EXPAND_VOLUME in each.capabilities for each in self._drivers.values())
+        return any(
+            pb.NodeServiceCapability.RPC.EXPAND_VOLUME in driver.capabilities for driver in self._drivers.values()
+        )
 
     async def run(self) -> None:
         """Register and forget drivers until cancelled."""
-        while True:
-            if self._node()[1]:
-                await self._look()
-            await asyncio.sleep(_INTERVAL)
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                if self._node()[1]:
+                    try:
+                        await self._scan(tasks)
+                    except (StatusError, OSError) as error:
+                        log.warning("cannot follow the storage drivers: %s", error)
+                await asyncio.sleep(_INTERVAL)
 
-    async def _look(self) -> None:
+    async def _scan(self, tasks: asyncio.TaskGroup) -> None:
         sockets = await self._blocking(lambda: sockets_in(self._folder))
         now = asyncio.get_running_loop().time()
-        for path in [p for p in self._known if sockets.get(p) != self._known[p][0]]:
-            name = self._known.pop(path)[1]
-            if name not in {driver for _, driver in self._known.values()} and path not in sockets:
-                log.info("the storage driver %s has gone", name)
+        for path in [p for p in self._sockets if sockets.get(p) != self._sockets[p][0]]:
+            name = self._sockets.pop(path)[1]
+            if name not in {driver for _, driver in self._sockets.values()} and path not in sockets:
+                log.info("the plugin %s has gone", name)
                 self._drivers.pop(name, None)
                 await self._publish()
-        for path, made in sockets.items():
-            if path not in self._known and now >= self._retry.get(path, 0.0):
-                try:
-                    self._known[path] = (made, await self._register(path))
-                except (grpc.aio.AioRpcError, StatusError, VolumeError) as error:
-                    self._retry[path] = now + _RETRY
-                    log.warning("the plugin at %s is not registered: %s", path, said(error))
+        for path, created_ns in sockets.items():
+            if path not in self._sockets and now >= self._retry.get(path, 0.0):
+                # Each by itself: a plugin that does not answer must not delay the others.
+                self._retry[path] = math.inf
+                tasks.create_task(self._try_register(path, created_ns), name=f"register-{path.name}")
+
+    async def _try_register(self, path: Path, created_ns: int) -> None:
+        try:
+            self._sockets[path] = (created_ns, await self._register(path))
+        except (grpc.aio.AioRpcError, StatusError, VolumeError) as error:
+            log.warning("the plugin at %s is not registered: %s", path, error_message(error))
+        finally:
+            self._retry[path] = 0.0 if path in self._sockets else asyncio.get_running_loop().time() + _RETRY_DELAY
 
     async def _register(self, path: Path) -> str:
         async with channel(str(path)) as connection:
             stub = registration_pb2_grpc.RegistrationStub(connection)
-            info = await stub.GetInfo(registration.InfoRequest(), timeout=_SECONDS)
+            info = await stub.GetInfo(registration.InfoRequest(), timeout=_RPC_TIMEOUT)
             status = registration.RegistrationStatus(plugin_registered=True)
             try:
                 await self._add(info, info.endpoint or str(path))
             except (grpc.aio.AioRpcError, StatusError, VolumeError) as error:
-                status = registration.RegistrationStatus(error=said(error))
+                status = registration.RegistrationStatus(error=error_message(error))
                 raise
             finally:
-                await stub.NotifyRegistrationStatus(status, timeout=_SECONDS)
-        log.info("the storage driver %s is registered", info.name)
+                await stub.NotifyRegistrationStatus(status, timeout=_RPC_TIMEOUT)
+        log.info("the plugin %s is registered", info.name)
         return str(info.name)
 
     async def _add(self, info: registration.PluginInfo, endpoint: str) -> None:
+        if info.type == "DevicePlugin" and self.device_plugins is not None:
+            if problem := await self.device_plugins(info.name, endpoint, info.supported_versions):
+                raise VolumeError(problem)
+            return
         if info.type != "CSIPlugin":
             raise VolumeError(f"plugins of the type {info.type} are not supported")
         if not any(version.removeprefix("v").startswith("1.") for version in info.supported_versions):
             raise VolumeError(f"it speaks {', '.join(info.supported_versions)}; version 1 of the CSI is needed")
         async with channel(endpoint) as connection:
             stub = csi_pb2_grpc.NodeStub(connection)
-            told = await stub.NodeGetInfo(pb.NodeGetInfoRequest(), timeout=_SECONDS)
-            able = await stub.NodeGetCapabilities(pb.NodeGetCapabilitiesRequest(), timeout=_SECONDS)
+            node_info = await stub.NodeGetInfo(pb.NodeGetInfoRequest(), timeout=_RPC_TIMEOUT)
+            response = await stub.NodeGetCapabilities(pb.NodeGetCapabilitiesRequest(), timeout=_RPC_TIMEOUT)
         self._drivers[info.name] = Driver(
             info.name,
             endpoint,
-            told.node_id,
-            told.max_volumes_per_node,
-            dict(told.accessible_topology.segments),
-            frozenset(each.rpc.type for each in able.capabilities),
+            node_info.node_id,
+            node_info.max_volumes_per_node,
+            dict(node_info.accessible_topology.segments),
+            frozenset(capability.rpc.type for capability in response.capabilities),
         )
         await self._publish()
 
     async def _publish(self) -> None:
         """Tell the API of all drivers."""
+        async with self._publishing:
+            await self._write_drivers()
+
+    async def _write_drivers(self) -> None:
         name, uid = self._node()
         drivers = [csi_node_entry(driver) for _, driver in sorted(self._drivers.items())]
         labels = {key: value for driver in self._drivers.values() for key, value in driver.topology.items()}
@@ -168,20 +196,20 @@ class Drivers:
 def csi_node_entry(driver: Driver) -> dict[str, Any]:
     """What a CSINode says of a driver. Pure."""
     entry: dict[str, Any] = {"name": driver.name, "nodeID": driver.node_id, "topologyKeys": sorted(driver.topology)}
-    return entry | ({"allocatable": {"count": driver.most_volumes}} if driver.most_volumes else {})
+    return entry | ({"allocatable": {"count": driver.max_volumes}} if driver.max_volumes else {})
 
 
 def sockets_in(folder: Path) -> dict[Path, int]:
     """The sockets in a folder and below, with the moments at which they were made."""
-    found = {}
+    sockets = {}
     for path in sorted(folder.rglob("*")) if folder.is_dir() else ():
         try:
-            told = path.stat()
+            status = path.stat()
         except OSError:
             continue
-        if stat.S_ISSOCK(told.st_mode) and not path.name.startswith("."):
-            found[path] = told.st_ctime_ns
-    return found
+        if stat.S_ISSOCK(status.st_mode) and not path.name.startswith("."):
+            sockets[path] = status.st_ctime_ns
+    return sockets
 
 
 @asynccontextmanager
@@ -192,7 +220,7 @@ async def channel(endpoint: str) -> AsyncIterator[grpc.aio.Channel]:
         yield connection
 
 
-def said(error: Exception) -> str:
+def error_message(error: Exception) -> str:
     """A driver's error, formatted as in Kubernetes."""
     if isinstance(error, grpc.aio.AioRpcError):
         return f"rpc error: code = {error.code().name} desc = {error.details()}"

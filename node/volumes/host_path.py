@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from node.volumes.interface import VolumeError
 
-_KINDS: Mapping[str, tuple[Callable[[int], bool], str]] = {
+_TYPES: Mapping[str, tuple[Callable[[int], bool], str]] = {
     "Directory": (stat.S_ISDIR, "a directory"),
     "File": (stat.S_ISREG, "a file"),
     "Socket": (stat.S_ISSOCK, "a socket"),
@@ -18,14 +19,26 @@ _KINDS: Mapping[str, tuple[Callable[[int], bool], str]] = {
 }
 
 
+def check_path(path: Path) -> None:
+    """Raise VolumeError unless a host path is absolute and free of `..`."""
+    if not path.is_absolute() or ".." in path.parts:
+        raise VolumeError(f"hostPath {str(path)!r} must be absolute and must not contain '..'")
+
+
+def responds(path: Path) -> bool:
+    """Return True once the path's file system has answered, if only with an error; stat may come from a cache."""
+    with suppress(OSError):
+        os.statvfs(path)
+    return True
+
+
 def prepare(path: Path, kind: str) -> Path:
     """Check a host path against the volume's type, and create it if the type asks for that.
 
     Raises:
         VolumeError: when the path is missing or of another type.
     """
-    if not path.is_absolute() or ".." in path.parts:
-        raise VolumeError(f"hostPath {str(path)!r} must be absolute and must not contain '..'")
+    check_path(path)
     if kind == "":
         # CRI runtimes create what is missing, and manifests rely on it; Docker would refuse the mount.
         if not os.path.lexists(path):
@@ -40,9 +53,9 @@ def prepare(path: Path, kind: str) -> Path:
         if not path.exists():
             path.touch(0o644)
         kind = "File"
-    if kind not in _KINDS:
+    if kind not in _TYPES:
         raise VolumeError(f"hostPath type {kind!r} is not known")
-    fits, name = _KINDS[kind]
+    fits, name = _TYPES[kind]
     try:
         mode = path.stat().st_mode
     except OSError as error:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -12,7 +11,8 @@ from typing import Protocol, TypeVar
 
 from kybern.api.types import ConfigMap, Pod, Secret
 from kybern.client.interface import Client
-from kybern.config.families import SecondFamily
+from kybern.config.dualstack import Ipv6Ranges
+from node.volumes.disk_pool import DiskPool
 
 T = TypeVar("T")
 
@@ -43,7 +43,7 @@ class HostFacts:
     memory_bytes: int = 0
     storage_bytes: int = 0
     # The IPv6 ranges of a dual-stack cluster.
-    second: SecondFamily | None = None
+    second: Ipv6Ranges | None = None
 
     def addresses(self, first: str) -> tuple[str, ...]:
         """All addresses of the pod with this one."""
@@ -107,6 +107,9 @@ async def run_inline(work: Callable[[], T]) -> T:
     return work()
 
 
+_POOL = DiskPool()
+
+
 async def run_in_thread(work: Callable[[], T]) -> T:
-    """`Blocking` in the loop's own pool of threads."""
-    return await asyncio.to_thread(work)
+    """`Blocking` in the pool for disk work, where a call that hangs delays no other."""
+    return await _POOL.run(work)

@@ -7,20 +7,27 @@ from __future__ import annotations
 
 import logging
 import os
-import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from kybern.api import quantity
 from kybern.api.errors import StatusError
 from kybern.api.types import Pod
 from kybern.api.types.pods import EmptyDirSource, ImageSource, Volume
 from kybern.clock import Clock
-from node.volumes import atomic, host_path, sub_path
+from node.volumes import host_path, sub_path
 from node.volumes.csi import CsiVolumes
-from node.volumes.files import FileCollector, Owner
+from node.volumes.fs import tree
 from node.volumes.interface import Blocking, HostFacts, Mounter, Sources, VolumeError
 from node.volumes.persistent import PersistentVolumes, Read, claim_of
+from node.volumes.placement import Placement, has_started
+from node.volumes.projected import atomic_writer
+from node.volumes.projected.sources import FileCollector, FileOwner, check_size, size_of
+
+T = TypeVar("T")
 
 # Lays out the files of an image in a directory.
 SetUpImage = Callable[[Pod, ImageSource, Path], Awaitable[Path]]
@@ -47,10 +54,12 @@ class VolumeManager:
         self._pods = data_dir / "pods"
         self._collector = FileCollector(sources, host, clock)
         self._image = image
-        self._persistent = PersistentVolumes(read, mounter, blocking, csi)
+        self.placement = Placement(host.name, data_dir, sources, clock, blocking)
+        self._persistent = PersistentVolumes(read, mounter, blocking, csi, self.placement)
         self._mounter = mounter
         # By pod and volume, a hash of the files as last written: most refreshes need not touch the disk.
         self._written: dict[str, dict[str, int | None]] = {}
+        self._sizes: dict[str, dict[str, int]] = {}
         self._blocking = blocking
 
     def pod_dir(self, uid: str) -> Path:
@@ -73,16 +82,48 @@ class VolumeManager:
         Raises:
             VolumeError: naming the volume and what is wrong.
         """
+        paths: dict[str, Path] = {}
+        failure: VolumeError | None = None
+        for volume in pod.spec.volumes:
+            # Containers may be running: their tokens must stay fresh while another volume fails.
+            if failure is not None and not (_is_projected(volume) and has_started(pod)):
+                continue
+            try:
+                with _mount_error_for(volume):
+                    paths[volume.name] = await self._set_up_one(pod, volume)
+            except VolumeError as error:
+                failure = failure or error
+        if failure is not None:
+            raise failure
+        return paths
+
+    async def verify(self, pod: Pod) -> dict[str, Path]:
+        """Before a container starts: check that the volumes from outside the pod answer and hold the same data.
+
+        Returns the paths of those that were checked. It may take long, so the caller holds nothing that other pods
+        need. Unlike other calls, it may overlap with `refresh`.
+
+        Raises:
+            VolumeError: naming the volume and what is wrong.
+        """
         paths = {}
         for volume in pod.spec.volumes:
-            try:
-                paths[volume.name] = await self._set_up_one(pod, volume)
-            except (VolumeError, StatusError) as error:
-                raise VolumeError(f'MountVolume.SetUp failed for volume "{volume.name}" : {error}') from error
-            except OSError as error:
-                text = error.strerror or error
-                raise VolumeError(f'MountVolume.SetUp failed for volume "{volume.name}" : {text}') from error
+            with _mount_error_for(volume):
+                if volume.host_path is not None:
+                    source = Path(volume.host_path.path)
+                    await self.probe(source, partial(host_path.responds, source))
+                elif _is_persistent(pod, volume):
+                    path = self._volume_dir(pod.uid, volume.name)
+                    paths[volume.name] = await self._persistent.verify(pod, volume, path)
         return paths
+
+    async def probe(self, path: Path, work: Callable[[], T]) -> T:
+        """Run short blocking work on a volume's path.
+
+        Raises:
+            VolumeError: when its file system does not answer in time.
+        """
+        return await self.placement.prober.run(path, work)
 
     async def refresh(self, pod: Pod) -> None:
         """Bring the files of a pod's volumes up to date; what cannot be read stays as it was."""
@@ -104,7 +145,7 @@ class VolumeManager:
             OSError: when it cannot be opened or created.
         """
         target = self.pod_dir(uid) / "sub-paths" / container / str(index)
-        sub_path.pin(volume, part, target, self._mounter)
+        sub_path.pin(volume, part, target, self._mounter, create=not self._persistent.is_read_only(uid, volume))
         return target
 
     async def tear_down(self, uid: str) -> None:
@@ -114,7 +155,9 @@ class VolumeManager:
             VolumeError: when something cannot be unmounted or removed.
         """
         self._collector.forget(uid)
+        self._persistent.forget(uid)
         self._written.pop(uid, None)
+        self._sizes.pop(uid, None)
         root = self.pod_dir(uid)
         if await self._blocking((root / "sub-paths").exists):
             # They would keep a driver's volume busy.
@@ -124,10 +167,9 @@ class VolumeManager:
         def remove() -> None:
             if not root.exists():
                 return
-            # Unmount first, or we could delete someone else's data.
             self._mounter.unmount_below(root)
             try:
-                shutil.rmtree(root)
+                tree.remove(root)
             except OSError as error:
                 raise VolumeError(f"cannot remove {error.filename}: {error.strerror}") from error
 
@@ -141,9 +183,9 @@ class VolumeManager:
     async def _set_up_one(self, pod: Pod, volume: Volume) -> Path:
         if volume.host_path is not None:
             source = volume.host_path
-            return await self._blocking(lambda: host_path.prepare(Path(source.path), source.type))
+            return await self.probe(Path(source.path), lambda: host_path.prepare(Path(source.path), source.type))
         path = self._volume_dir(pod.uid, volume.name)
-        if volume.nfs is not None or volume.csi is not None or claim_of(pod, volume):
+        if _is_persistent(pod, volume):
             return await self._persistent.set_up(pod, volume, path)
         if volume.image is not None:
             return await self._image(pod, volume.image, path)
@@ -152,7 +194,7 @@ class VolumeManager:
             group = pod.spec.security_context.fs_group
             await self._blocking(lambda: self._empty_dir(path, empty, group))
             return path
-        if not _is_files(volume):
+        if not _is_projected(volume):
             raise VolumeError("volumes of this kind are not supported on this node")
         await self._blocking(lambda: self._files_dir(path, in_memory=volume.config_map is None))
         self._written.setdefault(pod.uid, {})[volume.name] = None
@@ -160,17 +202,21 @@ class VolumeManager:
             await self._write(pod, volume, path)
         except StatusError as error:
             # While the API is unavailable, keep the files from before the agent's restart.
-            if await self._blocking(lambda: atomic.current(path)) is None:
+            if await self._blocking(lambda: atomic_writer.current(path)) is None:
                 raise
             log.info("volume %s of pod %s stays as it is: %s", volume.name, pod.key, error)
         return path
 
     async def _write(self, pod: Pod, volume: Volume, path: Path) -> None:
         files = await self._collector.collect(pod, volume, _owner(pod))
+        sizes = self._sizes.setdefault(pod.uid, {})
+        size = size_of(files)
+        check_size(sum(sizes.values()) - sizes.get(volume.name, 0) + size)
+        sizes[volume.name] = size
         written, digest = self._written[pod.uid], hash(tuple(files.items()))
         if written[volume.name] != digest:
             written[volume.name] = None
-            await self._blocking(lambda: atomic.write(path, files))
+            await self._blocking(lambda: atomic_writer.write(path, files))
             written[volume.name] = digest
 
     def _files_dir(self, path: Path, *, in_memory: bool) -> None:
@@ -181,29 +227,44 @@ class VolumeManager:
 
     def _empty_dir(self, path: Path, source: EmptyDirSource, group: int | None) -> None:
         # After a reboot the directory exists, but its tmpfs is new.
-        made = not (path.is_mount() if source.medium else path.is_dir())
+        created = not (path.is_mount() if source.medium else path.is_dir())
         path.mkdir(parents=True, exist_ok=True)
         if source.medium == "Memory":
             limit = quantity.whole(source.size_limit) if source.size_limit is not None else 0
             self._mounter.mount_tmpfs(path, limit or None, 0o777)
         elif source.medium:
             raise VolumeError(f"the medium {source.medium!r} is not supported on this node")
-        if made:
-            path.chmod(0o777)
+        if created:
+            # A tmpfs is sticky, as /tmp is: programs such as Ruby refuse a temporary directory that is not.
+            mode = 0o1777 if source.medium else 0o777
+            path.chmod(mode)
             if group is not None:
                 os.chown(path, -1, group)
                 # New files belong to the group, too.
-                path.chmod(0o2777)
+                path.chmod(mode | 0o2000)
 
 
-def _is_files(volume: Volume) -> bool:
+@contextmanager
+def _mount_error_for(volume: Volume) -> Iterator[None]:
+    try:
+        yield
+    except (VolumeError, StatusError, OSError) as error:
+        text = error.strerror or error if isinstance(error, OSError) else error
+        raise VolumeError(f'MountVolume.SetUp failed for volume "{volume.name}" : {text}') from error
+
+
+def _is_persistent(pod: Pod, volume: Volume) -> bool:
+    return volume.nfs is not None or volume.csi is not None or bool(claim_of(pod, volume))
+
+
+def _is_projected(volume: Volume) -> bool:
     return any(s is not None for s in (volume.config_map, volume.secret, volume.downward_api, volume.projected))
 
 
-def _owner(pod: Pod) -> Owner:
+def _owner(pod: Pod) -> FileOwner:
     context = pod.spec.security_context
     users: set[int | None] = set()
     for container in (*pod.spec.init_containers, *pod.spec.containers):
         own = container.security_context
         users.add(own.run_as_user if own is not None and own.run_as_user is not None else context.run_as_user)
-    return Owner(users.pop() if len(users) == 1 else None, context.fs_group)
+    return FileOwner(users.pop() if len(users) == 1 else None, context.fs_group)

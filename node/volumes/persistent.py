@@ -8,20 +8,30 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from kybern.api.kinds.core_volumes import PROVISIONED_BY, PROVISIONER
+import msgspec
+
+from kybern.api.helpers.volume_binding import StorageObject, host_path_of
+from kybern.api.kinds.core.volumes import CLAIM_PROTECTION, PROVISIONED_BY, PROVISIONER
 from kybern.api.types import Pod
 from kybern.api.types.pods import NfsSource, Volume
-from node.volumes import csi, host_path
+from node.volumes import csi, host_path, identity
 from node.volumes.csi import CsiVolumes
+from node.volumes.fs import tree
+from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, Mounter, VolumeError
+from node.volumes.placement import Placement, has_started
 
 # Reads an object as a document: plural, name, namespace; None when there is none. Raises StatusError.
 Read: TypeAlias = Callable[[str, str, str], Awaitable[Mapping[str, Any] | None]]
 
 CLAIMS, VOLUMES = "persistentvolumeclaims", "persistentvolumes"
+# What fsGroup adds to the modes.
+_FILE_BITS, _DIRECTORY_BITS = 0o660, 0o2770
 
 
 def claim_of(pod: Pod, volume: Volume) -> str:
@@ -31,7 +41,7 @@ def claim_of(pod: Pod, volume: Volume) -> str:
     return f"{pod.name}-{volume.name}" if volume.ephemeral is not None else ""
 
 
-def is_laid_out(volume: Volume) -> bool:
+def is_node_written(volume: Volume) -> bool:
     """Whether the node writes the volume's files, from API objects or from an image."""
     sources = (volume.config_map, volume.secret, volume.downward_api, volume.projected, volume.image)
     return any(source is not None for source in sources)
@@ -39,20 +49,37 @@ def is_laid_out(volume: Volume) -> bool:
 
 def is_read_only(volume: Volume) -> bool:
     """Whether the whole volume is read-only: the pod wants it so, or it can be no other."""
-    if is_laid_out(volume):
+    if is_node_written(volume):
         return True
     sources = (volume.persistent_volume_claim, volume.nfs, volume.csi)
     return any(source is not None and source.read_only for source in sources)
 
 
+@dataclass(frozen=True, slots=True)
+class MountedVolume:
+    """A volume that is set up."""
+
+    path: Path
+    # Whether the path still leads to the same data. Blocks.
+    intact: Callable[[], bool]
+    read_only: bool = False
+
+
 class PersistentVolumes:
     """Makes volumes usable whose data outlives the pod."""
 
-    def __init__(self, read: Read, mounter: Mounter, blocking: Blocking, csi: CsiVolumes) -> None:
+    def __init__(
+        self, read: Read, mounter: Mounter, blocking: Blocking, csi: CsiVolumes, placement: Placement | None = None
+    ) -> None:
+        """Without `placement`, volumes that are tied to a node are refused."""
         self._csi = csi
         self._read = read
         self._mounter = mounter
         self._blocking = blocking
+        self._placement = placement
+        self._prober = placement.prober if placement is not None else PathProber(blocking)
+        # By pod uid and volume name.
+        self._mounted: dict[str, dict[str, MountedVolume]] = {}
 
     async def set_up(self, pod: Pod, volume: Volume, path: Path) -> Path:
         """The directory of the data; `path` is where something can be mounted.
@@ -62,64 +89,127 @@ class PersistentVolumes:
             StatusError: when the API does not answer.
         """
         if volume.nfs is not None:
-            return await self._nfs(volume.nfs, (), path)
-        if volume.csi is not None:
-            return await self._driven(pod, csi.of_pod(pod, volume))
+            mounted = await self._nfs(volume.nfs, (), path)
+        elif volume.csi is not None:
+            mounted = await self._set_up_csi(pod, csi.of_pod(pod, volume))
+        else:
+            mounted = await self._set_up_claim(pod, volume, path)
+        mounted = replace(mounted, read_only=mounted.read_only or is_read_only(volume))
+        self._mounted.setdefault(pod.uid, {})[volume.name] = mounted
+        return mounted.path
+
+    async def verify(self, pod: Pod, volume: Volume, path: Path) -> Path:
+        """As `set_up`, but without the API as long as the volume is what it was then."""
+        mounted = self._mounted.get(pod.uid, {}).get(volume.name)
+        if mounted is not None and await self._prober.run(mounted.path, mounted.intact):
+            return mounted.path
+        return await self.set_up(pod, volume, path)
+
+    def is_read_only(self, uid: str, path: Path) -> bool:
+        """Whether a path is that of a volume which the pod has only for reading."""
+        flags = [mounted.read_only for mounted in list(self._mounted.get(uid, {}).values()) if mounted.path == path]
+        return bool(flags) and all(flags)
+
+    def forget(self, uid: str) -> None:
+        """The pod is torn down."""
+        self._mounted.pop(uid, None)
+
+    async def _set_up_claim(self, pod: Pod, volume: Volume, path: Path) -> MountedVolume:
         name = claim_of(pod, volume)
-        claim = await self._read(CLAIMS, name, pod.namespace)
-        if claim is None:
+        document = await self._read(CLAIMS, name, pod.namespace)
+        if document is None:
             raise VolumeError(f'persistentvolumeclaim "{name}" not found')
-        named = str((claim.get("spec") or {}).get("volumeName") or "")
-        found = await self._read(VOLUMES, named, "") if named else None
-        spec = bound(pod, volume, claim, found)
+        volume_name = str((document.get("spec") or {}).get("volumeName") or "")
+        volume_document = await self._read(VOLUMES, volume_name, "") if volume_name else None
+        spec = bound_volume_spec(pod, volume, document, volume_document)
+        claim, persistent = (msgspec.convert(item, StorageObject) for item in (document, volume_document))
+        if claim.deleting and CLAIM_PROTECTION not in claim.metadata.finalizers and not has_started(pod):
+            raise VolumeError(f'persistentvolumeclaim "{name}" is being deleted')
+        read_only = is_read_only(volume)
+        provisioned = "hostPath" in spec and volume_document is not None and is_provisioned_here(volume_document)
+        if self._placement is not None:
+            await self._placement.admit(pod, volume.name, claim, persistent)
+            if provisioned:
+                return await self._provisioned(self._placement, pod, claim, persistent, read_only=read_only)
+        elif provisioned or "nodeAffinity" in spec:
+            raise VolumeError(f"cannot tell whether volume {volume_name} is on this node")
         if "csi" in spec:
-            return await self._driven(pod, csi.of_persistent(named, spec, read_only=is_read_only(volume)))
-        if spec.get("volumeMode") == "Block":
-            device = Path((spec.get("local") or spec.get("hostPath") or {}).get("path") or "/")
-            # A link, such as one of /dev/disk/by-id, may lead to another device after the next start.
-            return await self._blocking(lambda: host_path.prepare(device, "BlockDevice").resolve())
-        if "hostPath" in spec:
-            source = spec["hostPath"]
-            if found is not None and is_provisioned_here(found):
-                await self._blocking(lambda: _provision(Path(source["path"]), pod.spec.security_context.fs_group))
-            return await self._blocking(lambda: host_path.prepare(Path(source["path"]), source.get("type", "")))
-        if "local" in spec:
-            place = Path(spec["local"]["path"])
-            context = pod.spec.security_context
-
-            def prepare() -> Path:
-                found = host_path.prepare(place, "Directory")
-                if context.fs_group is not None:
-                    give(found, context.fs_group, always=context.fs_group_change_policy != "OnRootMismatch")
-                return found
-
-            return await self._blocking(prepare)
+            return await self._set_up_csi(pod, csi.of_persistent(volume_name, spec, read_only=read_only))
         if "nfs" in spec:
             nfs = spec["nfs"]
-            read_only = bool(nfs.get("readOnly")) or is_read_only(volume)
-            share = NfsSource(server=nfs["server"], path=nfs["path"], read_only=read_only)
+            share = NfsSource(server=nfs["server"], path=nfs["path"], read_only=bool(nfs.get("readOnly")) or read_only)
             return await self._nfs(share, spec.get("mountOptions") or (), path)
+        if "hostPath" in spec or "local" in spec:
+            return await self._set_up_host_path(pod, claim, persistent, read_only=read_only)
         kind = next((name for name in spec if name in _KINDS), "of an unknown kind")
         raise VolumeError(f"persistent volumes of the kind {kind} are not supported on this node")
 
-    async def _driven(self, pod: Pod, wanted: csi.Wanted) -> Path:
-        path, owned = await self._csi.set_up(pod, wanted)
+    async def _provisioned(
+        self, placement: Placement, pod: Pod, claim: StorageObject, volume: StorageObject, *, read_only: bool
+    ) -> MountedVolume:
+        path = Path(host_path_of(volume))
+        host_path.check_path(path)
+        expected = await placement.provide(pod, claim, volume)
+        if not read_only and not has_started(pod):
+            await self._prober.run(path, lambda: _make_writable(path, pod.spec.security_context.fs_group))
+        return MountedVolume(path, lambda: identity.read(path).identity == expected and host_path.responds(path))
+
+    async def _set_up_host_path(
+        self, pod: Pod, claim: StorageObject, volume: StorageObject, *, read_only: bool
+    ) -> MountedVolume:
+        """A path that somebody else made. Only a hostPath's type can ask for a missing one to be created."""
+        source = Path(host_path_of(volume) or "/")
+        if volume.spec.get("volumeMode") == "Block":
+            # A link, such as one of /dev/disk/by-id, may lead to another device after the next start.
+            device = await self._prober.run(source, lambda: host_path.prepare(source, "BlockDevice").resolve())
+            return MountedVolume(device, lambda: source.resolve() == device and device.is_block_device())
+        local = "local" in volume.spec
+        kind = "Directory" if local else volume.spec["hostPath"].get("type", "")
+        await self._prober.run(source, lambda: host_path.prepare(source, kind))
+        if local and self._placement is not None:
+            await self._placement.check_static(claim, volume)
+        if local and not read_only:
+            await self._apply_fs_group(pod, source)
+        return await self._watched(source)
+
+    async def _set_up_csi(self, pod: Pod, volume_spec: csi.CsiVolumeSpec) -> MountedVolume:
+        path, owned = await self._csi.set_up(pod, volume_spec)
+        if owned:
+            await self._apply_fs_group(pod, path)
+        return replace(await self._watched(path), read_only=volume_spec.read_only)
+
+    async def _apply_fs_group(self, pod: Pod, path: Path) -> None:
         context = pod.spec.security_context
-        if owned and context.fs_group is not None:
+        # Once for each pod: a restarted agent must not undo the modes that a running database has set.
+        if context.fs_group is not None and not has_started(pod):
             group, always = context.fs_group, context.fs_group_change_policy != "OnRootMismatch"
-            await self._blocking(lambda: give(path, group, always=always))
-        return path
+            await self._blocking(lambda: set_volume_ownership(path, group, always=always))
 
-    async def _nfs(self, source: NfsSource, options: Sequence[str], path: Path) -> Path:
-        chosen = (*options, "ro") if source.read_only else tuple(options)
+    async def _nfs(self, source: NfsSource, options: Sequence[str], path: Path) -> MountedVolume:
+        mount_options = (*options, "ro") if source.read_only else tuple(options)
 
-        def mount() -> Path:
-            path.mkdir(parents=True, exist_ok=True)
+        def mount() -> None:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            # Not `exist_ok`, whose stat would hang on a mounted share whose server is down.
+            with suppress(FileExistsError):
+                path.mkdir()
             server = f"[{source.server}]" if ":" in source.server else source.server
-            self._mounter.mount(f"{server}:{source.path}", path, "nfs", chosen)
-            return path
+            self._mounter.mount(f"{server}:{source.path}", path, "nfs", mount_options)
 
-        return await self._blocking(mount)
+        await self._blocking(mount)
+        return replace(await self._watched(path), read_only=source.read_only)
+
+    async def _watched(self, path: Path) -> MountedVolume:
+        """A path that must go on leading to the same inode, and stay a mount point if it is one."""
+
+        def fingerprint() -> tuple[int, bool] | None:
+            try:
+                return path.stat().st_ino, tree.is_mount_point(path)
+            except FileNotFoundError:
+                return None
+
+        before = await self._prober.run(path, fingerprint)
+        return MountedVolume(path, lambda: fingerprint() == before and host_path.responds(path))
 
 
 _KINDS = frozenset({
@@ -128,7 +218,9 @@ _KINDS = frozenset({
 })  # fmt: skip
 
 
-def bound(pod: Pod, volume: Volume, claim: Mapping[str, Any], found: Mapping[str, Any] | None) -> Mapping[str, Any]:
+def bound_volume_spec(
+    pod: Pod, volume: Volume, claim: Mapping[str, Any], volume_document: Mapping[str, Any] | None
+) -> Mapping[str, Any]:
     """The spec of the volume that a claim is bound to, if both agree. Pure.
 
     Raises:
@@ -142,11 +234,13 @@ def bound(pod: Pod, volume: Volume, claim: Mapping[str, Any], found: Mapping[str
             raise VolumeError(f"PVC {name} was not created for pod {pod.namespace}/{pod.name} (pod is not owner)")
     if not (claim.get("spec") or {}).get("volumeName") or (claim.get("status") or {}).get("phase") != "Bound":
         raise VolumeError(f"error processing PVC {name}: PVC is not bound")
-    if found is None:
+    if volume_document is None:
         raise VolumeError(f"error processing PVC {name}: its persistent volume does not exist")
-    spec: Mapping[str, Any] = found.get("spec") or {}
+    spec: Mapping[str, Any] = volume_document.get("spec") or {}
     if (spec.get("claimRef") or {}).get("uid") != meta["uid"]:
-        raise VolumeError(f"error processing PVC {name}: PV {found['metadata']['name']} is bound to another claim")
+        raise VolumeError(
+            f"error processing PVC {name}: PV {volume_document['metadata']['name']} is bound to another claim"
+        )
     return spec
 
 
@@ -155,35 +249,44 @@ def is_provisioned_here(volume: Mapping[str, Any]) -> bool:
     return bool((volume["metadata"].get("annotations") or {}).get(PROVISIONED_BY) == PROVISIONER)
 
 
-def _provision(path: Path, group: int | None) -> None:
-    """Create a volume's directory for whatever user its pods run as. Its parent keeps the host's users out."""
-    path.parent.mkdir(0o700, parents=True, exist_ok=True)
-    path.mkdir(exist_ok=True)
+def _make_writable(path: Path, group: int | None) -> None:
+    """Let the pod's users write to a provisioned volume."""
     # Once a pod has put something there or has taken it over, its permissions are that pod's business.
-    if path.stat().st_uid == os.geteuid() and not any(path.iterdir()):
+    if path.stat().st_uid == os.geteuid() and tree.is_empty(path):
         if group is not None:
             os.chown(path, -1, group)
         path.chmod(0o777 if group is None else 0o2777)
 
 
-def give(root: Path, group: int, *, always: bool) -> None:
-    """Apply fsGroup to a directory recursively, without following links."""
+def set_volume_ownership(root: Path, group: int, *, always: bool) -> None:
+    """Apply fsGroup to a directory recursively, without following links or entering other mounts."""
+    root = root.resolve()
     top = root.stat()
-    if not always and top.st_gid == group and top.st_mode & stat.S_ISGID:
+    if not always and top.st_gid == group and top.st_mode & _DIRECTORY_BITS == _DIRECTORY_BITS:
         return
-    for folder, _, files in os.walk(root, topdown=False):
-        for name in files:
-            _give(Path(folder, name), group, 0o660)
-        # The root comes last: as long as it does not fit, the work is not done.
-        _give(Path(folder), group, 0o2770)
+    with closing(tree.walk(root)) as entries:
+        for entry in entries:
+            # Another pod may be at work in the volume.
+            with suppress(FileNotFoundError):
+                _set_ownership(entry.name, entry.parent, group)
+    # The root comes last: as long as it does not fit, the work is not done.
+    _set_ownership(str(root), None, group)
 
 
-def _give(path: Path, group: int, mode: int) -> None:
-    found = path.lstat()
-    if stat.S_ISLNK(found.st_mode):
-        return
-    if found.st_gid != group:
-        os.chown(path, -1, group, follow_symlinks=False)
-    wanted = stat.S_IMODE(found.st_mode) | mode
-    if stat.S_IMODE(path.lstat().st_mode) != wanted:
-        path.chmod(wanted)
+def _set_ownership(name: str, parent: int | None, group: int) -> None:
+    # Held open, because a container could put a link to a file of the host in its place after the check.
+    descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
+    try:
+        status = os.fstat(descriptor)
+        if stat.S_ISLNK(status.st_mode):
+            return
+        fd_path = Path(f"/proc/self/fd/{descriptor}")
+        mode = stat.S_IMODE(status.st_mode)
+        new_mode = mode | (_DIRECTORY_BITS if stat.S_ISDIR(status.st_mode) else _FILE_BITS)
+        if status.st_gid != group:
+            os.chown(fd_path, -1, group)
+        # chown clears the set-id bits.
+        if status.st_gid != group or mode != new_mode:
+            fd_path.chmod(new_mode)
+    finally:
+        os.close(descriptor)

@@ -9,24 +9,25 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 
 from node.volumes.interface import Mounter, VolumeError
 
-_HELD = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
+_O_PATH_FLAGS = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-def pin(volume: Path, sub_path: str, target: Path, mounter: Mounter) -> None:
+def pin(volume: Path, sub_path: str, target: Path, mounter: Mounter, *, create: bool = True) -> None:
     """Mount that part of the volume on `target`, in place of whatever was mounted there.
 
     Raises:
         VolumeError: when it leads out of the volume, or cannot be mounted.
         OSError: when it cannot be opened or created.
     """
-    with opened(volume, sub_path) as source:
+    with opened(volume, sub_path, create=create) as source:
+        # First, because even a stat of the old mount may hang or fail.
+        mounter.unmount_below(target)
         if target.exists():
-            mounter.unmount_below(target)
             (target.rmdir if target.is_dir() else target.unlink)()
         target.parent.mkdir(parents=True, exist_ok=True)
         (target.mkdir if source.is_dir() else target.touch)()
@@ -34,8 +35,8 @@ def pin(volume: Path, sub_path: str, target: Path, mounter: Mounter) -> None:
 
 
 @contextmanager
-def opened(volume: Path, sub_path: str) -> Iterator[Path]:
-    """A path that keeps naming that part of the volume, whatever is renamed; missing directories are created.
+def opened(volume: Path, sub_path: str, *, create: bool = True) -> Iterator[Path]:
+    """A path that keeps naming that part of the volume, whatever is renamed; `create` makes missing directories.
 
     Links are followed as long as they end inside the volume.
 
@@ -46,23 +47,35 @@ def opened(volume: Path, sub_path: str) -> Iterator[Path]:
     if relative.is_absolute() or ".." in relative.parts:
         raise VolumeError(f"subPath {sub_path!r} must be relative and must not contain '..'")
     root = volume.resolve()
-    real = Path(os.path.realpath(root / relative))
+    try:
+        real = Path(os.path.realpath(root / relative))
+    except RecursionError:
+        raise VolumeError(f"subPath {sub_path!r} leads through too many links") from None
     if not real.is_relative_to(root):
         raise VolumeError(f"subPath {sub_path!r} leads out of the volume")
-    with ExitStack() as stack:
-        held = os.open(root, _HELD)
-        stack.callback(os.close, held)
-        mode = stat.S_IMODE(os.fstat(held).st_mode)
+    descriptor = os.open(root, _O_PATH_FLAGS)
+    try:
+        mode = stat.S_IMODE(os.fstat(descriptor).st_mode)
         for part in real.relative_to(root).parts:
-            made = False
-            with suppress(FileExistsError):
-                os.mkdir(part, dir_fd=held)
-                made = True
-            held = os.open(part, _HELD | (os.O_DIRECTORY if made else 0), dir_fd=held)
-            stack.callback(os.close, held)
-            if stat.S_ISLNK(os.fstat(held).st_mode):
+            created = False
+            try:
+                os.lstat(part, dir_fd=descriptor)
+            except FileNotFoundError:
+                if not create:
+                    raise VolumeError(f"subPath {sub_path!r} does not exist, and the volume is read-only") from None
+                with suppress(FileExistsError):
+                    os.mkdir(part, dir_fd=descriptor)
+                    created = True
+            parent, descriptor = (
+                descriptor,
+                os.open(part, _O_PATH_FLAGS | (os.O_DIRECTORY if created else 0), dir_fd=descriptor),
+            )
+            os.close(parent)
+            if stat.S_ISLNK(os.fstat(descriptor).st_mode):
                 raise VolumeError(f"subPath {sub_path!r} has a link that loops or has just changed")
-            if made:
+            if created:
                 # Like the volume itself, so that a pod that may write there may write here.
-                Path(f"/proc/self/fd/{held}").chmod(mode)
-        yield Path(f"/proc/self/fd/{held}")
+                Path(f"/proc/self/fd/{descriptor}").chmod(mode)
+        yield Path(f"/proc/self/fd/{descriptor}")
+    finally:
+        os.close(descriptor)

@@ -39,9 +39,9 @@ class AlarmTable:
 
     def deactivate(self, member: int, kind: int) -> list[Alarm]:
         """Clear the alarms that match; returns them."""
-        found = self.matching(member, kind)
-        self._on.difference_update(found)
-        return found
+        cleared = self.matching(member, kind)
+        self._on.difference_update(cleared)
+        return cleared
 
     def replace(self, alarms: Iterable[Alarm]) -> None:
         """Replace the active alarms."""

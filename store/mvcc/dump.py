@@ -9,22 +9,20 @@ grows with the number of keys.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from kybern import __version__
+from kybern.version import version
+from store.mvcc.alarms import AlarmTable
 from store.mvcc.errors import StoreError
 from store.mvcc.keyspace import KeySpace
-from store.mvcc.leases import Lease
+from store.mvcc.leases import Lease, LeaseTable
 from store.mvcc.outcomes import DeleteOutcome, OpOutcome, PutOutcome, RangeOutcome, SwapOutcome, TxnOutcome
 from store.mvcc.records import Record
-from store.mvcc.sessions import Session
-from store.mvcc.walks import StateReplaced
+from store.mvcc.scans import StateReplacedError
+from store.mvcc.sessions import Session, SessionTable
 from store.raft.interface import Levels
-
-if TYPE_CHECKING:
-    from store.mvcc.machine import StoreMachine
 
 FORMAT = 3
 # Format 3 plus a level above 1, so that versions without levels reject it.
@@ -32,14 +30,31 @@ LEVELLED = 4
 # Format 2 stored all of a session's outcomes together.
 _READABLE = (2, FORMAT, LEVELLED)
 # Row and byte limits per frame. A frame is built in one loop iteration and becomes one client message.
-_PORTION = 1024
-_PORTION_BYTES = 256 * 1024
+_CHUNK_ROWS = 1024
+_CHUNK_BYTES = 256 * 1024
 
 _T = TypeVar("_T")
 _Row = tuple[bytes, bytes, int, int, int, int]
 
 
-class Head(msgspec.Struct, frozen=True):
+class MachineState(Protocol):
+    """The part of the state machine that is dumped and loaded."""
+
+    levels: Levels
+    level: int
+    keys: KeySpace
+    leases: LeaseTable
+    sessions: SessionTable
+    alarms: AlarmTable
+    now_ms: int
+    applied_index: int
+
+    def replace_leases(self, leases: dict[int, Lease]) -> None:
+        """Finish a load: take these leases and notify the observers."""
+        ...
+
+
+class DumpHeader(msgspec.Struct, frozen=True):
     """A dump's header."""
 
     format: int
@@ -53,11 +68,11 @@ class Head(msgspec.Struct, frozen=True):
     level: int = 1
 
 
-class BadDump(Exception):  # noqa: N818 - said of the data
+class InvalidDumpError(Exception):
     """The dump is invalid or incomplete."""
 
 
-class OtherLevel(BadDump):
+class UnsupportedDumpLevelError(InvalidDumpError):
     """The dump is of a level that this version cannot apply."""
 
 
@@ -67,12 +82,12 @@ class Dump:
     Raises StateReplaced when a leader's snapshot replaced the state meanwhile.
     """
 
-    def __init__(self, machine: StoreMachine) -> None:
+    def __init__(self, machine: MachineState) -> None:
         self._keys = machine.keys
         self._generation = machine.keys.generation
         self._keys.pin()
         self._pinned = True
-        self._head = Head(
+        self._head = DumpHeader(
             format=FORMAT if machine.level == 1 else LEVELLED,
             revision=machine.keys.revision,
             compacted=machine.keys.compacted,
@@ -123,19 +138,19 @@ class Dump:
         yield frame(msgspec.to_builtins(self._head))
         count = 0
         for name, records in self._records():
-            for rows in _cut(map(_row, records), lambda row: len(row[0]) + len(row[1])):
+            for rows in _chunks(map(_row, records), lambda row: len(row[0]) + len(row[1])):
                 count += len(rows)
                 yield frame((name, rows))
         for name, table in tables.items():
             if name != "sessions":
-                for at in range(0, len(table), _PORTION):
-                    yield frame((name, table[at : at + _PORTION]))
+                for at in range(0, len(table), _CHUNK_ROWS):
+                    yield frame((name, table[at : at + _CHUNK_ROWS]))
                 continue
-            for client, floor, kept in table:
-                packed = ((number, msgspec.Raw(encoder.encode(_pack(outcome)))) for number, outcome in kept)
-                for outcomes in _cut(packed, lambda item: len(item[1])):
+            for client, floor, stored in table:
+                packed = ((number, msgspec.Raw(encoder.encode(_pack(outcome)))) for number, outcome in stored)
+                for outcomes in _chunks(packed, lambda item: len(item[1])):
                     yield frame((name, [(client, floor, outcomes)]))
-                if not kept:
+                if not stored:
                     yield frame((name, [(client, floor, [])]))
         yield frame(("end", (count,)))
 
@@ -146,22 +161,22 @@ class Dump:
         ended = head.compacted == 0
         while not ended:
             self._check()
-            base, cursor = keys.base_after(cursor, head.compacted, _PORTION)
+            base, cursor = keys.base_after(cursor, head.compacted, _CHUNK_ROWS)
             ended = cursor is None
             if base:
                 yield "base", base
         self._check()
         at, end = keys.log.position(head.compacted), keys.log.position(head.revision + 1)
-        for begin in range(at, end, _PORTION):
+        for begin in range(at, end, _CHUNK_ROWS):
             self._check()
-            yield "changes", keys.log.portion(begin, min(begin + _PORTION, end))
+            yield "changes", keys.log.slice(begin, min(begin + _CHUNK_ROWS, end))
 
     def _check(self) -> None:
         if self._keys.generation != self._generation:
-            raise StateReplaced
+            raise StateReplacedError
 
 
-def dump(machine: StoreMachine) -> Dump:
+def dump(machine: MachineState) -> Dump:
     """The current state in chunks; the machine may keep applying while they are read."""
     return Dump(machine)
 
@@ -169,11 +184,11 @@ def dump(machine: StoreMachine) -> Dump:
 class Loader:
     """Loads a dump in arbitrary chunks, then replaces a machine's state with it."""
 
-    def __init__(self, machine: StoreMachine) -> None:
+    def __init__(self, machine: MachineState) -> None:
         self._machine = machine
         self._buffer = bytearray()
         self._decoder = msgspec.msgpack.Decoder()
-        self._head: Head | None = None
+        self._head: DumpHeader | None = None
         self._keys = KeySpace()
         self._count = 0
         self._lease_keys: dict[int, set[bytes]] = {}
@@ -202,7 +217,7 @@ class Loader:
                 self._take(item)
                 at = end
         except (msgspec.MsgspecError, ValueError, TypeError, KeyError) as error:
-            raise BadDump(f"the bytes are not a dump of the store: {error}") from error
+            raise InvalidDumpError(f"the bytes are not a dump of the store: {error}") from error
         del buffer[:at]
 
     def finish(self) -> None:
@@ -212,7 +227,7 @@ class Loader:
             BadDump: when the dump is incomplete; the machine is unchanged.
         """
         if self._head is None or not self._ended:
-            raise BadDump("the dump ends early")
+            raise InvalidDumpError("the dump ends early")
         head, machine = self._head, self._machine
         machine.level = head.level
         machine.keys.adopt(self._keys, head.revision, head.compacted)
@@ -227,8 +242,8 @@ class Loader:
 
     def _take(self, item: Any) -> None:
         if self._head is None:
-            self._head = msgspec.convert(item, Head)
-            _check_head(self._head, self._machine.levels)
+            self._head = msgspec.convert(item, DumpHeader)
+            _check_header(self._head, self._machine.levels)
             return
         kind, rows = item
         match kind:
@@ -247,14 +262,14 @@ class Loader:
             case "grants":
                 self._grants.update(rows)
             case "sessions":
-                for client, floor, kept in rows:
+                for client, floor, stored in rows:
                     session = self._sessions.setdefault(client, Session(floor))
-                    session.outcomes.update((number, _unpack(outcome)) for number, outcome in kept)
+                    session.outcomes.update((number, _unpack(outcome)) for number, outcome in stored)
             case "alarms":
                 self._alarms += [(member, alarm) for member, alarm in rows]
             case "end":
                 if self._count != rows[0]:
-                    raise BadDump(f"the dump has {self._count} records instead of {rows[0]}")
+                    raise InvalidDumpError(f"the dump has {self._count} records instead of {rows[0]}")
                 self._ended = True
 
     def _move_leases(self, records: Sequence[Record]) -> None:
@@ -275,17 +290,17 @@ class Loader:
             latest[key] = record.lease
 
 
-def _check_head(head: Head, levels: Levels) -> None:
+def _check_header(head: DumpHeader, levels: Levels) -> None:
     if head.format not in _READABLE:
-        raise BadDump(f"the dump has format {head.format}; this version reads {LEVELLED}")
+        raise InvalidDumpError(f"the dump has format {head.format}; this version reads {LEVELLED}")
     if head.level not in levels:
-        raise OtherLevel(
-            f"it is of level {head.level} of the state machine, and this version of Kybern, {__version__}, applies "
+        raise UnsupportedDumpLevelError(
+            f"it is of level {head.level} of the state machine, and this version of Kybern, {version()}, applies "
             f"{levels}: use the version of the group that it came from"
         )
 
 
-def load(machine: StoreMachine, frames: Iterable[bytes]) -> None:
+def load(machine: MachineState, frames: Iterable[bytes]) -> None:
     """Replace a machine's state by a dump's. `frames` may be cut anywhere.
 
     Raises:
@@ -297,18 +312,18 @@ def load(machine: StoreMachine, frames: Iterable[bytes]) -> None:
     loader.finish()
 
 
-def _cut(items: Iterable[_T], size: Callable[[_T], int]) -> Iterator[list[_T]]:
+def _chunks(items: Iterable[_T], size: Callable[[_T], int]) -> Iterator[list[_T]]:
     """Split items into chunks bounded by count and size."""
-    portion: list[_T] = []
+    chunk: list[_T] = []
     total = 0
     for item in items:
-        portion.append(item)
+        chunk.append(item)
         total += size(item)
-        if len(portion) == _PORTION or total >= _PORTION_BYTES:
-            yield portion
-            portion, total = [], 0
-    if portion:
-        yield portion
+        if len(chunk) == _CHUNK_ROWS or total >= _CHUNK_BYTES:
+            yield chunk
+            chunk, total = [], 0
+    if chunk:
+        yield chunk
 
 
 def _row(record: Record) -> _Row:

@@ -21,9 +21,9 @@ from store.mvcc.records import NO_BOUND, ChangeLog, Record
 # Approximate overhead per record: the object and its slot in a dictionary or the log.
 _RECORD_BYTES = 200
 # Records freed per step (about ten milliseconds), so that commands are not delayed.
-_TRIM = 10_000
+_TRIM_BATCH = 10_000
 # Delete in bulk from this many keys on; a single delete searches the sorted order twice.
-_TOGETHER = 100
+_MIN_BULK_DELETE = 100
 _replace: Callable[[Any, bytes, Record], None] = dict.__setitem__
 
 
@@ -53,7 +53,7 @@ class KeySpace:
         return self.bytes + _RECORD_BYTES * (len(self.live) + len(self.log))
 
     @property
-    def superfluous(self) -> int:
+    def unfreed(self) -> int:
         """The number of compacted changes not yet freed."""
         return self.log.position(self.compacted) if self._trimmed != self.compacted else 0
 
@@ -73,8 +73,8 @@ class KeySpace:
         """How many live keys a range has; with `dead` those that were deleted too."""
         if not end:
             return int(start in self.live) + int(dead and start in self.dead)
-        found = _between(self.live, start, end)
-        return found + _between(self.dead, start, end) if dead else found
+        live_count = _between(self.live, start, end)
+        return live_count + _between(self.dead, start, end) if dead else live_count
 
     def find_at(self, start: bytes, end: bytes, revision: int) -> list[Record]:
         """The keys of a range in order, as of a revision that is kept."""
@@ -82,30 +82,30 @@ class KeySpace:
             heads: Iterator[Record | None] = iter((self.live.get(start) or self.dead.get(start),))
         else:
             heads = iter(self._heads(start, None if end == NO_BOUND else end))
-        found = []
+        records = []
         for head in heads:
             record = head
             while record is not None and record.mod > revision:
                 record = record.previous
             if record is not None and record.version:
-                found.append(record)
-        return found
+                records.append(record)
+        return records
 
     def changes(self, key: bytes, first: int, last: int, *, limit: int) -> list[Record] | None:
         """The changes of one key in the revisions from `first` to `last`, which are kept; None: more than `limit`.
 
         By the key's own chain, whatever else was changed since.
         """
-        found: list[Record] = []
+        records: list[Record] = []
         record = self.live.get(key) or self.dead.get(key)
         while record is not None and record.mod >= first:
             if record.mod <= last:
-                found.append(record)
-            if len(found) > limit:
+                records.append(record)
+            if len(records) > limit:
                 return None
             record = record.previous
-        found.reverse()
-        return found
+        records.reverse()
+        return records
 
     # --- writing
 
@@ -145,7 +145,7 @@ class KeySpace:
 
     def delete_range(self, olds: Sequence[Record], revision: int) -> None:
         """Delete all live keys from the first of `olds` to the last, which is what `find` gave of a range."""
-        if len(olds) < _TOGETHER:
+        if len(olds) < _MIN_BULK_DELETE:
             for old in olds:
                 self.delete(old, revision)
             return
@@ -167,21 +167,21 @@ class KeySpace:
             self._retired.pop()
         if self._pins or self._trimmed == self.compacted:
             return
-        dropped = self.log.drop_before(self.compacted, _TRIM)
+        dropped = self.log.drop_before(self.compacted, _TRIM_BATCH)
         for record in dropped:
             self._forget_previous(record)
             if not record.version:
                 self.bytes -= record.size
                 if self.dead.get(record.key) is record:
                     del self.dead[record.key]
-        if len(dropped) == _TRIM:
+        if len(dropped) == _TRIM_BATCH:
             return
         # Changes of the revision itself stay, for watches that begin with it, but what was before them goes.
         for record in self.log.between(self.compacted, self.compacted, limit=len(self.log)):
             self._forget_previous(record)
         self._trimmed = self.compacted
 
-    # --- reading in chunks, see `store.mvcc.walks`
+    # --- reading in chunks, see `store.mvcc.scans`
 
     def pin(self) -> None:
         """Keep every record that is here now, also when it is compacted, until `unpin`."""
@@ -201,16 +201,16 @@ class KeySpace:
         """
         sides = (start is None or inclusive, False)
         live, dead = self.live, self.dead
-        found = list(islice(live.irange(start, end, sides), limit))
-        bound = found[-1] if len(found) == limit else None
+        keys = list(islice(live.irange(start, end, sides), limit))
+        bound = keys[-1] if len(keys) == limit else None
         if not dead:
-            return [live[key] for key in found], bound
-        others = list(islice(dead.irange(start, end, sides), limit))
-        if len(others) == limit and (bound is None or others[-1] < bound):
-            bound = others[-1]
-        if others:
-            found = sorted(found + others)
-        heads = [live.get(key) or dead[key] for key in found if bound is None or key <= bound]
+            return [live[key] for key in keys], bound
+        dead_keys = list(islice(dead.irange(start, end, sides), limit))
+        if len(dead_keys) == limit and (bound is None or dead_keys[-1] < bound):
+            bound = dead_keys[-1]
+        if dead_keys:
+            keys = sorted(keys + dead_keys)
+        heads = [live.get(key) or dead[key] for key in keys if bound is None or key <= bound]
         return heads, bound
 
     def base_after(self, cursor: bytes | None, compacted: int, limit: int) -> tuple[list[Record], bytes | None]:
@@ -273,12 +273,12 @@ class KeySpace:
 
     def _free(self) -> bool:
         """Free one chunk; returns False if nothing was left."""
-        if self.log.drop_last(_TRIM):
+        if self.log.drop_last(_TRIM_BATCH):
             return True
         # Treat them as plain dictionaries: the order no longer matters.
         for records in (self.live, self.dead):
             if records:
-                for _ in range(min(_TRIM, len(records))):
+                for _ in range(min(_TRIM_BATCH, len(records))):
                     dict.popitem(records)
                 return True
         return False

@@ -1,4 +1,4 @@
-"""Leases and their attached keys. For timing, see `store.server.expiry`."""
+"""Leases and their attached keys. For timing, see `store.server.lease_expiry`."""
 
 from __future__ import annotations
 

@@ -69,15 +69,15 @@ def read_range(keys: KeySpace, request: _Request, *, revision: int) -> RangeOutc
     return RangeOutcome(revision, records[:limit] if more else records, more, count, request.keys_only)
 
 
-def may_be_large(keys: KeySpace, request: _Request, most: int) -> bool:
-    """Whether more than `most` keys have to be looked at, so that `store.mvcc.walks` should do it."""
+def may_be_large(keys: KeySpace, request: _Request, max_keys: int) -> bool:
+    """Whether more than `max_keys` keys have to be looked at, so that `store.mvcc.scans` should do it."""
     start, end = request.key, request.range_end
     past = 0 < request.revision != keys.revision
     if not end or (request.count_only and not past):
         return False
-    if 0 < request.limit <= most and not (past or is_ordered(request) or is_bounded(request)):
+    if 0 < request.limit <= max_keys and not (past or is_ordered(request) or is_bounded(request)):
         return False
-    return keys.count(start, end, dead=past) > most
+    return keys.count(start, end, dead=past) > max_keys
 
 
 def is_ordered(request: _Request) -> bool:

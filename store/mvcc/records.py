@@ -73,7 +73,7 @@ class ChangeLog:
         """Where the changes of `revision` start; valid until changes are removed."""
         return bisect_left(self._records, revision, key=_revision)
 
-    def portion(self, begin: int, end: int) -> Sequence[Record]:
+    def slice(self, begin: int, end: int) -> Sequence[Record]:
         """The changes between two positions."""
         return self._records[begin:end]
 

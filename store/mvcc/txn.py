@@ -79,22 +79,22 @@ def check_txn(request: kv_pb2.TxnRequest) -> StoreError | None:
     return None
 
 
-def _check_shape(request: kv_pb2.TxnRequest, most: int, depth: int) -> StoreError | None:
+def _check_shape(request: kv_pb2.TxnRequest, max_ops: int, depth: int) -> StoreError | None:
     longest = max(len(request.compare), len(request.success), len(request.failure))
-    if longest > most or depth == 0:
+    if longest > max_ops or depth == 0:
         return TOO_MANY_OPS
     if any(not compare.key for compare in request.compare):
         return EMPTY_KEY
     for branch in (request.success, request.failure):
         for op in branch:
             # As in etcd, a nested transaction gets the remaining operation budget.
-            error = _check_op(op, most - longest, depth)
+            error = _check_op(op, max_ops - longest, depth)
             if error is not None:
                 return error
     return None
 
 
-def _check_op(op: kv_pb2.RequestOp, most: int, depth: int) -> StoreError | None:
+def _check_op(op: kv_pb2.RequestOp, max_ops: int, depth: int) -> StoreError | None:
     match op.WhichOneof("request"):
         case "request_range":
             return check_range(op.request_range)
@@ -103,7 +103,7 @@ def _check_op(op: kv_pb2.RequestOp, most: int, depth: int) -> StoreError | None:
         case "request_delete_range":
             return check_delete(op.request_delete_range)
         case "request_txn":
-            return _check_shape(op.request_txn, most, depth - 1)
+            return _check_shape(op.request_txn, max_ops, depth - 1)
         case _:
             # etcd's error for an empty operation.
             return KEY_NOT_FOUND
@@ -211,13 +211,13 @@ class Transaction:
 
     def delete(self, request: kv_pb2.DeleteRangeRequest) -> DeleteOutcome:
         """Delete what is in the range."""
-        found = self._keys.find(request.key, request.range_end)
-        self._keys.delete_range(found, self._next)
-        for record in found:
+        records = self._keys.find(request.key, request.range_end)
+        self._keys.delete_range(records, self._next)
+        for record in records:
             if record.lease:
                 self._leases.move(record.key, record.lease, 0)
-        self._wrote = self._wrote or bool(found)
-        return DeleteOutcome(self.revision, len(found), found if request.prev_kv else ())
+        self._wrote = self._wrote or bool(records)
+        return DeleteOutcome(self.revision, len(records), records if request.prev_kv else ())
 
     def delete_records(self, records: Sequence[Record]) -> None:
         """Delete live keys."""
@@ -229,8 +229,8 @@ class Transaction:
     # --- internals
 
     def _missing_key(self, request: kv_pb2.PutRequest) -> StoreError | None:
-        kept = request.ignore_value or request.ignore_lease
-        return KEY_NOT_FOUND if kept and request.key not in self._keys.live else None
+        keeps_existing = request.ignore_value or request.ignore_lease
+        return KEY_NOT_FOUND if keeps_existing and request.key not in self._keys.live else None
 
     def _missing_lease(self, request: kv_pb2.PutRequest) -> StoreError | None:
         return LEASE_NOT_FOUND if request.lease and request.lease not in self._leases else None

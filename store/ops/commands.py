@@ -13,11 +13,11 @@ from kybern.clock import SystemClock
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
-from store.ops.recover import Survey, Survivor
-from store.ops.restore import Order, restore
-from store.ops.state import BUMP, MOST_BUMP
+from store.ops.recover import MemberSummary, Survivor
+from store.ops.restore import RestoreOptions, restore
+from store.ops.state import DEFAULT_BUMP, MAX_BUMP
 from store.raft import failpoints
-from store.raft.datadir import vacate
+from store.raft.storage.datadir import prepare_to_join
 
 _CONFIG = Path("/etc/kybern/store.yaml")
 # The conventional exit code for Ctrl-C.
@@ -98,7 +98,7 @@ def _add_bump(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--bump-revision",
         type=int,
-        default=BUMP,
+        default=DEFAULT_BUMP,
         metavar="N",
         help="skip this many revisions and compact the earlier ones, so that watches that saw lost revisions "
         "start over; 0 for none (default: %(default)s)",
@@ -106,22 +106,23 @@ def _add_bump(parser: argparse.ArgumentParser) -> None:
 
 
 def _restore(options: argparse.Namespace) -> None:
-    order = _order(options)
-    _say(f"reading {order.file}, which takes a while when it is large")
-    done = restore(order)
+    restore_options = _restore_options(options)
+    _print_progress(f"reading {restore_options.file}, which takes a while when it is large")
+    done = restore(restore_options)
+    names = ", ".join(sorted(restore_options.members))
     print(
-        f"{order.data_dir}: the data directory of {order.name} in a new group of {', '.join(sorted(order.members))}: "
+        f"{restore_options.data_dir}: the data directory of {restore_options.name} in a new group of {names}: "
         f"revision {done.revision}, {done.keys} keys, {done.leases} leases; group {done.group}"
     )
-    print(listed(order, "--member" if options.member else str(options.config)))
+    print(format_members(restore_options, "--member" if options.member else str(options.config)))
     print("Next: run this on the other members' hosts, with the same file; then start all of them.")
 
 
-def listed(order: Order, source: str) -> str:
+def format_members(options: RestoreOptions, source: str) -> str:
     """List the new group's members from `source`, and how to change them; all count towards quorum."""
-    names = sorted(order.members)
+    names = sorted(options.members)
     width = max(map(len, names))
-    rows = [f"  {n:{width}}  {order.members[n]}{'  (this one)' if n == order.name else ''}" for n in names]
+    rows = [f"  {n:{width}}  {options.members[n]}{'  (this one)' if n == options.name else ''}" for n in names]
     change = "list only the others"
     if source != "--member":
         change = f"`kybern master remove NAME --files-only` takes it out of {source} (or give --member for each other)"
@@ -129,12 +130,12 @@ def listed(order: Order, source: str) -> str:
         [
             f"Its members are those of {source}; {len(names) // 2 + 1} of {len(names)} must run:",
             *rows,
-            f"If one of them is gone, or never joined: {change}, empty {order.data_dir}, and restore again.",
+            f"If one of them is gone, or never joined: {change}, empty {options.data_dir}, and restore again.",
         ]
     )
 
 
-def _order(options: argparse.Namespace) -> Order:
+def _restore_options(options: argparse.Namespace) -> RestoreOptions:
     bump = _bump(options)
     if options.mark_compacted and not bump:
         raise StartupError("--mark-compacted needs a --bump-revision of more than 0")
@@ -146,7 +147,7 @@ def _order(options: argparse.Namespace) -> Order:
         members[name] = address
     complete = options.data_dir and options.name and members
     config = None if complete else load(options.config, StoreConfig)
-    return Order(
+    return RestoreOptions(
         file=options.file,
         data_dir=(options.data_dir or _of(config).data_dir).absolute(),
         name=options.name or _of(config).name,
@@ -166,59 +167,59 @@ def _of(config: StoreConfig | None) -> StoreConfig:
 
 def _bump(options: argparse.Namespace) -> int:
     bump: int = options.bump_revision
-    if not 0 <= bump <= MOST_BUMP:
-        raise StartupError(f"--bump-revision {bump}: must be from 0 to {MOST_BUMP}")
+    if not 0 <= bump <= MAX_BUMP:
+        raise StartupError(f"--bump-revision {bump}: must be from 0 to {MAX_BUMP}")
     return bump
 
 
 def _recover(options: argparse.Namespace) -> None:
     bump = _bump(options)
     config = load(options.config, StoreConfig)
-    _say(f"reading {config.data_dir}, which takes a while when it is large")
+    _print_progress(f"reading {config.data_dir}, which takes a while when it is large")
     survivor = Survivor.open(config)
     try:
-        survey = survivor.survey()
-        print(described(config, survey))
-        if not survey.others and survey.belongs:
+        summary = survivor.summary()
+        print(format_summary(config, summary))
+        if not summary.others and summary.belongs:
             raise StartupError(f"{config.name} is the only member of its group already; nothing was changed")
         if options.dry_run:
             return
-        print(warned(config, survey, bump))
+        print(format_warning(config, summary, bump))
         if not options.yes:
             _confirm(config.name)
-        kept, revision = survivor.recover(SystemClock().now(), bump)
+        old_data, revision = survivor.recover(SystemClock().now(), bump)
     finally:
         survivor.close()
     print(f"{config.name} is now the only member of a new group, at revision {revision}.")
-    print(f"The old data is kept in {kept}; remove it when all is well.")
+    print(f"The old data is kept in {old_data}; remove it when all is well.")
     print("Once kybern-store runs here, other members can join it: `kybern store join` on their hosts.")
 
 
 def _join(options: argparse.Namespace) -> None:
     config = load(options.config, StoreConfig)
-    kept = vacate(config.data_dir, f"before-joining-{SystemClock().now():%Y%m%dT%H%M%SZ}")
-    if kept is not None:
-        print(f"What {config.data_dir} held is kept in {kept}; remove it when all is well.")
+    old_data = prepare_to_join(config.data_dir, f"before-joining-{SystemClock().now():%Y%m%dT%H%M%SZ}")
+    if old_data is not None:
+        print(f"What {config.data_dir} held is kept in {old_data}; remove it when all is well.")
 
 
-def described(config: StoreConfig, survey: Survey) -> str:
+def format_summary(config: StoreConfig, summary: MemberSummary) -> str:
     """Describe a member's state, for comparing survivors."""
-    others = ", ".join(f"{m.name or '?'} ({m.peer_address})" for m in survey.others) or "nobody"
+    others = ", ".join(f"{m.name or '?'} ({m.peer_address})" for m in summary.others) or "nobody"
     lines = [
         f"Member {config.name} of the cluster {config.cluster_name}, in {config.data_dir}:",
-        f"  last entry  {survey.last_index} of term {survey.last_term}",
-        f"  state       revision {survey.revision}, {survey.keys} keys, {survey.leases} leases",
+        f"  last entry  {summary.last_index} of term {summary.last_term}",
+        f"  state       revision {summary.revision}, {summary.keys} keys, {summary.leases} leases",
         f"  others      {others}",
     ]
-    if not survey.belongs:
+    if not summary.belongs:
         lines.append("  NOTE        this member was removed from the group, or never took part; what it has may be old")
     return "\n".join(lines)
 
 
-def warned(config: StoreConfig, survey: Survey, bump: int) -> str:
+def format_warning(config: StoreConfig, summary: MemberSummary, bump: int) -> str:
     """The warning shown before recovery."""
-    name, revision = config.name, survey.revision + bump
-    others = " and ".join(m.name or m.peer_address for m in survey.others) or "the others"
+    name, revision = config.name, summary.revision + bump
+    others = " and ".join(m.name or m.peer_address for m in summary.others) or "the others"
     history = "history before is compacted, so that watchers start over."
     if not bump:
         history = "that may be a step BACK. Restart all clients that watch the store."
@@ -236,7 +237,7 @@ members can be started again with their disks, start those instead.
 """
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     """Print a progress message."""
     print(f"{text} ...", file=sys.stderr, flush=True)
 

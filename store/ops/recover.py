@@ -18,27 +18,28 @@ from datetime import datetime
 from pathlib import Path
 from typing import Self
 
+from kybern.atomic_file import sync_directory
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
-from store.mvcc.machine import StoreMachine
+from store.mvcc.state_machine import StoreMachine
 from store.ops.state import skip_revisions, write_state
 from store.raft import failpoints
 from store.raft.configuration import Configuration, Configurations, initial
-from store.raft.datadir import DataDir, Identity, sync_directory, sync_file
-from store.raft.entries import LEVEL, InvalidEntry, decode_group, decode_level
-from store.raft.interface import Applied, Member, UnknownCommand
-from store.raft.journal import Journal
-from store.raft.level import check_log
+from store.raft.interface import Applied, Member, UnknownCommandError
 from store.raft.members import member_id
-from store.raft.segments import CorruptJournal
-from store.raft.snapshots import Header, SnapshotDirectory
-from store.raft.snapshotting import Position, Snapshots
+from store.raft.membership.cluster_version import check_log
+from store.raft.snapshot.files import Header, SnapshotDirectory
+from store.raft.snapshot.manager import Position, SnapshotManager
+from store.raft.storage.datadir import DataDir, Identity, sync_file
+from store.raft.storage.entries import LEVEL, InvalidEntryError, decode_group, decode_level
+from store.raft.storage.journal import Journal
+from store.raft.storage.segments import CorruptJournalError
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class MemberSummary:
     """A summary of the member's state. `others` are its known peers."""
 
     own: Member
@@ -73,16 +74,16 @@ class Survivor:
             StartupError: when there is no member's data, the member runs, or something of it is damaged.
         """
         try:
-            there = (config.data_dir / "identity.json").is_file()
+            exists = (config.data_dir / "identity.json").is_file()
         except OSError as error:
             raise StartupError(f"cannot use the data directory {config.data_dir}: {error.strerror}") from error
-        if not there:
+        if not exists:
             raise StartupError(f"{config.data_dir} is not the data directory of a member; nothing was changed")
         directory = DataDir.open(config.data_dir, Identity(config.cluster_name, config.name))
         survivor = cls(config, directory)
         try:
             survivor._read()
-        except (InvalidEntry, UnknownCommand, CorruptJournal) as error:
+        except (InvalidEntryError, UnknownCommandError, CorruptJournalError) as error:
             survivor.close()
             raise StartupError(f"the log of {config.data_dir} cannot be used: {error}") from error
         except BaseException:
@@ -95,11 +96,11 @@ class Survivor:
         self._journal.close()
         self._directory.close()
 
-    def survey(self) -> Survey:
+    def summary(self) -> MemberSummary:
         """Summarize the member's state."""
         own = self._own()
         keys = self.machine.keys
-        return Survey(
+        return MemberSummary(
             own=own,
             others=[member for member in self._configuration.members if member.id != own.id],
             belongs=self._configuration.with_id(own.id) is not None,
@@ -122,17 +123,17 @@ class Survivor:
             StartupError: when the write fails. Either nothing has changed, or all has and only what is
                 superfluous could not be removed: the member's next start will.
         """
-        survey = self.survey()
+        summary = self.summary()
         failpoints.hit("recover.begin")
         try:
-            kept = self._keep(now)
+            old_data = self._keep(now)
             failpoints.hit("recover.kept")
             skip_revisions(self.machine, bump)
             self.machine.alarms.replace(())
             if not self._directory.load_id():
-                self._directory.save_id(survey.own.id)
+                self._directory.save_id(summary.own.id)
             self._folder.mkdir(mode=0o700, exist_ok=True)
-            header = self._header(survey)
+            header = self._header(summary)
             written = write_state(self._folder, header, self.machine)
         except OSError as error:
             raise StartupError(f"cannot write to {self._directory.path}: {error}; nothing was changed") from error
@@ -142,27 +143,27 @@ class Survivor:
             SnapshotDirectory(self._folder).remove_older(written)
         except OSError as error:
             log.warning("obsolete files remain until the member starts: %s", error)
-        return kept, self.machine.keys.revision
+        return old_data, self.machine.keys.revision
 
     # --- internals
 
     def _read(self) -> None:
         self._journal.open()
-        check_log(self._config, self.machine.levels, self._journal.rises)
+        check_log(self._config, self.machine.levels, self._journal.level_entries)
         header = asyncio.run(self._load())
         if header is None:
-            known = Configurations(initial(self._config), entries=self._journal.configurations)
+            configurations = Configurations(initial(self._config), entries=self._journal.configurations)
         else:
-            known = Configurations(header.configuration, header.index, self._journal.configurations)
+            configurations = Configurations(header.configuration, header.index, self._journal.configurations)
             self._command_index, self._now_ms = header.command_index, header.now_ms
-        self._configuration = known.current
+        self._configuration = configurations.current
         first = header.index if header is not None else self._journal.base_index
         for index in range(first + 1, self._journal.last_index + 1):
             self._apply(self._journal.term_at(index), self._journal.read(index))
 
     async def _load(self) -> Header | None:
         """The newest snapshot, as a member loads it when it starts."""
-        snapshots = Snapshots(self._config, self._folder, self._journal, self.machine, _Nobody())
+        snapshots = SnapshotManager(self._config, self._folder, self._journal, self.machine, _NoSnapshotOwner())
         try:
             return await snapshots.restore()
         finally:
@@ -170,7 +171,7 @@ class Survivor:
 
     def _apply(self, term: int, entry: bytes) -> None:
         if entry[0] == LEVEL:
-            self.machine.rise(decode_level(entry))
+            self.machine.raise_level(decode_level(entry))
             return
         group = decode_group(entry)
         if group is None:
@@ -185,8 +186,8 @@ class Survivor:
 
     def _own(self) -> Member:
         """This member's entry in the new group: a voter at its configured addresses."""
-        config, known = self._config, self._configuration
-        own = known.with_id(self._directory.load_id()) or known.named(config.name)
+        config, configuration = self._config, self._configuration
+        own = configuration.with_id(self._directory.load_id()) or configuration.named(config.name)
         if own is None:
             number = self._directory.load_id() or member_id(config.cluster_name, config.name)
             own = Member(number, config.name, config.peer_address, config.client_address)
@@ -198,16 +199,16 @@ class Survivor:
             learner=False,
         )
 
-    def _header(self, survey: Survey) -> Header:
+    def _header(self, summary: MemberSummary) -> Header:
         """A header past the end of the log, in an unused term."""
-        gone = tuple(member.id for member in survey.others)
+        gone = tuple(member.id for member in summary.others)
         configuration = Configuration(
-            (survey.own,), removed=(*self._configuration.removed, *gone), group=secrets.token_hex(16)
+            (summary.own,), removed=(*self._configuration.removed, *gone), group=secrets.token_hex(16)
         )
         return Header(
             self._config.cluster_name,
-            survey.last_index + 1,
-            max(survey.term, survey.last_term) + 1,
+            summary.last_index + 1,
+            max(summary.term, summary.last_term) + 1,
             self._command_index,
             self._now_ms,
             configuration,
@@ -217,12 +218,12 @@ class Survivor:
     def _keep(self, now: datetime) -> Path:
         """Copy the directory with hard links, which is safe because its files are only replaced or removed."""
         root = self._directory.path
-        kept = root / f"before-recovery-{now:%Y%m%dT%H%M%SZ}"
+        old_data = root / f"before-recovery-{now:%Y%m%dT%H%M%SZ}"
         temporary = root / "before-recovery.new"
         if temporary.exists():
             shutil.rmtree(temporary)
-        if kept.exists():
-            raise FileExistsError(f"{kept} already exists")
+        if old_data.exists():
+            raise FileExistsError(f"{old_data} already exists")
         temporary.mkdir(mode=0o700)
         for folder in ("log", "snapshot"):
             (temporary / folder).mkdir(mode=0o700)
@@ -234,12 +235,12 @@ class Survivor:
             if (root / name).exists():
                 _link(root / name, temporary / name)
         sync_directory(temporary)
-        temporary.rename(kept)
+        temporary.rename(old_data)
         sync_directory(root)
-        return kept
+        return old_data
 
 
-class _Nobody:
+class _NoSnapshotOwner:
     """A stub owner for a stopped member's snapshots; never called."""
 
     def position(self) -> Position:

@@ -14,17 +14,18 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.atomic_file import sync_directory
 from kybern.config.addresses import split_literal
 from kybern.daemon import StartupError
 from kybern.struct import Frozen
 from store.ops.state import read_file, skip_revisions, write_state
 from store.raft import failpoints
 from store.raft.configuration import Configuration
-from store.raft.datadir import DataDir, Identity, Vote, require_empty, sync_directory
 from store.raft.interface import Member
-from store.raft.journal import FIRST_BASE_INDEX
 from store.raft.members import member_id
-from store.raft.snapshots import Header
+from store.raft.snapshot.files import Header
+from store.raft.storage.datadir import DataDir, Identity, Vote, require_empty
+from store.raft.storage.journal import FIRST_BASE_INDEX
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +35,7 @@ _TERM = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class RestoreOptions:
     """A restore request. `members` and `clients` map names to peer and client addresses."""
 
     file: Path
@@ -51,7 +52,7 @@ class Order:
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoreResult:
     """What the directory holds now."""
 
     group: str
@@ -70,7 +71,7 @@ class _Seed(Frozen, array_like=True):
     token: str
 
 
-def restore(order: Order) -> Restored:
+def restore(options: RestoreOptions) -> RestoreResult:
     """Create the data directory for a member of the new group.
 
     Keys, history, leases (with their full TTL) and session outcomes are restored. Alarms are not, since they refer to
@@ -80,15 +81,15 @@ def restore(order: Order) -> Restored:
         StartupError: when the file is damaged or the members contradict each other (nothing was changed), when the
             directory is not empty (nothing was changed), or when it cannot be written (it is emptied).
     """
-    _check(order)
-    require_empty(order.data_dir)
-    machine, checksum = read_file(order.file, check=order.check)
-    skip_revisions(machine, order.bump)
+    _check(options)
+    require_empty(options.data_dir)
+    machine, checksum = read_file(options.file, check=options.check)
+    skip_revisions(machine, options.bump)
     machine.alarms.replace(())
-    group = _group(order, checksum)
-    configuration = Configuration(_members(order, group), group=group)
+    group = _group(options, checksum)
+    configuration = Configuration(_members(options, group), group=group)
     header = Header(
-        order.cluster,
+        options.cluster,
         _INDEX,
         _TERM,
         machine.applied_index,
@@ -96,10 +97,10 @@ def restore(order: Order) -> Restored:
         configuration,
         level=machine.level,
     )
-    directory = DataDir.begin(order.data_dir, Identity(order.cluster, order.name))
+    directory = DataDir.begin(options.data_dir, Identity(options.cluster, options.name))
     try:
         try:
-            own = configuration.named(order.name)
+            own = configuration.named(options.name)
             directory.save_id(own.id if own is not None else 0)
             directory.save_vote(Vote(_TERM))
             folder = directory.path / "snapshot"
@@ -113,20 +114,20 @@ def restore(order: Order) -> Restored:
             raise
     except OSError as error:
         raise StartupError(
-            f"cannot write the data directory {order.data_dir}: {error.strerror or error}; the restore is incomplete"
+            f"cannot write the data directory {options.data_dir}: {error.strerror or error}; the restore is incomplete"
         ) from error
     finally:
         directory.close()
-    return Restored(group, machine.keys.revision, len(machine.keys.live), len(machine.leases.leases))
+    return RestoreResult(group, machine.keys.revision, len(machine.keys.live), len(machine.leases.leases))
 
 
-def _check(order: Order) -> None:
-    if order.name not in order.members:
-        named = ", ".join(sorted(order.members)) or "nobody"
-        raise StartupError(f"the members must name this one ({order.name!r}); they are {named}")
-    if len(set(order.members.values())) != len(order.members):
+def _check(options: RestoreOptions) -> None:
+    if options.name not in options.members:
+        named = ", ".join(sorted(options.members)) or "nobody"
+        raise StartupError(f"the members must name this one ({options.name!r}); they are {named}")
+    if len(set(options.members.values())) != len(options.members):
         raise StartupError("two members have the same peer address")
-    for name, address in order.members.items():
+    for name, address in options.members.items():
         try:
             split_literal(address)
         except ValueError as error:
@@ -135,15 +136,17 @@ def _check(order: Order) -> None:
             raise StartupError(f"the member at {address} has no name")
 
 
-def _group(order: Order, checksum: str) -> str:
-    members = tuple(sorted(order.members.items()))
-    seed = _Seed(checksum, order.cluster, members, order.bump, order.token)
+def _group(options: RestoreOptions, checksum: str) -> str:
+    members = tuple(sorted(options.members.items()))
+    seed = _Seed(checksum, options.cluster, members, options.bump, options.token)
     return hashlib.sha256(msgspec.msgpack.encode(seed)).hexdigest()[:32]
 
 
-def _members(order: Order, group: str) -> tuple[Member, ...]:
+def _members(options: RestoreOptions, group: str) -> tuple[Member, ...]:
     """The new group's members, with ids unique to that group."""
     return tuple(
-        Member(member_id(f"{order.cluster}/{group}", name), name, order.members[name], order.clients.get(name, ""))
-        for name in sorted(order.members)
+        Member(
+            member_id(f"{options.cluster}/{group}", name), name, options.members[name], options.clients.get(name, "")
+        )
+        for name in sorted(options.members)
     )

@@ -8,15 +8,15 @@ from pathlib import Path
 
 from kybern import snapshots
 from kybern.daemon import StartupError
-from kybern.snapshots import BadSnapshot
-from store.mvcc.dump import BadDump, Loader, OtherLevel, dump
-from store.mvcc.machine import StoreMachine
-from store.raft.snapshots import PART_BYTES, Header, SnapshotFile, SnapshotWriter
+from kybern.snapshots import InvalidSnapshotError
+from store.mvcc.dump import InvalidDumpError, Loader, UnsupportedDumpLevelError, dump
+from store.mvcc.state_machine import StoreMachine
+from store.raft.snapshot.files import PART_BYTES, Header, SnapshotFile, SnapshotWriter
 
 # Revisions skipped by default: more than any store writes after a backup, so that clients never mistake new revisions
 # for lost ones.
-BUMP = 1_000_000_000
-MOST_BUMP = 1 << 50
+DEFAULT_BUMP = 1_000_000_000
+MAX_BUMP = 1 << 50
 
 
 def read_file(path: Path, *, check: bool) -> tuple[StoreMachine, str]:
@@ -35,16 +35,16 @@ def read_file(path: Path, *, check: bool) -> tuple[StoreMachine, str]:
     try:
         if check:
             snapshots.verify(path)
-        snapshots.read_head(path)
-        for portion in snapshots.portions(path):
-            digest.update(portion)
-            loader.feed(portion)
+        snapshots.read_header(path)
+        for chunk in snapshots.read_chunks(path):
+            digest.update(chunk)
+            loader.feed(chunk)
         loader.finish()
-    except BadSnapshot as error:
+    except InvalidSnapshotError as error:
         raise StartupError(f"{error}{'; ' if error.hint else ''}{error.hint}") from error
-    except OtherLevel as error:
+    except UnsupportedDumpLevelError as error:
         raise StartupError(f"{path} is not a snapshot that this version can restore: {error}") from error
-    except BadDump as error:
+    except InvalidDumpError as error:
         raise StartupError(f"{path} is not a whole snapshot of this store: {error}") from error
     return machine, digest.hexdigest()
 

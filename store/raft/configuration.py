@@ -15,9 +15,9 @@ import msgspec
 
 from kybern.config.models import StoreConfig
 from kybern.struct import Frozen
-from store.raft.entries import CONFIGURATION, InvalidEntry
 from store.raft.interface import Member, MembershipError, MembershipReason
 from store.raft.members import members_of
+from store.raft.storage.entries import CONFIGURATION, InvalidEntryError
 
 # Each learner is sent the whole log by the leader.
 MAX_LEARNERS = 2
@@ -32,7 +32,7 @@ class Configuration(Frozen, array_like=True):
 
     members: tuple[Member, ...] = ()
     # Ids of learners that the leader promotes by itself as soon as they have caught up.
-    rising: tuple[int, ...] = ()
+    auto_promote: tuple[int, ...] = ()
     # Ids of members that were removed.
     removed: tuple[int, ...] = ()
     # The group's identity. Restore and recovery change it, to shut out the old group's members. Empty if not known yet.
@@ -100,7 +100,7 @@ class Publish(Frozen, array_like=True, tag="publish"):
 Change = Add | Promote | Remove | Update | Publish
 
 
-def changed(before: Configuration, change: Change, new_id: int) -> tuple[Configuration, Member]:
+def apply_change(before: Configuration, change: Change, new_id: int) -> tuple[Configuration, Member]:
     """The configuration after a change, and the member that it is about; `new_id` is for a member that is added.
 
     Raises:
@@ -128,11 +128,13 @@ def changed(before: Configuration, change: Change, new_id: int) -> tuple[Configu
             if other is not None and other.id != member.id:
                 raise MembershipError(MembershipReason.ID_EXISTS)
             directory_id = member.directory_id or change.directory_id
-            said = replace(member, name=change.name, client_address=change.client_address, directory_id=directory_id)
-            return _with(before, said)
+            published = replace(
+                member, name=change.name, client_address=change.client_address, directory_id=directory_id
+            )
+            return _with(before, published)
 
 
-def check_votes(before: Configuration, after: Configuration, active: Iterable[str]) -> None:
+def check_quorum(before: Configuration, after: Configuration, active: Iterable[str]) -> None:
     """Reject a voter change that would leave no reachable quorum.
 
     Raises:
@@ -171,11 +173,11 @@ def decode(entry: bytes) -> Configuration:
         InvalidEntry: when it holds none.
     """
     if entry[:1] != bytes([CONFIGURATION]):
-        raise InvalidEntry(f"an entry of type {entry[:1].hex()} holds no configuration")
+        raise InvalidEntryError(f"an entry of type {entry[:1].hex()} holds no configuration")
     try:
         return msgspec.msgpack.decode(memoryview(entry)[1:], type=Configuration)
     except (msgspec.MsgspecError, ValueError) as error:
-        raise InvalidEntry(f"a configuration cannot be decoded: {error}") from error
+        raise InvalidEntryError(f"a configuration cannot be decoded: {error}") from error
 
 
 class Configurations:
@@ -189,7 +191,7 @@ class Configurations:
         Raises:
             InvalidEntry: when one of the entries, found in the log, holds no configuration.
         """
-        self._known = [(index, base)]
+        self._history = [(index, base)]
         for at, entry in sorted((entries or {}).items()):
             if at > index:
                 self.append(at, decode(entry))
@@ -197,35 +199,37 @@ class Configurations:
     @property
     def current(self) -> Configuration:
         """The newest configuration, which is the one in effect."""
-        return self._known[-1][1]
+        return self._history[-1][1]
 
     @property
     def index(self) -> int:
         """Index of the newest one's entry; 0 while the log has none."""
-        return self._known[-1][0]
+        return self._history[-1][0]
 
     def as_of(self, index: int) -> Configuration:
         """The configuration in effect at an entry, for a snapshot."""
-        return next(known for at, known in reversed(self._known) if at <= index or at == self._known[0][0])
+        return next(
+            configuration for at, configuration in reversed(self._history) if at <= index or at == self._history[0][0]
+        )
 
     def append(self, index: int, configuration: Configuration) -> None:
         """Record a new configuration entry."""
-        self._known.append((index, configuration))
+        self._history.append((index, configuration))
 
     def truncate_from(self, index: int) -> bool:
         """Drop configurations from `index` on; returns whether the newest was dropped."""
-        newest = len(self._known)
-        self._known = [self._known[0], *(pair for pair in self._known[1:] if pair[0] < index)]
-        return len(self._known) < newest
+        newest = len(self._history)
+        self._history = [self._history[0], *(pair for pair in self._history[1:] if pair[0] < index)]
+        return len(self._history) < newest
 
     def trim(self, index: int) -> None:
         """The log no longer holds the entries up to `index`, which a snapshot has."""
-        while len(self._known) > 1 and self._known[1][0] <= index:
-            del self._known[0]
+        while len(self._history) > 1 and self._history[1][0] <= index:
+            del self._history[0]
 
     def rebase(self, index: int, configuration: Configuration, last: int) -> None:
         """Adopt the configuration of a snapshot at `index`, keeping later entries up to `last`."""
-        self._known = [(index, configuration), *(pair for pair in self._known if index < pair[0] <= last)]
+        self._history = [(index, configuration), *(pair for pair in self._history if index < pair[0] <= last)]
 
 
 def _member(before: Configuration, member_id: int) -> Member:
@@ -247,20 +251,20 @@ def _added(before: Configuration, change: Add, new_id: int) -> tuple[Configurati
     if sum(member.learner for member in before.members) >= MAX_LEARNERS:
         raise MembershipError(MembershipReason.TOO_MANY_LEARNERS)
     member = Member(new_id, change.name, change.peer_address, change.client_address, learner=True)
-    rising = before.rising if change.learner else (*before.rising, new_id)
-    return Configuration((*before.members, member), rising, before.removed, before.group), member
+    auto_promote = before.auto_promote if change.learner else (*before.auto_promote, new_id)
+    return Configuration((*before.members, member), auto_promote, before.removed, before.group), member
 
 
 def _removed(before: Configuration, gone: Member) -> tuple[Configuration, Member]:
     members = tuple(member for member in before.members if member is not gone)
     removed = (*before.removed, gone.id)[-_MAX_REMOVED:]
-    return Configuration(members, _without(before.rising, gone.id), removed, before.group), gone
+    return Configuration(members, _without(before.auto_promote, gone.id), removed, before.group), gone
 
 
 def _with(before: Configuration, member: Member) -> tuple[Configuration, Member]:
     members = tuple(member if other.id == member.id else other for other in before.members)
-    rising = before.rising if member.learner else _without(before.rising, member.id)
-    return Configuration(members, rising, before.removed, before.group), member
+    auto_promote = before.auto_promote if member.learner else _without(before.auto_promote, member.id)
+    return Configuration(members, auto_promote, before.removed, before.group), member
 
 
 def _without(ids: Sequence[int], gone: int) -> tuple[int, ...]:

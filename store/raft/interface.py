@@ -1,6 +1,6 @@
 """The interfaces between Raft, the state machine and the etcd services.
 
-Implementations: `store.raft.node` (PySyncObj, hardened) and `store.raft.local` (one member without disk or network, for
+Implementations: `store.raft.node` (PySyncObj, hardened) and `tests.local_raft` (one member without disk or network, for
 tests of higher layers).
 """
 
@@ -12,11 +12,11 @@ from enum import StrEnum
 from typing import Protocol
 
 
-class RaftUnavailable(Exception):  # noqa: N818 - a state of the cluster, not a mistake
+class RaftUnavailableError(Exception):
     """No leader could be reached in time, or leadership was lost. A proposal may or may not have been committed."""
 
 
-class NoLeader(RaftUnavailable):
+class NoLeaderError(RaftUnavailableError):
     """No leader accepted the request, so it had no effect and is safe to retry on another member."""
 
 
@@ -106,7 +106,7 @@ class Levels:
         return f"level {self.highest}" if self.lowest == self.highest else f"levels {self.lowest} to {self.highest}"
 
 
-class UnknownLevel(Exception):  # noqa: N818 - said of the log
+class UnknownLevelError(Exception):
     """The log, or a snapshot, is at a level that this software cannot apply."""
 
     def __init__(self, level: int) -> None:
@@ -114,11 +114,11 @@ class UnknownLevel(Exception):  # noqa: N818 - said of the log
         self.level = level
 
 
-class UnknownCommand(Exception):  # noqa: N818 - said of the log
+class UnknownCommandError(Exception):
     """The log holds a command unknown to this version; continuing would make the members diverge."""
 
 
-class Loading(Protocol):
+class DumpLoader(Protocol):
     """A dump being loaded. The state machine is unchanged until `finish`."""
 
     def feed(self, part: bytes) -> None:
@@ -160,7 +160,7 @@ class StateMachine(Protocol):
         """
         ...
 
-    def rise(self, level: int) -> None:
+    def raise_level(self, level: int) -> None:
         """Raise the level to one of `levels`; a lower level is ignored."""
         ...
 
@@ -175,7 +175,7 @@ class StateMachine(Protocol):
         """
         ...
 
-    def load(self) -> Loading:
+    def load(self) -> DumpLoader:
         """Start loading a dump."""
         ...
 

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
-from store.raft.datadir import DataDir
 from store.raft.interface import Member
+from store.raft.storage.datadir import DataDir
 
 
 def member_id(cluster_name: str, name: str) -> int:
@@ -25,7 +25,7 @@ def members_of(config: StoreConfig) -> Sequence[Member]:
     ]
 
 
-def newcomer(config: StoreConfig) -> Member:
+def joining_member(config: StoreConfig) -> Member:
     """A member's own description, until the log lists it."""
     own = member_id(config.cluster_name, config.name)
     return Member(own, config.name, config.peer_address, config.client_address, learner=True)

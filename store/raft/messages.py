@@ -13,9 +13,9 @@ import msgspec
 
 from kybern.struct import Frozen
 from store.raft.configuration import Change
-from store.raft.entries import Run
 from store.raft.interface import Member
-from store.raft.standing import NOTHING, Standing
+from store.raft.storage.durable_state import EMPTY_STATE, DurableState
+from store.raft.storage.entries import Run
 
 PROTOCOL = 3
 # A group of commands is at most 1 MiB plus one command of at most 8 MiB.
@@ -49,24 +49,24 @@ class Hello(_Message, tag="hello", forbid_unknown_fields=False):
     # Id of the sender's data directory.
     directory_id: _Id = 0
     # Up to the end of its log.
-    standing: Standing = NOTHING
+    durable_state: DurableState = EMPTY_STATE
     # The highest level of the state machine that the sender can apply.
     level: _Count = 1
 
 
 class Ping(_Message, tag="ping"):
-    """A keepalive that also carries the standing that the sender will never fall below."""
+    """A keepalive that also carries the state that the sender will never fall below."""
 
-    standing: Standing = NOTHING
+    durable_state: DurableState = EMPTY_STATE
 
 
 class VoteRequest(_Message, tag="vote?"):
-    """A candidate asks for a vote. `trial`: would you vote for me (pre-vote)? Changes nothing on either side."""
+    """A candidate asks for a vote. `pre_vote`: would you vote for me (pre-vote)? Changes nothing on either side."""
 
     term: _Count
     last_index: _Count
     last_term: _Count
-    trial: bool = False
+    pre_vote: bool = False
     # The leader requested this election, so voters need not wait for it to time out.
     transfer: bool = False
 
@@ -77,7 +77,7 @@ class VoteReply(_Message, tag="vote"):
     term: _Count
     granted: bool
     voter_term: _Count
-    trial: bool = False
+    pre_vote: bool = False
 
 
 class Append(_Message, tag="append"):
@@ -164,7 +164,7 @@ class Removed(_Message, tag="removed"):
     id: _Id
 
 
-class OtherDirectory(_Message, tag="directory"):
+class DirectoryMismatch(_Message, tag="directory"):
     """The group knows this member by a different data directory id.
 
     A directory id of 0 means that the recipient is expected to join but was not configured to.
@@ -174,11 +174,11 @@ class OtherDirectory(_Message, tag="directory"):
     directory_id: _Id
 
 
-class OlderCopy(_Message, tag="older"):
-    """The member has regressed from this standing, although its data directory id is unchanged."""
+class RolledBack(_Message, tag="older"):
+    """The member has regressed from this state, although its data directory id is unchanged."""
 
     id: _Id
-    standing: Standing
+    durable_state: DurableState
 
 
 class LevelTooLow(_Message, tag="level"):
@@ -225,21 +225,21 @@ Message = (
     | ChangeRequest
     | ChangeReply
     | Removed
-    | OtherDirectory
-    | OlderCopy
+    | DirectoryMismatch
+    | RolledBack
     | LevelTooLow
     | SnapshotPart
     | SnapshotReply
 )
 
 # Final messages that tell a member why it is rejected, and make it exit.
-LastWord = Removed | OtherDirectory | OlderCopy | LevelTooLow
+Rejection = Removed | DirectoryMismatch | RolledBack | LevelTooLow
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Message)
 
 
-class InvalidMessage(Exception):  # noqa: N818 - names the state of bytes
+class InvalidMessageError(Exception):
     """A frame that no member of this version sends."""
 
 
@@ -257,5 +257,5 @@ def decode(data: bytes | bytearray | memoryview) -> Message:
     try:
         message: Message = _decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise InvalidMessage(str(error)) from error
+        raise InvalidMessageError(str(error)) from error
     return message

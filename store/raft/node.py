@@ -2,7 +2,7 @@
 
 Most work happens in `_turn`, which runs after each event (proposal, message, disk write) and on a
 timer. It ticks Raft, forwards proposals, advances reads and starts disk writes. Timer-driven turns also do the
-housekeeping (`_look_after`).
+housekeeping (`_enable_keepalive`).
 """
 
 from __future__ import annotations
@@ -16,10 +16,11 @@ from collections.abc import Callable, Mapping
 
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import StoreConfig
-from kybern.daemon import StartupError, unusable
-from kybern.logs import Seldom
-from store.raft import excluded, failpoints, messages, older, overrides
-from store.raft.applying import Applying
+from kybern.daemon import StartupError, data_dir_error
+from kybern.logs import RateLimitedLevel
+from kybern.tasks import spawn
+from store.raft import failpoints, messages, rollback_recovery
+from store.raft.apply import Applier
 from store.raft.configuration import (
     Add,
     Change,
@@ -31,44 +32,46 @@ from store.raft.configuration import (
     decode,
     initial,
 )
-from store.raft.core import CommittedConflict, HardenedRaft
-from store.raft.datadir import DataDir, Identity
-from store.raft.disk import DiskWriter
-from store.raft.elections import Timing
-from store.raft.entries import CONFIGURATION, LEVEL, InvalidEntry
-from store.raft.gathering import Gathering
-from store.raft.identity import itself, learn_id
+from store.raft.consensus import overrides
+from store.raft.consensus.elections import Timing
+from store.raft.consensus.group_commit import GroupCommit
+from store.raft.consensus.proposals import MAX_COMMAND_BYTES, ForwardedRun, Proposals
+from store.raft.consensus.read_index import Reader, ReadIndexQueue
+from store.raft.consensus.replication import CommittedConflictError, HardenedRaft
 from store.raft.interface import (
     Member,
     MembershipError,
     MembershipReason,
-    NoLeader,
+    NoLeaderError,
     RaftStatus,
-    RaftUnavailable,
+    RaftUnavailableError,
     StateMachine,
-    UnknownCommand,
-    UnknownLevel,
+    UnknownCommandError,
+    UnknownLevelError,
 )
-from store.raft.journal import Journal
-from store.raft.level import Rising, check_log, not_applied, unsupported
-from store.raft.members import check_members, find_id, newcomer
+from store.raft.members import check_members, find_id, joining_member
 from store.raft.members import member_id as id_of
-from store.raft.membership import Changes, Seen, Wish
-from store.raft.proposals import MAX_COMMAND_BYTES, Proposals, Taken
-from store.raft.reads import Reader, Reads
-from store.raft.segments import CorruptJournal
-from store.raft.snapshots import Header
-from store.raft.snapshotting import Position, Snapshots
-from store.raft.standing import Standings
-from store.raft.transport import TlsTransport, Transport
+from store.raft.membership import exclusion
+from store.raft.membership.changes import MembershipChanges, PeerInfo, PendingChange
+from store.raft.membership.cluster_version import ClusterVersionMonitor, check_log, not_applied, unsupported
+from store.raft.membership.member_id import find_self, learn_id
+from store.raft.snapshot.files import Header
+from store.raft.snapshot.manager import Position, SnapshotManager
+from store.raft.storage.datadir import DataDir, Identity
+from store.raft.storage.disk_writer import DiskWriter
+from store.raft.storage.durable_state import PeerStates
+from store.raft.storage.entries import CONFIGURATION, LEVEL, InvalidEntryError
+from store.raft.storage.journal import Journal
+from store.raft.storage.segments import CorruptJournalError
+from store.raft.transport.tls import TlsTransport, Transport
 
 log = logging.getLogger(__name__)
 
-_EXPIRE_SECONDS = 0.25
+_EXPIRY_INTERVAL = 0.25
 # How long a commit update waits to piggyback on entries, unless a member needs it.
-_NEWS_SECONDS = 0.004
+_COMMIT_UPDATE_DELAY = 0.004
 # How long a leader that stops waits for the other member to take over.
-_TRANSFER_SECONDS = 1.0
+_TRANSFER_TIMEOUT = 1.0
 
 
 class RaftNode:
@@ -91,20 +94,20 @@ class RaftNode:
         self._id = self._directory_id = 0
         self._behind = True
         self._proposals = Proposals(secrets.randbits(63), self._refuse)
-        self._reads = Reads(config.name, self._send, patience=5 * config.heartbeat_interval)
-        self._standings = Standings()
-        self._changes = Changes(config.name, config.cluster_name, self._send, config.election_timeout_max)
-        self._rising = Rising()
+        self._reads = ReadIndexQueue(config.name, self._send, timeout=5 * config.heartbeat_interval)
+        self._peer_states = PeerStates()
+        self._changes = MembershipChanges(config.name, config.cluster_name, self._send, config.election_timeout_max)
+        self._cluster_version = ClusterVersionMonitor()
         self._handlers: list[Callable[[bool], None]] = []
-        self._applying: Applying | None = None
+        self._applier: Applier | None = None
         self._directory: DataDir | None = None
         self._raft: HardenedRaft | None = None
         self._disk: DiskWriter | None = None
-        self._snapshots: Snapshots | None = None
+        self._snapshots: SnapshotManager | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._gathering = Gathering(self._soon)
-        self._reminder: asyncio.TimerHandle | None = None
+        self._group_commit = GroupCommit(self._soon)
+        self._commit_update_timer: asyncio.TimerHandle | None = None
         self._turning = False
         # Whether the next turn is for more than proposals, and whether it is the timer's.
         self._whole = True
@@ -118,7 +121,7 @@ class RaftNode:
         self._counters = dict.fromkeys(("proposals", "groups", "forwarded", "reads"), 0.0)
         self._failure: asyncio.Future[None] | None = None
         # With a hung disk, every append from the leader would otherwise be logged.
-        self._seldom = Seldom(self._clock.monotonic)
+        self._seldom = RateLimitedLevel(self._clock.monotonic)
         self._leaving: asyncio.Task[None] | None = None
 
     # --- life
@@ -132,16 +135,16 @@ class RaftNode:
         self._failure = self._loop.create_future()
         # Retrieve the exception to avoid a warning at exit; it is logged when it happens.
         self._failure.add_done_callback(lambda future: future.cancelled() or future.exception())
-        self._applying = Applying(machine, self._proposals)
+        self._applier = Applier(machine, self._proposals)
         identity = Identity(self._config.cluster_name, self._config.name)
         directory = await asyncio.to_thread(DataDir.open, self._config.data_dir, identity)
         # A fraction of the log between snapshots, since only whole segments can be removed.
         journal = Journal(directory.log_path, segment_bytes=max(1, self._config.snapshot_log_bytes // 4))
-        self._snapshots = Snapshots(self._config, directory.path / "snapshot", journal, machine, self)
+        self._snapshots = SnapshotManager(self._config, directory.path / "snapshot", journal, machine, self)
         try:
             await asyncio.to_thread(journal.open)
             header = await self._snapshots.restore()
-            check_log(self._config, machine.levels, journal.rises)
+            check_log(self._config, machine.levels, journal.level_entries)
             timing = Timing(
                 self._config.heartbeat_interval, self._config.election_timeout_min, self._config.election_timeout_max
             )
@@ -152,21 +155,25 @@ class RaftNode:
             self._id = await asyncio.to_thread(find_id, self._config, directory)
             own, self._directory_id = self._config, await asyncio.to_thread(directory.load_directory_id)
             highest = machine.levels.highest
-            self._changes.heard(own.name, Seen(0, own.peer_address, own.client_address, self._directory_id, highest))
-            owed = await asyncio.to_thread(older.load, directory, own.name, self._configurations.current.group)
+            self._changes.heard(
+                own.name, PeerInfo(0, own.peer_address, own.client_address, self._directory_id, highest)
+            )
+            lost_state = await asyncio.to_thread(
+                rollback_recovery.load, directory, own.name, self._configurations.current.group
+            )
             self._raft = HardenedRaft(
                 self._config.name, self._configurations, timing, journal, directory, self._transport, self
             )
             overrides.check_instance(self._raft)
-            self._raft.owed = owed
-            self._standings.join(self._raft)
+            self._raft.lost_state = lost_state
+            self._peer_states.join(self._raft)
             if header is not None:
                 self._raft.restored(header.index, header.now_ms)
                 self.restored(header)
             self._disk = DiskWriter(
                 journal,
                 # A leader whose disk hangs this long is as useless as an unreachable one.
-                patience=self._config.election_timeout_max,
+                stall_timeout=self._config.election_timeout_max,
                 on_durable=self._on_durable,
                 on_unable=self._on_disk_unable,
                 on_lost=self._fail,
@@ -174,15 +181,15 @@ class RaftNode:
             self._snapshots.join(self._raft, self._disk, self._transport.send)
             self._directory = directory
             self._running, self._began = True, self._clock.monotonic()
-            await self._transport.start(self, self._directory_id, self._standings, highest)
-        except (InvalidEntry, OSError) as error:
+            await self._transport.start(self, self._directory_id, self._peer_states, highest)
+        except (InvalidEntryError, OSError) as error:
             self._running = False
             self._raft = None
             await self._snapshots.stop()
             journal.close()
             directory.close()
             if isinstance(error, OSError):
-                raise unusable(directory.path, error) from error
+                raise data_dir_error(directory.path, error) from error
             raise StartupError(f"the data directory {directory.path} cannot be used: {error}") from error
         except BaseException:
             self._running = False
@@ -208,11 +215,11 @@ class RaftNode:
             self._deposed.clear()
             if self._raft.transfer():
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_TRANSFER_SECONDS):
+                    async with asyncio.timeout(_TRANSFER_TIMEOUT):
                         await self._deposed.wait()
         self._running = False
-        self._gathering.stop()
-        for timer in (self._timer, self._reminder):
+        self._group_commit.stop()
+        for timer in (self._timer, self._commit_update_timer):
             if timer is not None:
                 timer.cancel()
         await self._transport.stop()
@@ -231,14 +238,14 @@ class RaftNode:
                 the others have committed. The member has left the group by then.
         """
         if self._failure is None:
-            raise RaftUnavailable("this member was not started")
+            raise RaftUnavailableError("this member was not started")
         try:
             await asyncio.shield(self._failure)
         except OSError as error:
             raise StartupError(
                 f"the data directory {self._config.data_dir} cannot be used: {error}", retry=True
             ) from error
-        except (CommittedConflict, CorruptJournal, excluded.Excluded) as error:
+        except (CommittedConflictError, CorruptJournalError, exclusion.ExcludedError) as error:
             raise StartupError(str(error)) from error
 
     # --- the contract
@@ -259,7 +266,7 @@ class RaftNode:
         self._counters["proposals"] += 1
         raft, size = self._raft, self._proposals.to_append
         # On a leader, commands that are not appended now go into the next entry.
-        if raft is None or not raft.leads or (raft.appends_now(size) and self._gathering.takes(size)):
+        if raft is None or not raft.leads or (raft.appends_now(size) and self._group_commit.takes(size)):
             self._soon()
         return await future
 
@@ -290,7 +297,7 @@ class RaftNode:
     def status(self) -> RaftStatus:
         """What this member knows now; indices are those of log entries."""
         current = self._configurations.current
-        member = current.with_id(self._id) or newcomer(self._config)
+        member = current.with_id(self._id) or joining_member(self._config)
         raft = self._raft
         if raft is None:
             return RaftStatus(member, None, 0, 0, 0, 0, current.members)
@@ -341,15 +348,15 @@ class RaftNode:
 
     def metrics(self) -> Mapping[str, float]:
         """Counters and gauges by name."""
-        found = dict(self._counters)
-        found["read_rounds"] = self._reads.rounds
-        if self._applying is not None:
-            found |= self._applying.metrics()
+        metrics = dict(self._counters)
+        metrics["read_rounds"] = self._reads.rounds
+        if self._applier is not None:
+            metrics |= self._applier.metrics()
         if self._raft is not None and self._disk is not None:
-            found |= self._raft.metrics() | self._disk.metrics() | {"is_leader": float(self.is_leader)}
+            metrics |= self._raft.metrics() | self._disk.metrics() | {"is_leader": float(self.is_leader)}
         if self._snapshots is not None:
-            found |= self._snapshots.metrics()
-        return found
+            metrics |= self._snapshots.metrics()
+        return metrics
 
     # --- turns
 
@@ -388,7 +395,7 @@ class RaftNode:
                 raft.tick()
             else:
                 raft.append_waiting()
-        except CorruptJournal as error:
+        except CorruptJournalError as error:
             self._fail(error)
             return
         except OSError as error:
@@ -407,33 +414,33 @@ class RaftNode:
             self._changes.advance(raft, now)
         disk.pump()
         if timely:
-            self._look_after(raft, now)
-        if self._applying is not None:
-            self._applying.caught_up()
+            self._housekeeping(raft, now)
+        if self._applier is not None:
+            self._applier.caught_up()
 
     @property
     def _awaiting_leader(self) -> bool:
         """Whether any work is waiting for a leader."""
         return self._reads.pending or bool(self._proposals.waiting) or self._changes.pending
 
-    def _look_after(self, raft: HardenedRaft, now: float) -> None:
+    def _housekeeping(self, raft: HardenedRaft, now: float) -> None:
         """Housekeeping that can wait a few tens of milliseconds."""
         if raft.leader is not None:
             self._heard.set()
         if raft.leads and self._disk is not None and self._disk.stalled:
             self._on_disk_unable()
-        self._look_around(raft)
-        if self._applying is not None:
-            self._rising.advance(raft, self._applying.levels, self._applying.level, self._changes.seen)
+        self._update_behind(raft)
+        if self._applier is not None:
+            self._cluster_version.advance(raft, self._applier.levels, self._applier.level, self._changes.seen)
         if now >= self._next_expiry:
-            self._next_expiry = now + _EXPIRE_SECONDS
+            self._next_expiry = now + _EXPIRY_INTERVAL
             self._proposals.expire(now)
             self._reads.expire(now)
             self._changes.expire(raft, now)
         if self._snapshots is not None:
             self._snapshots.turn()
-        if raft.owed is not None and self._directory is not None:
-            older.look_after(raft, self._directory)
+        if raft.lost_state is not None and self._directory is not None:
+            rollback_recovery.finish_if_recovered(raft, self._directory)
 
     def _forward(self, raft: HardenedRaft) -> None:
         """Give waiting commands to the leader, when that is another member."""
@@ -449,14 +456,14 @@ class RaftNode:
                 return
             self._counters["forwarded"] += len(run.commands)
 
-    # --- what Raft asks (core.Hooks)
+    # --- what Raft asks (elections.Hooks)
 
     def apply(self, index: int, term: int, entry: bytes) -> int:
         """Apply a committed entry's commands."""
-        assert self._applying is not None  # noqa: S101 - set by start
+        assert self._applier is not None  # noqa: S101 - set by start
         if not self._running:
             return 1  # The entry before ended this member.
-        self._applying.counted()
+        self._applier.counted()
         if self._snapshots is not None:
             self._snapshots.applied(len(entry))
         self._proposals.entry_applied(term)
@@ -464,14 +471,14 @@ class RaftNode:
             self._configuration_committed(index, entry)
             return 1
         try:
-            work, awaited = self._applying.entry(term, entry)
-        except (InvalidEntry, UnknownLevel, UnknownCommand) as error:
-            self._fail(not_applied(self._config, self._applying.levels, index, error))
+            work, awaited = self._applier.entry(term, entry)
+        except (InvalidEntryError, UnknownLevelError, UnknownCommandError) as error:
+            self._fail(not_applied(self._config, self._applier.levels, index, error))
             return 1
         if entry[0] == LEVEL:
             self.configured()
         if awaited and self._raft is not None:
-            self._raft.news_awaited = True
+            self._raft.commit_update_awaited = True
         return work
 
     def next_group(self, term: int, not_before_ms: int, least_bytes: int) -> tuple[int, bytes] | None:
@@ -480,13 +487,13 @@ class RaftNode:
         if size < least_bytes:
             return None
         now, commands = self._clock.monotonic(), self._proposals.commands_to_append
-        if self._gathering.put_off(now, commands, size):
+        if self._group_commit.should_delay(now, commands, size):
             return None
         now_ms = max(not_before_ms, int(self._clock.now().timestamp() * 1000))
         entry = self._proposals.next_group(term, now_ms, least_bytes)
         if entry is None:
             return None
-        self._gathering.made(now, commands)
+        self._group_commit.record_entry(now, commands)
         self._counters["groups"] += 1
         return now_ms, entry
 
@@ -517,17 +524,17 @@ class RaftNode:
             self._configurations.current,
             behind=self._behind,
             leads=self._raft is not None and self._raft.leads,
-            level=self._applying.level if self._applying is not None else 1,
+            level=self._applier.level if self._applier is not None else 1,
         )
 
-    def _look_around(self, raft: HardenedRaft) -> None:
+    def _update_behind(self, raft: HardenedRaft) -> None:
         """Allow for unknown members: one may have been added and elected while this one was away.
 
         If that leader has restarted, even its commit index may not show that this member is behind.
         """
         leader = raft.leader
-        known = leader is not None and self._configurations.current.named(leader) is not None
-        behind = not known or (not raft.leads and raft.applied_index < raft.leader_commit)
+        leader_known = leader is not None and self._configurations.current.named(leader) is not None
+        behind = not leader_known or (not raft.leads and raft.applied_index < raft.leader_commit)
         if behind != self._behind:
             self._behind = behind
             self.configured()
@@ -547,7 +554,7 @@ class RaftNode:
         A joining member replays the log from the start, where an earlier voter may have had its name. Using that vote
         could elect a leader for a long-gone configuration.
         """
-        return bool(self._id) or itself(self._configurations.current, self._config, self._directory_id) is not None
+        return bool(self._id) or find_self(self._configurations.current, self._config, self._directory_id) is not None
 
     def _learn_id(self, raft: HardenedRaft, directory: DataDir) -> None:
         """A member that joined learns its id once it has all that was committed.
@@ -565,35 +572,35 @@ class RaftNode:
         own = self._configurations.current.with_id(self._id)
         if own is not None:
             self._changes.removed(own)
-        self._fail(excluded.removed(self._config))
+        self._fail(exclusion.removed(self._config))
 
-    # --- what snapshots ask (snapshotting.Owner)
+    # --- what snapshots ask (manager.SnapshotOwner)
 
     def position(self) -> Position:
         """Metadata for a snapshot of the current state."""
-        assert self._applying is not None  # noqa: S101 - set by start
+        assert self._applier is not None  # noqa: S101 - set by start
         index = self._raft.applied_index if self._raft is not None else 0
-        return Position(self._applying.command_index, self._applying.now_ms, self._configurations.as_of(index))
+        return Position(self._applier.command_index, self._applier.now_ms, self._configurations.as_of(index))
 
     def restored(self, header: Header) -> None:
         """Resume counting from a restored snapshot."""
-        if self._applying is not None:
-            self._applying.restored(header)
+        if self._applier is not None:
+            self._applier.restored(header)
         self._proposals.fail_sent("a snapshot replaced the state; it may include the command")
 
     def snapshot_failed(self, error: Exception) -> None:
         """Stop this member after a fatal snapshot error."""
         self._fail(error)
 
-    # --- what the transport tells (transport.Listener)
+    # --- what the transport tells (tls.Listener)
 
     def on_connected(self, peer: str) -> None:
         """A member can be reached."""
         if self._running and self._raft is not None:
             hello = self._transport.hello(peer)
             if hello is not None:
-                said = Seen(hello.id, hello.peer_address, hello.client_address, hello.directory_id, hello.level)
-                self._changes.heard(peer, said)
+                info = PeerInfo(hello.id, hello.peer_address, hello.client_address, hello.directory_id, hello.level)
+                self._changes.heard(peer, info)
             self._raft.connected(peer)
             self.kick()
 
@@ -614,7 +621,7 @@ class RaftNode:
             return
         match message:
             case messages.Forward():
-                self._on_forward(raft, Taken(peer, message.term, message.run))
+                self._on_forward(raft, ForwardedRun(peer, message.term, message.run))
             case messages.ForwardRefused():
                 self._proposals.take_back(message.first_sequence, message.count)
                 self._refused_term = message.term
@@ -630,8 +637,8 @@ class RaftNode:
                 self._snapshots.on_reply(peer, message)
             case messages.ChangeRequest() | messages.ChangeReply():
                 self._on_change(peer, message)
-            case messages.Removed() | messages.OtherDirectory() | messages.OlderCopy() | messages.LevelTooLow():
-                self._on_last_word(peer, message)
+            case messages.Removed() | messages.DirectoryMismatch() | messages.RolledBack() | messages.LevelTooLow():
+                self._on_rejection(peer, message)
             case messages.VoteRequest() if not self._has_a_vote:
                 # A joining member cannot tell whether the candidate belongs to its group.
                 log.debug("no vote for %s: no group has recognized this member yet", peer)
@@ -663,66 +670,74 @@ class RaftNode:
     def _on_change(self, peer: str, message: messages.ChangeRequest | messages.ChangeReply) -> None:
         match message:
             case messages.ChangeRequest():
-                wish = Wish(message.change, self._clock.monotonic() + self._timeout, None, peer, message.id)
-                self._changes.add(wish)
+                pending = PendingChange(message.change, self._clock.monotonic() + self._timeout, None, peer, message.id)
+                self._changes.add(pending)
             case messages.ChangeReply():
                 self._changes.answered(peer, message)
 
-    def _on_last_word(self, peer: str, message: messages.LastWord) -> None:
+    def _on_rejection(self, peer: str, message: messages.Rejection) -> None:
         match message:
             case messages.Removed() if message.id == self._id:
                 self._removed()
-            case messages.OtherDirectory() if message.directory_id != self._directory_id:
+            case messages.DirectoryMismatch() if message.directory_id != self._directory_id:
                 waited = self._clock.monotonic() - self._began
-                if excluded.concerns(message, self._id, waited, self._config):
-                    self._fail(excluded.by_directory(self._config, peer, message))
-            case messages.OlderCopy() if message.id == self._id and self._raft and self._directory:
-                if (error := older.told(self._config, self._raft, self._directory, peer, message.standing)) is not None:
+                if exclusion.concerns(message, self._id, waited, self._config):
+                    self._fail(exclusion.by_directory(self._config, peer, message))
+            case messages.RolledBack() if message.id == self._id and self._raft and self._directory:
+                if (
+                    error := rollback_recovery.handle_report(
+                        self._config, self._raft, self._directory, peer, message.durable_state
+                    )
+                ) is not None:
                     self._fail(error)
-            case messages.LevelTooLow() if self._applying and message.level > self._applying.levels.highest:
+            case messages.LevelTooLow() if self._applier and message.level > self._applier.levels.highest:
                 where = f"the group of {peer}, which {self._config.data_dir} is for,"
-                self._fail(unsupported(self._config, self._applying.levels, message.level, where))
+                self._fail(unsupported(self._config, self._applier.levels, message.level, where))
 
     def _receive(self, raft: HardenedRaft, peer: str, message: messages.Message) -> None:
         try:
             raft.receive(peer, message)
         except OSError as error:
             self._vote_not_saved(error)
-        except (CommittedConflict, CorruptJournal) as error:
+        except (CommittedConflictError, CorruptJournalError) as error:
             self._fail(error)
 
-    def _on_forward(self, raft: HardenedRaft, taken: Taken) -> None:
-        if raft.leads and raft.term == taken.term:
-            self._proposals.accept(taken)
+    def _on_forward(self, raft: HardenedRaft, forwarded: ForwardedRun) -> None:
+        if raft.leads and raft.term == forwarded.term:
+            self._proposals.accept(forwarded)
         else:
-            self._refuse(taken)
+            self._refuse(forwarded)
 
-    def _refuse(self, taken: Taken) -> None:
-        run = taken.run
-        self._transport.send(taken.peer, messages.ForwardRefused(taken.term, run.first_sequence, len(run.commands)))
+    def _refuse(self, forwarded: ForwardedRun) -> None:
+        run = forwarded.run
+        self._transport.send(
+            forwarded.peer, messages.ForwardRefused(forwarded.term, run.first_sequence, len(run.commands))
+        )
 
-    def remind(self) -> None:
+    def schedule_commit_update(self) -> None:
         """Schedule a commit update in case no entries follow."""
-        if self._reminder is None and self._loop is not None and self._raft is not None:
-            self._reminder = self._loop.call_later(_NEWS_SECONDS, self._tell, self._raft.commit_index)
+        if self._commit_update_timer is None and self._loop is not None and self._raft is not None:
+            self._commit_update_timer = self._loop.call_later(
+                _COMMIT_UPDATE_DELAY, self._send_commit_update, self._raft.commit_index
+            )
 
-    def _tell(self, commit: int) -> None:
+    def _send_commit_update(self, commit: int) -> None:
         """Make sure that followers have been sent the commit index `commit`."""
-        self._reminder = None
+        self._commit_update_timer = None
         raft = self._raft
-        if raft is None or not raft.leads or raft.commit_told >= raft.commit_index:
+        if raft is None or not raft.leads or raft.commit_sent >= raft.commit_index:
             return
-        if raft.commit_told >= commit:
+        if raft.commit_sent >= commit:
             # Entries were sent meanwhile; later commits get their own delay.
-            self.remind()
+            self.schedule_commit_update()
         else:
-            raft.news_awaited = True
+            raft.commit_update_awaited = True
             self.kick()
 
     def _send(self, peer: str, message: messages.Message) -> bool:
         if isinstance(message, messages.ReadReply) and self._raft is not None:
             # The peer needs the commit index to reach its read index.
-            self._raft.tell(peer)
+            self._raft.send_commit(peer)
         return self._transport.send(peer, message)
 
     # --- the disk
@@ -737,10 +752,10 @@ class RaftNode:
         if raft is None or disk is None:
             return
         raft.may_vote = not disk.stalled
-        if raft.leads and not raft.step_aside():
+        if raft.leads and not raft.transfer_and_step_down():
             if disk.stalled:
                 return
-            raft.retreat()
+            raft.step_down()
         # Nothing is applied before it is durable, so in-flight requests cannot complete here.
         self._end(disk.trouble)
 
@@ -753,7 +768,7 @@ class RaftNode:
     async def _change(self, change: Change) -> Member:
         loop = self._must_run()
         future: asyncio.Future[Member] = loop.create_future()
-        self._changes.add(Wish(change, self._clock.monotonic() + self._timeout, future))
+        self._changes.add(PendingChange(change, self._clock.monotonic() + self._timeout, future))
         self.kick()
         return await future
 
@@ -780,9 +795,9 @@ class RaftNode:
 
     def _must_run(self) -> asyncio.AbstractEventLoop:
         if not self._running or self._loop is None:
-            raise NoLeader("this member is not running")
+            raise NoLeaderError("this member is not running")
         if self._disk is not None and self._disk.trouble:
-            raise NoLeader(self._disk.trouble)
+            raise NoLeaderError(self._disk.trouble)
         return self._loop
 
     def _fail(self, error: Exception) -> None:
@@ -793,7 +808,7 @@ class RaftNode:
         if self._failure is not None and not self._failure.done():
             self._failure.set_exception(error)
         if self._loop is not None and self._leaving is None:
-            self._leaving = self._loop.create_task(self._transport.stop(), name="raft-failed")
+            self._leaving = spawn(self._transport.stop(), name="raft-failed")
 
     def _end(self, reason: str) -> None:
         self._proposals.fail(reason)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 
 # Time and size limits per slice.
 _SLICE = 0.004
-_PORTION_BYTES = 256 << 10
+_CHUNK_BYTES = 256 << 10
 
 
 async def paced(frames: Iterator[bytes], hurried: Callable[[], bool] = bool) -> AsyncIterator[bytes]:
@@ -19,7 +19,7 @@ async def paced(frames: Iterator[bytes], hurried: Callable[[], bool] = bool) -> 
         for frame in frames:
             parts.append(frame)
             size += len(frame)
-            if size >= _PORTION_BYTES or time.perf_counter() - began > _SLICE:
+            if size >= _CHUNK_BYTES or time.perf_counter() - began > _SLICE:
                 break
         if not parts:
             return

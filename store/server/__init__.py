@@ -1,0 +1,1 @@
+"""A running member: requests, lease expiry, compaction, quota and backups. etcd's counterpart: etcdserver."""

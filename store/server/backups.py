@@ -22,15 +22,15 @@ from typing import BinaryIO, TypeVar
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from kybern import snapshots
+from kybern import atomic_file, snapshots
 from kybern.backoff import Backoff
 from kybern.clock import Clock
-from kybern.snapshots import Backup, BadSnapshot, Seal
+from kybern.snapshots import Backup, ChecksumTrailer, InvalidSnapshotError
 from store.mvcc.dump import dump
 from store.raft import failpoints
-from store.raft.interface import RaftUnavailable
+from store.raft.interface import RaftUnavailableError
 from store.raft.pacing import paced
-from store.server.core import Core
+from store.server.core import BackupMetrics, Core
 
 log = logging.getLogger(__name__)
 
@@ -38,13 +38,13 @@ R = TypeVar("R")
 
 _PREFIX = "kybern_store_backup"
 # Seconds after a failure, then twice as long each time.
-_RETRY = 15.0
-_LONGEST_RETRY = 1800.0
+_RETRY_DELAY = 15.0
+_MAX_RETRY_DELAY = 1800.0
 # Space kept free for the log, which may share the disk; a full disk stops the member.
 _SPARE_BYTES = 64 << 20
 _SYNC_BYTES = 8 << 20
 # Backup timeout in seconds; compaction frees nothing while one is running.
-_LONGEST = 600.0
+_BACKUP_TIMEOUT = 600.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,40 +57,26 @@ class Schedule:
     keep: int
 
 
-@dataclass(slots=True)
-class Figures:
-    """Backup metrics. `succeeded` is the Unix start time of the last successful backup, or 0."""
-
-    succeeded: float = 0.0
-    revision: int = 0
-    size: int = 0
-    seconds: float = 0.0
-    taken: int = 0
-    failures: int = 0
-    # Whether the last attempt failed.
-    failing: bool = False
-
-
 class BackupCollector(Collector):
     """Exports the metrics of scheduled backups."""
 
-    def __init__(self, figures: Figures) -> None:
-        self._figures = figures
+    def __init__(self, metrics: BackupMetrics) -> None:
+        self._figures = metrics
 
     def collect(self) -> Iterable[Metric]:
         """Collect all metrics."""
-        figures = self._figures
+        metrics = self._figures
         gauges = {
-            "success_timestamp_seconds": ("Start time of the last successful backup", figures.succeeded),
-            "revision": ("Revision of the last backup", figures.revision),
-            "bytes": ("Size of the last backup", figures.size),
-            "seconds": ("Duration of the last backup", figures.seconds),
-            "failing": ("Whether the last attempt failed", float(figures.failing)),
+            "success_timestamp_seconds": ("Start time of the last successful backup", metrics.succeeded),
+            "revision": ("Revision of the last backup", metrics.revision),
+            "bytes": ("Size of the last backup", metrics.size),
+            "seconds": ("Duration of the last backup", metrics.seconds),
+            "failing": ("Whether the last attempt failed", float(metrics.failing)),
         }
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(f"{_PREFIX}_last_{name}", text, value)
-        yield CounterMetricFamily(f"{_PREFIX}s", "Successful backups", figures.taken)
-        yield CounterMetricFamily(f"{_PREFIX}_failures", "Failed backups", figures.failures)
+        yield CounterMetricFamily(f"{_PREFIX}s", "Successful backups", metrics.taken)
+        yield CounterMetricFamily(f"{_PREFIX}_failures", "Failed backups", metrics.failures)
 
 
 class Backups:
@@ -100,13 +86,14 @@ class Backups:
         self._core = core
         self._clock = clock
         self._schedule = schedule
-        self._backoff = Backoff(base=min(_RETRY, schedule.interval), cap=min(_LONGEST_RETRY, schedule.interval))
+        self._backoff = Backoff(base=min(_RETRY_DELAY, schedule.interval), cap=min(_MAX_RETRY_DELAY, schedule.interval))
         # A dedicated thread, since a network folder may hang.
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="store-backup")
         # Counts how often a leader's snapshot replaced the state.
         self._replaced = 0
         core.machine.on_loaded(self._on_loaded)
-        self.figures = Figures()
+        self.metrics = core.backups
+        self.metrics.interval = schedule.interval
 
     async def run(self) -> None:
         """Write a backup whenever one is due."""
@@ -122,19 +109,19 @@ class Backups:
         """Write a backup and prune old ones; returns whether it succeeded. Failures are logged and counted."""
         began = time.monotonic()
         try:
-            found = await self._take()
+            backup = await self._take()
         except asyncio.CancelledError:
             raise
-        except RaftUnavailable:
+        except RaftUnavailableError:
             self._failed("no quorum says that this member's state is current")
         except TimeoutError:
-            self._failed(f"it took longer than {_LONGEST:.0f} s")
+            self._failed(f"it took longer than {_BACKUP_TIMEOUT:.0f} s")
         except OSError as error:
             self._failed(error.strerror or str(error))
         except Exception as error:
             self._failed(str(error) or type(error).__name__)
         else:
-            self._succeeded(found, time.monotonic() - began)
+            self._succeeded(backup, time.monotonic() - began)
             return True
         return False
 
@@ -144,13 +131,13 @@ class Backups:
         """Resume the schedule from before the restart."""
         schedule = self._schedule
         try:
-            known = snapshots.backups(schedule.folder, schedule.member)
+            existing = snapshots.list_backups(schedule.folder, schedule.member)
         except OSError:
             return 0.0
-        if not known:
+        if not existing:
             return 0.0
-        last = known[-1]
-        self.figures.succeeded, self.figures.revision, self.figures.size = (
+        last = existing[-1]
+        self.metrics.succeeded, self.metrics.revision, self.metrics.size = (
             last.time.timestamp(),
             last.revision,
             last.size,
@@ -163,22 +150,22 @@ class Backups:
         keys, when, schedule = self._core.machine.keys, self._clock.now(), self._schedule
         revision, need, state = keys.revision, keys.footprint + _SPARE_BYTES, self._replaced
         path = schedule.folder / snapshots.backup_name(schedule.member, when, revision)
-        with closing(dump(self._core.machine)) as portions:
-            async with asyncio.timeout(_LONGEST):
+        with closing(dump(self._core.machine)) as chunks:
+            async with asyncio.timeout(_BACKUP_TIMEOUT):
                 await self._run(self._prepare, path, need)
-                size = await self._write(path, self._of(state, portions))
+                size = await self._write(path, self._of(state, chunks))
         await self._run(self._prune, path)
         return Backup(str(path), schedule.member, when, revision, size)
 
-    async def _write(self, path: Path, portions: Iterator[bytes]) -> int:
+    async def _write(self, path: Path, chunks: Iterator[bytes]) -> int:
         """Write a file atomically and return its size."""
         part = path.with_name(f".{path.name}.part")
         file = await self._run(_create, part)
         try:
-            seal, unsynced = Seal(), 0
-            async for portion in paced(portions):
-                unsynced += len(portion)
-                await self._run(_add, file, seal, portion, unsynced >= _SYNC_BYTES)
+            seal, unsynced = ChecksumTrailer(), 0
+            async for chunk in paced(chunks):
+                unsynced += len(chunk)
+                await self._run(_add, file, seal, chunk, unsynced >= _SYNC_BYTES)
                 unsynced %= _SYNC_BYTES
             return await self._run(_finish, file, seal, part, path)
         except Exception:
@@ -195,46 +182,48 @@ class Backups:
     def _on_loaded(self) -> None:
         self._replaced += 1
 
-    def _of(self, state: int, portions: Iterator[bytes]) -> Iterator[bytes]:
+    def _of(self, state: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the chunks as long as the replacement counter still equals `state`."""
-        for portion in portions:
+        for chunk in chunks:
             if self._replaced != state:
                 raise RuntimeError("a leader's snapshot replaced the state meanwhile")
-            yield portion
+            yield chunk
 
     def _prepare(self, path: Path, need: int) -> None:
         """Free space and check that there is enough."""
         folder = path.parent
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        atomic_file.make_directories(folder, mode=0o700)
         for left in folder.iterdir():
-            if left.name.startswith(f".store-{self._schedule.member}-") and left.name.endswith(".snapshot.part"):
+            # Members may share the folder, and one's name may begin with another's.
+            name = left.name.removeprefix(".").removesuffix(".part")
+            if left.name == f".{name}.part" and snapshots.member_of(name) == self._schedule.member:
                 left.unlink()
-        found = os.statvfs(folder)
-        free = found.f_bavail * found.f_frsize
+        filesystem = os.statvfs(folder)
+        free = filesystem.f_bavail * filesystem.f_frsize
         if free < need:
             raise OSError(errno.ENOSPC, f"{folder} has {free >> 20} MiB left, and up to {need >> 20} MiB are needed")
 
     def _prune(self, newest: Path) -> None:
         schedule = self._schedule
-        known = snapshots.backups(schedule.folder, schedule.member)
+        existing = snapshots.list_backups(schedule.folder, schedule.member)
         # Always keep the new backup, even if the clock has gone back.
-        old = [Path(backup.file) for backup in known if Path(backup.file) != newest]
+        old = [Path(backup.file) for backup in existing if Path(backup.file) != newest]
         for path in old[: max(0, len(old) + 1 - schedule.keep)]:
             path.unlink()
-            log.info("removed the copy %s", path)
-        snapshots.sync_folder(schedule.folder)
+            log.info("removed the backup %s", path)
+        atomic_file.sync_directory(schedule.folder)
 
-    def _succeeded(self, found: Backup, seconds: float) -> None:
+    def _succeeded(self, backup: Backup, seconds: float) -> None:
         self._backoff.reset()
-        figures = self.figures
-        figures.succeeded, figures.revision, figures.size = found.time.timestamp(), found.revision, found.size
-        figures.seconds, figures.taken, figures.failing = seconds, figures.taken + 1, False
-        log.info("wrote the copy %s (%d bytes) in %.1f s", found.file, found.size, seconds)
+        metrics = self.metrics
+        metrics.succeeded, metrics.revision, metrics.size = backup.time.timestamp(), backup.revision, backup.size
+        metrics.seconds, metrics.taken, metrics.failing = seconds, metrics.taken + 1, False
+        log.info("wrote the backup %s (%d bytes) in %.1f s", backup.file, backup.size, seconds)
 
     def _failed(self, reason: str) -> None:
-        self.figures.failures += 1
-        self.figures.failing = True
-        log.error("no copy of the state could be written into %s: %s", self._schedule.folder, reason)
+        self.metrics.failures += 1
+        self.metrics.failing = True
+        log.error("no backup could be written into %s: %s", self._schedule.folder, reason)
 
 
 def first_wait(now: datetime, last: datetime, interval: float) -> float:
@@ -255,9 +244,9 @@ def _discard(file: BinaryIO, part: Path) -> None:
     part.unlink(missing_ok=True)
 
 
-def _add(file: BinaryIO, seal: Seal, portion: bytes, sync: bool) -> None:
-    seal.add(portion)
-    file.write(portion)
+def _add(file: BinaryIO, seal: ChecksumTrailer, chunk: bytes, sync: bool) -> None:
+    seal.add(chunk)
+    file.write(chunk)
     failpoints.hit("backup.partial")
     if sync:
         # The log's fdatasync must not wait behind all of it.
@@ -265,7 +254,7 @@ def _add(file: BinaryIO, seal: Seal, portion: bytes, sync: bool) -> None:
         os.fdatasync(file.fileno())
 
 
-def _finish(file: BinaryIO, seal: Seal, part: Path, path: Path) -> int:
+def _finish(file: BinaryIO, seal: ChecksumTrailer, part: Path, path: Path) -> int:
     """Sync, verify and rename the file; returns its size."""
     file.write(seal.end())
     file.flush()
@@ -275,9 +264,9 @@ def _finish(file: BinaryIO, seal: Seal, part: Path, path: Path) -> int:
     failpoints.hit("backup.written")
     try:
         snapshots.verify(part)
-    except BadSnapshot as error:
+    except InvalidSnapshotError as error:
         raise OSError(errno.EIO, f"the written file failed verification: {error}") from error
     part.replace(path)
-    snapshots.sync_folder(path.parent)
+    atomic_file.sync_directory(path.parent)
     failpoints.hit("backup.done")
     return size

@@ -11,8 +11,8 @@ from kybern.clock import Clock
 from kybern.pb.etcd.kv_pb2 import CompactionRequest
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.outcomes import CompactOutcome
-from store.raft.interface import RaftUnavailable
-from store.server.core import Core, Refused
+from store.raft.interface import RaftUnavailableError
+from store.server.core import Core, RequestError
 
 log = logging.getLogger(__name__)
 
@@ -65,6 +65,6 @@ class Compactor:
             target = self.choose()
             if target and self._core.raft.is_leader:
                 # Refused: a client compacted further meanwhile. Unavailable: the next leader will do it.
-                with contextlib.suppress(Refused, RaftUnavailable):
+                with contextlib.suppress(RequestError, RaftUnavailableError):
                     await self._core.propose(StoreCommand(compact=CompactionRequest(revision=target)), CompactOutcome)
                     log.debug("history before revision %d is compacted", target)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass
 from typing import Any, NoReturn, TypeVar, cast
 
 import grpc
@@ -16,11 +17,11 @@ from kybern.pb.v1 import store_pipe_pb2
 from kybern.pki import GROUP_MASTERS, Identity
 from kybern.rpc.credentials import peer_identity
 from store.mvcc.errors import NO_LEADER, TIMED_OUT, TOO_LARGE, StoreError
-from store.mvcc.machine import StoreMachine
 from store.mvcc.outcomes import Outcome
-from store.raft.interface import NoLeader, Raft, RaftUnavailable
+from store.mvcc.state_machine import StoreMachine
+from store.raft.interface import NoLeaderError, Raft, RaftUnavailableError
 from store.server.quota import Quota
-from store.server.turns import Turns
+from store.server.time_slicing import ScanRunner
 
 # The reported version: etcd 3.5's API, with certificates instead of its authentication. 3.5.13 is the first version
 # that kube-apiserver trusts with progress requests. We give the same guarantee: progress is only sent when no watch on
@@ -39,12 +40,28 @@ Q = TypeVar("Q", bound=Message)
 S = TypeVar("S", bound=Message | bytes)
 
 
-class Refused(Exception):  # noqa: N818 - the answer to a call, not a mistake of ours
+class RequestError(Exception):
     """Ends a call with an error."""
 
     def __init__(self, error: StoreError) -> None:
         super().__init__(error.message)
         self.error = error
+
+
+@dataclass(slots=True)
+class BackupMetrics:
+    """Backup metrics. `succeeded` is the Unix start time of the last successful backup, or 0."""
+
+    # Seconds between two backups; 0 if none are scheduled.
+    interval: float = 0.0
+    succeeded: float = 0.0
+    revision: int = 0
+    size: int = 0
+    seconds: float = 0.0
+    taken: int = 0
+    failures: int = 0
+    # Whether the last attempt failed.
+    failing: bool = False
 
 
 class Core:
@@ -55,9 +72,10 @@ class Core:
     ) -> None:
         self.raft = raft
         self.machine = machine
-        self.cluster_id = number_of(cluster_name)
+        self.cluster_id = id_from_name(cluster_name)
         self.quota = Quota(raft, machine, quota_bytes)
-        self.turns = Turns()
+        self.scans = ScanRunner()
+        self.backups = BackupMetrics()
 
     def header(self, revision: int | None = None) -> kv_pb2.ResponseHeader:
         """A response header for `revision` (default: the current one)."""
@@ -80,26 +98,26 @@ class Core:
     async def propose_encoded(self, encoded: bytes, expect: type[T]) -> T:
         """`propose` of a command's bytes."""
         if len(encoded) > MAX_REQUEST + 64:
-            raise Refused(TOO_LARGE)
+            raise RequestError(TOO_LARGE)
         await self.quota.check(encoded)
         outcome = await self.raft.propose(encoded)
         if isinstance(outcome, StoreError):
-            raise Refused(outcome)
+            raise RequestError(outcome)
         return cast(T, outcome)
 
 
-def number_of(name: str) -> int:
+def id_from_name(name: str) -> int:
     """A stable, nonzero id derived from a name."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") | 1
 
 
-def unavailable(error: RaftUnavailable) -> StoreError:
+def unavailable(error: RaftUnavailableError) -> StoreError:
     """The client's error when Raft is unavailable.
 
     As in etcd, "no leader" guarantees that the call had no effect, so clients retry it elsewhere. Merely having no
     leader now is not enough: one may have accepted the call earlier.
     """
-    return NO_LEADER if isinstance(error, NoLeader) else TIMED_OUT
+    return NO_LEADER if isinstance(error, NoLeaderError) else TIMED_OUT
 
 
 def require(error: StoreError | None) -> None:
@@ -109,7 +127,7 @@ def require(error: StoreError | None) -> None:
         Refused: when there is an error.
     """
     if error is not None:
-        raise Refused(error)
+        raise RequestError(error)
 
 
 def admitted(identity: Identity) -> bool:
@@ -127,7 +145,7 @@ async def admit(context: Context) -> None:
         )
 
 
-class Answers:
+class ResponseWriter:
     """Serializes writes to one client.
 
     A writer must not be cancelled mid-message: gRPC then fails to send the final status, and the client hangs. `end`
@@ -174,7 +192,7 @@ class Guard:
                 await context.abort(*_UNREADABLE)
             try:
                 return await behaviour(message, context)
-            except (Refused, RaftUnavailable) as error:
+            except (RequestError, RaftUnavailableError) as error:
                 await _abort(context, error)
 
         return grpc.unary_unary_rpc_method_handler(
@@ -191,7 +209,7 @@ class Guard:
             try:
                 async for answer in behaviour(message, context):
                     yield answer
-            except (Refused, RaftUnavailable) as error:
+            except (RequestError, RaftUnavailableError) as error:
                 await _abort(context, error)
 
         return grpc.unary_stream_rpc_method_handler(
@@ -205,7 +223,7 @@ class Guard:
             await admit(context)
             try:
                 await behaviour(messages, context)
-            except (Refused, RaftUnavailable) as error:
+            except (RequestError, RaftUnavailableError) as error:
                 await _abort(context, error)
             except DecodeError:
                 await context.abort(*_UNREADABLE)
@@ -215,8 +233,8 @@ class Guard:
         )
 
 
-async def _abort(context: Context, error: Refused | RaftUnavailable) -> NoReturn:
-    answer = error.error if isinstance(error, Refused) else unavailable(error)
+async def _abort(context: Context, error: RequestError | RaftUnavailableError) -> NoReturn:
+    answer = error.error if isinstance(error, RequestError) else unavailable(error)
     await context.abort(grpc.StatusCode[answer.code], answer.message)
 
 

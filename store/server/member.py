@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Self
 from kybern.clock import Clock
 from kybern.config.models import StoreConfig
 from kybern.rpc.server import RpcServer
-from store.mvcc.machine import StoreMachine
-from store.raft.interface import Raft, RaftUnavailable
-from store.server import cluster, kv, lease, maintenance, pipe, watch
+from store.mvcc.state_machine import StoreMachine
+from store.raft.interface import Raft, RaftUnavailableError
 from store.server.backups import BackupCollector, Backups, Schedule
 from store.server.compaction import Compactor
 from store.server.core import Core, Guard, admit
-from store.server.expiry import LeaseClock
+from store.server.lease_expiry import LeaseClock
+from store.server.v3rpc import cluster, kv, lease, maintenance, pipe, watch
 from store.watch.hub import WatchHub
 
 if TYPE_CHECKING:
-    from store.server.http import HttpServer
+    from store.server.metrics import HttpServer
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +76,7 @@ class StoreMember:
         http: HttpServer | None = None
         if config.metrics_address:
             # Imported lazily: aiohttp accounts for a third of the startup time.
-            from store.server.http import HttpServer  # noqa: PLC0415
+            from store.server.metrics import HttpServer  # noqa: PLC0415
 
             http = HttpServer(config.metrics_address, config.tls, core, hub)
         return cls(core, hub, server, lease_clock, compactor, [], http, _backups(config, core, clock))
@@ -93,7 +93,7 @@ class StoreMember:
         try:
             if self._http is not None:
                 if self._backups is not None:
-                    self._http.show(BackupCollector(self._backups.figures))
+                    self._http.show(BackupCollector(self._backups.metrics))
                 await self._http.start()
             await self.core.raft.start(self.core.machine)
         except BaseException:
@@ -110,7 +110,7 @@ class StoreMember:
             try:
                 await self.core.raft.read_barrier()
                 return
-            except RaftUnavailable:
+            except RaftUnavailableError:
                 await asyncio.sleep(_READY_INTERVAL)
 
     async def stop(self) -> None:
@@ -135,12 +135,12 @@ class StoreMember:
 
     async def _report_health(self) -> None:
         """Keep the health service up to date: serving while there is a leader."""
-        known: bool | None = None
+        reported: bool | None = None
         while True:
             status = self.core.raft.status()
             leads = status.leader is not None
-            if leads != known:
-                known = leads
+            if leads != reported:
+                reported = leads
                 await self.server.serving(leads)
                 log.info("a leader is known" if leads else status.trouble or "there is no leader")
             await asyncio.sleep(_HEALTH_INTERVAL)

@@ -7,7 +7,7 @@ import logging
 from kybern.pb.etcd import maintenance_pb2
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.alarms import NOSPACE, grows
-from store.mvcc.machine import StoreMachine
+from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Raft
 
 log = logging.getLogger(__name__)

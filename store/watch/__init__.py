@@ -1,0 +1,1 @@
+"""Delivers changes to watchers. etcd's counterpart: the watchableStore of storage/mvcc."""

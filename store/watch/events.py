@@ -50,14 +50,14 @@ class EventEncoder:
         """A `WatchResponse` with only this change, for concatenation."""
         record, previous = pair
         name = (record, with_previous)
-        found = self._cache.get(name)
-        if found is not None:
-            return found
-        shown = previous if with_previous else None
-        response, event = self._forms[record.deleted, shown is not None]
+        cached = self._cache.get(name)
+        if cached is not None:
+            return cached
+        included = previous if with_previous else None
+        response, event = self._forms[record.deleted, included is not None]
         fill(event.kv, record)
-        if shown is not None:
-            fill(event.prev_kv, shown)
+        if included is not None:
+            fill(event.prev_kv, included)
         encoded = response.SerializeToString()
         self._filled += len(encoded)
         if self._filled > _FILLED_BYTES:
@@ -91,7 +91,7 @@ class Part:
     fragment: bool
 
 
-class Cutter:
+class ResponseSplitter:
     """Splits one watcher's changes into responses of about `limit` bytes.
 
     Without `fragment`, a revision is buffered until complete and never split.

@@ -61,7 +61,7 @@ class Watcher:
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class EventBatch:
     """Changes for one watcher, up to `revision`. `compacted` means that it cannot continue.
 
     Unless `whole` is set, more changes of that revision follow.
@@ -133,31 +133,31 @@ class WatchHub:
                 # If its revision was compacted, `take` will report that.
                 watcher.wake(watcher)
 
-    def take(self, watcher: Watcher) -> Taken:
+    def take(self, watcher: Watcher) -> EventBatch:
         """The next changes for a watcher; empty if it is idle or this stretch of history has no matches."""
         if watcher.synced:
             return self._take_pending(watcher)
         if watcher.next_revision < self._keys.compacted:
-            return Taken((), self.revision, self._keys.compacted)
+            return EventBatch((), self.revision, self._keys.compacted)
         if not watcher.end and not watcher.passed:
             changes = self._keys.changes(watcher.start, watcher.next_revision, self.revision, limit=CHUNK)
             if changes is not None:
                 watcher.next_revision = self.revision + 1
                 self._join(watcher)
-                return Taken([(r, r.replaced) for r in changes if watcher.wants_kind(r.deleted)], self.revision)
+                return EventBatch([(r, r.replaced) for r in changes if watcher.wants_kind(r.deleted)], self.revision)
         log = self._keys.log
         end = log.position(self.revision + 1)
         first = min(log.position(watcher.next_revision) + watcher.passed, end)
-        records = log.portion(first, min(end, first + CHUNK))
+        records = log.slice(first, min(end, first + CHUNK))
         pairs = [(r, r.replaced) for r in records if watcher.wants(r.key, r.deleted)]
         if first + len(records) == end:
             watcher.next_revision, watcher.passed = self.revision + 1, 0
             self._join(watcher)
-            return Taken(pairs, self.revision)
+            return EventBatch(pairs, self.revision)
         seen, after = records[-1].mod, first + len(records)
-        whole = log.portion(after, after + 1)[0].mod != seen
+        whole = log.slice(after, after + 1)[0].mod != seen
         watcher.next_revision, watcher.passed = (seen + 1, 0) if whole else (seen, after - log.position(seen))
-        return Taken(pairs, seen, whole=whole)
+        return EventBatch(pairs, seen, whole=whole)
 
     # --- internals
 
@@ -167,16 +167,16 @@ class WatchHub:
         The other watchers read history at their own pace, since dispatching here would block the loop.
         """
         keys = sorted([record.key for record in records])
-        wanted: set[bytes] = set()
+        selected: set[bytes] = set()
         for (start, end), watchers in tuple(self._ranges.items()):
             first = bisect_left(keys, start)
             last = len(keys) if end == NO_BOUND else bisect_left(keys, end)
             if last - first <= MAX_PENDING:
-                wanted.update(keys[first:last])
+                selected.update(keys[first:last])
                 continue
             for watcher in tuple(watchers):
                 self._fall_back(watcher, before)
-        return [record for record in records if record.key in wanted or record.key in self._single]
+        return [record for record in records if record.key in selected or record.key in self._single]
 
     def _fall_back(self, watcher: Watcher, before: int) -> None:
         """Switch a synced watcher, served up to revision `before`, to reading history."""
@@ -189,7 +189,7 @@ class WatchHub:
         else:
             watcher.wake(watcher)
 
-    def _take_pending(self, watcher: Watcher) -> Taken:
+    def _take_pending(self, watcher: Watcher) -> EventBatch:
         pending = watcher.pending
         end = len(pending)
         if end > CHUNK:
@@ -198,7 +198,7 @@ class WatchHub:
                 end += 1
         pairs = pending[:end]
         del pending[:end]
-        return Taken(pairs, pairs[-1][0].mod if pending else self.revision)
+        return EventBatch(pairs, pairs[-1][0].mod if pending else self.revision)
 
     def _join(self, watcher: Watcher) -> None:
         watcher.synced = True

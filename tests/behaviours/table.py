@@ -1,6 +1,6 @@
-"""The table of what a conforming cluster does, and which tests of a run showed it.
+"""The conformance tests that are newer than the suite that we can run, and whether our own tests of them passed.
 
-`list.txt` has a behaviour a line with its tests; pytest's `--junitxml` files have the results. `make test` writes the
+`list.txt` has an upstream test a line, with ours; pytest's `--junitxml` files have the results. `make test` writes the
 table to `.kybern/results/behaviours.md`.
 """
 
@@ -38,37 +38,37 @@ def behaviours(text: str) -> Iterator[Behaviour]:
 
 def results(files: Iterable[Path]) -> Mapping[str, bool]:
     """Whether each test of a run passed, by its name with and without its parameters."""
-    found: dict[str, bool] = {}
+    passed_by_test: dict[str, bool] = {}
     for file in files:
         for case in ElementTree.parse(file).iter("testcase"):
             folder, _, module = case.get("classname", "").removeprefix("tests.").replace(".", "/").rpartition("/")
             name = f"{folder}/{module.removeprefix('test_')}:{case.get('name', '').removeprefix('test_')}"
             passed = not {child.tag for child in case} & {"failure", "error", "skipped"}
             for key in {name, name.partition("[")[0]}:
-                found[key] = passed and found.get(key, True)
-    return found
+                passed_by_test[key] = passed and passed_by_test.get(key, True)
+    return passed_by_test
 
 
 def verdict(behaviour: Behaviour, passed: Mapping[str, bool]) -> str:
     """`shown`, `failed`, `not run` when its tests were not in the run, `open` when it has none."""
     if not behaviour.tests:
         return "open"
-    said = [passed.get(test) for test in behaviour.tests]
-    return "failed" if False in said else "not run" if None in said else "shown"
+    outcomes = [passed.get(test) for test in behaviour.tests]
+    return "failed" if False in outcomes else "not run" if None in outcomes else "shown"
 
 
 def main(words: list[str]) -> int:
     """Print the table for the result files that are named; 1 when a behaviour failed."""
     passed = results(map(Path, words))
     rows = [(b, verdict(b, passed)) for b in behaviours(LIST.read_text(encoding="utf-8"))]
-    counts = Counter(said for _, said in rows)
-    print(", ".join(f"{count} {said}" for said, count in counts.most_common()))
+    counts = Counter(outcome for _, outcome in rows)
+    print(", ".join(f"{count} {outcome}" for outcome, count in counts.most_common()))
     area = ""
-    for behaviour, said in rows:
+    for behaviour, outcome in rows:
         if behaviour.area != area:
             area = behaviour.area
             print(f"\n## {area}\n\n| behaviour | result |\n|---|---|")
-        print(f"| {behaviour.text} | {said} |")
+        print(f"| {behaviour.text} | {outcome} |")
     return 1 if counts["failed"] else 0
 
 

@@ -26,8 +26,8 @@ class Cloud(cloud_pb2_grpc.CloudProviderServicer):
         self._failed = False
 
     def _read(self) -> dict[str, Any]:
-        found: dict[str, Any] = json.loads(self._path.read_text())
-        return found
+        state: dict[str, Any] = json.loads(self._path.read_text())
+        return state
 
     def _write(self, kind: str, name: str, value: Any) -> None:
         state = self._read()

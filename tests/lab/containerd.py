@@ -20,9 +20,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kybern.image_archive import config_of, image_archive
-from node.runtime.references import normalise
-from tests.lab.engine import busybox_files, layer_of, remove_cgroups, remove_mounts
-from tests.lab.network.hosts import eventually
+from node.runtime.references import normalize
+from tests.lab.engine import SYSTEMD_DRIVER, busybox_files, cgroup_parent, layer_of, remove_cgroups, remove_mounts
+from tests.lab.network.hosts import retry
 
 PAUSE = "docker.io/kybern/pause:1"
 # A loaded machine takes its time; the figure bounds a failure, it is no expectation.
@@ -34,7 +34,7 @@ class Containerd:
 
     def __init__(self, folder: Path, namespace: str = "") -> None:
         self.folder = folder
-        self.cgroup_parent = f"/{folder.name}"
+        self.cgroup_parent = cgroup_parent(folder.name)
         self.socket = folder / "s"
         self.endpoint = f"unix://{self.socket}"
         self.logs = folder / "logs"
@@ -62,14 +62,15 @@ bin_dir = "{self.plugins}"
 conf_dir = "{self.networks}"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
 runtime_type = "io.containerd.runc.v2"
+options = {{ SystemdCgroup = {str(SYSTEMD_DRIVER).lower()} }}
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.other]
 runtime_type = "io.containerd.runc.v2"
-options = {{ Root = "{self.folder}/other" }}
+options = {{ Root = "{self.folder}/other", SystemdCgroup = {str(SYSTEMD_DRIVER).lower()} }}
 """)
         with (self.folder / "log").open("ab") as log:
             command = [*self._enter, "containerd", "--config", str(self.folder / "config.toml")]
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        eventually(self._answers, _START_SECONDS)
+        retry(self._answers, _START_SECONDS)
 
     def ctr(self, *arguments: str, stdin: bytes = b"") -> str:
         """What containerd's own tool says."""
@@ -81,15 +82,15 @@ options = {{ Root = "{self.folder}/other" }}
     def load_busybox(self, name: str = "busybox:latest", *changes: str) -> None:
         """Make an image of Debian's static busybox, with all its names in /bin."""
         config = config_of(["ENV PATH=/usr/sbin:/usr/bin:/sbin:/bin", 'CMD ["sh"]', *changes])
-        self.ctr("images", "import", "-", stdin=image_archive([normalise(name)], layer_of(busybox_files()), config))
+        self.ctr("images", "import", "-", stdin=image_archive([normalize(name)], layer_of(busybox_files()), config))
 
     def tag(self, name: str, other: str) -> None:
         """Give an image one more name."""
-        self.ctr("images", "tag", normalise(name), normalise(other))
+        self.ctr("images", "tag", normalize(name), normalize(other))
 
     def remove_image(self, name: str) -> None:
         """Remove a name of an image."""
-        self.ctr("images", "rm", "--sync", normalise(name))
+        self.ctr("images", "rm", "--sync", normalize(name))
 
     def signal(self, number: signal.Signals) -> None:
         """Send it a signal; the containers get none."""
@@ -120,7 +121,7 @@ options = {{ Root = "{self.folder}/other" }}
         remove_mounts(self.folder)
         shutil.rmtree(self.folder, ignore_errors=True)
         # The kernel takes a moment to see that a group's last process has ended.
-        eventually(lambda: remove_cgroups(self.cgroup_parent), _START_SECONDS)
+        retry(lambda: remove_cgroups(self.cgroup_parent), _START_SECONDS)
 
     def _answers(self) -> bool:
         assert self._process is not None
@@ -145,11 +146,11 @@ options = {{ Root = "{self.folder}/other" }}
 def containerd(namespace: str = "") -> Iterator[Containerd]:
     """A containerd that answers, and is gone without a trace afterwards."""
     # Not pytest's folder: the path of a Unix socket has 108 bytes at most.
-    made = Containerd(Path(tempfile.mkdtemp(prefix="kybctd")), namespace)
+    daemon = Containerd(Path(tempfile.mkdtemp(prefix="kybctd")), namespace)
     # Like /run/containerd: root of a user namespace must be able to pass through.
-    made.folder.chmod(0o711)
+    daemon.folder.chmod(0o711)
     try:
-        made.start()
-        yield made
+        daemon.start()
+        yield daemon
     finally:
-        made.close()
+        daemon.close()

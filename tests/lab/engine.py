@@ -25,12 +25,19 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.lab.network.hosts import eventually
+from tests.lab.network.hosts import retry
 
 CGROUPS = Path("/sys/fs/cgroup")
 BUSYBOX = Path("/bin/busybox")
 # A loaded machine takes its time; the figure bounds a failure, it is no expectation.
 _START_SECONDS = 60.0
+# Docker's own choice on such a machine, and what Kubernetes asks of containerd there.
+SYSTEMD_DRIVER = Path("/run/systemd/system").is_dir() and (CGROUPS / "cgroup.controllers").exists()
+
+
+def cgroup_parent(name: str) -> str:
+    """The parent of a test runtime's control groups, in the form that this machine's driver takes."""
+    return f"{name}.slice" if SYSTEMD_DRIVER else f"/{name}"
 
 
 class Engine:
@@ -38,7 +45,7 @@ class Engine:
 
     def __init__(self, folder: Path, cgroup: str, namespace: str = "") -> None:
         self.folder = folder
-        self.cgroup_parent = f"/{cgroup}"
+        self.cgroup_parent = cgroup_parent(cgroup)
         self.socket = folder / "docker.sock"
         self.endpoint = f"unix://{self.socket}"
         self._namespace = namespace
@@ -48,11 +55,14 @@ class Engine:
         """Start it (again), and wait until it answers."""
         enter = ["nsenter", f"--net={self._namespace}"] if self._namespace else []
         (self.folder / "pid").unlink(missing_ok=True)
+        # Not the machine's settings: on a node, they keep containers running while the engine is down.
+        (self.folder / "daemon.json").write_text("{}")
         with (self.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 [
                     *enter,
                     "dockerd",
+                    f"--config-file={self.folder}/daemon.json",
                     f"--data-root={self.folder}/data",
                     f"--exec-root={self.folder}/exec",
                     f"--pidfile={self.folder}/pid",
@@ -67,7 +77,7 @@ class Engine:
                 stdout=log,
                 stderr=log,
             )
-        eventually(self._answers, _START_SECONDS)
+        retry(self._answers, _START_SECONDS)
 
     def request(self, method: str, path: str, body: Any = None, *, seconds: float = 60.0) -> Any:
         """The decoded answer of the engine's API."""
@@ -120,7 +130,7 @@ class Engine:
         pid = int((self.folder / "exec/containerd/containerd.pid").read_text())
         self.signal(signal.SIGKILL)
         self._wait()
-        eventually(lambda: not Path(f"/proc/{pid}").exists(), _START_SECONDS)
+        retry(lambda: not Path(f"/proc/{pid}").exists(), _START_SECONDS)
 
     def close(self) -> None:
         """Remove all that it made. Containers first: an engine that is ended before leaves their shims behind."""
@@ -207,6 +217,9 @@ def remove_mounts(folder: Path) -> None:
 
 def remove_cgroups(parent: str) -> None:
     """Remove a control group of every hierarchy, with those below it."""
+    if SYSTEMD_DRIVER:
+        subprocess.run(["systemctl", "stop", parent], check=True)
+        return
     for group in [*CGROUPS.glob(f"*{parent}"), CGROUPS / parent.lstrip("/")]:
         for folder in sorted(group.rglob("*"), key=lambda path: len(path.parts), reverse=True):
             if folder.is_dir():
@@ -227,9 +240,9 @@ def engine(namespace: str = "") -> Iterator[Engine]:
     """An engine that answers, and is gone without a trace afterwards."""
     # Not pytest's folder: the path of a Unix socket has 108 bytes at most.
     folder = Path(tempfile.mkdtemp(prefix="kybeng"))
-    made = Engine(folder, folder.name, namespace)
+    daemon = Engine(folder, folder.name, namespace)
     try:
-        made.start()
-        yield made
+        daemon.start()
+        yield daemon
     finally:
-        made.close()
+        daemon.close()

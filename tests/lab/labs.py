@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from lab import names, state, teardown
+from lab.cluster import state, teardown
+from lab.host import names
 
 ROOT = Path(__file__).parents[2]
 
@@ -40,8 +41,8 @@ class LabCommand:
 
     def status(self) -> dict[tuple[str, str], dict[str, Any]]:
         """Daemons by host and name."""
-        found = json.loads(self.run("status", "--output", "json").stdout)
-        return {(one["host"], one["daemon"]): one for one in found}
+        report = json.loads(self.run("status", "--output", "json").stdout)
+        return {(one["host"], one["daemon"]): one for one in report}
 
     def folder(self) -> Path:
         """The lab's files."""

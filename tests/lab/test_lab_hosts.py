@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from lab import names, network, state
-from lab.engine import Engine
-from lab.processes import Process
-from tests.lab.labs import LabCommand
+from kybern.host.docker_engine import Engine
+from lab.cluster import state
+from lab.host import names, network, processes
+from lab.host.processes import Process
+from tests.lab.labs import ROOT, LabCommand
 
 pytestmark = pytest.mark.lab
 
@@ -39,11 +40,11 @@ def run_container(lab: LabCommand, host: str) -> str:
 
 
 def test_everything_that_was_asked_for_runs(hosts: LabCommand) -> None:
-    found = hosts.status()
+    lab_status = hosts.status()
     expected = {("machine", "balancer"), ("m1", "store"), ("m1", "master")}
     expected |= {(n, d) for n in ("n1", "n2") for d in ("containerd", "docker", "node")}
-    assert set(found) == expected
-    assert {one["state"] for one in found.values()} == {"Ready"}
+    assert set(lab_status) == expected
+    assert {one["state"] for one in lab_status.values()} == {"Ready"}
     assert hosts.run("status").returncode == 0
 
 
@@ -51,8 +52,8 @@ def test_hosts_reach_each_other_and_nothing_else(hosts: LabCommand) -> None:
     assert reaches(hosts, "m1", address(hosts, "n1"))
     assert reaches(hosts, "n1", address(hosts, "n2"))
     # TEST-NET-3, which nobody has: the answer is the lab's own gateway's.
-    said = hosts.run("exec", "n1", "--", "bash", "-c", "echo > /dev/tcp/203.0.113.1/80").stderr
-    assert "unreachable" in said or "No route to host" in said
+    stderr = hosts.run("exec", "n1", "--", "bash", "-c", "echo > /dev/tcp/203.0.113.1/80").stderr
+    assert "unreachable" in stderr or "No route to host" in stderr
 
 
 def test_the_machine_reaches_the_hosts(hosts: LabCommand) -> None:
@@ -111,6 +112,81 @@ def test_a_stopped_daemon_is_said_to_be_stopped(hosts: LabCommand) -> None:
     assert hosts.status()["m1", "master"]["state"] == "Ready"
 
 
+def shell(lab: LabCommand, host: str, script: str) -> str:
+    return lab("exec", host, "--", "sh", "-ec", script).strip()
+
+
+def test_each_host_has_its_own_file_system(hosts: LabCommand) -> None:
+    folders = ("", "/etc", "/var/lib", "/var/lib/kybern/volumes", "/var/lib/kubelet", "/var/log", "/run", "/dev/shm")
+    files = [f"{folder}/only-{hosts.name}" for folder in folders]
+    shell(hosts, "n1", f"touch {' '.join(files)}")
+    existing = f"for file in {' '.join(files)}; do if [ -e $file ]; then echo $file; fi; done"
+    assert shell(hosts, "n1", existing).split() == files
+    assert shell(hosts, "n2", existing) == ""
+    assert [file for file in files if Path(file).exists()] == []
+    for folder in ("volumes/n1", "hosts/n1/data/kubelet", "hosts/n1/data/log"):
+        assert (hosts.folder() / folder / f"only-{hosts.name}").exists()
+
+
+def test_a_restarted_engine_binds_the_folders_of_its_own_host(hosts: LabCommand) -> None:
+    shell(hosts, "n1", "mkdir /bound; echo n1 >/bound/file")
+    hosts("kill", "n1", "docker")
+    hosts("start", "n1", "docker")
+    command = ["docker", "-H", f"unix://{docker_socket(hosts, 'n1')}", "run", "--rm", "--network=none"]
+    command += ["--volume=/bound:/bound:rshared", "kybern/busybox:1", "cat", "/bound/file"]
+    assert subprocess.run(command, capture_output=True, text=True, check=True).stdout == "n1\n"
+
+
+def test_hosts_share_temporary_files_and_start_in_the_working_directory(hosts: LabCommand, tmp_path: Path) -> None:
+    shell(hosts, "n1", f"echo n1 >{tmp_path}/witness")
+    assert shell(hosts, "n2", f"cat {tmp_path}/witness; pwd -P").splitlines() == ["n1", str(ROOT.resolve())]
+    assert (tmp_path / "witness").read_text() == "n1\n"
+
+
+def test_the_machines_mounts_in_the_labs_folder_reach_a_host_but_not_the_reverse(hosts: LabCommand) -> None:
+    outer, inner = (hosts.folder() / "hosts/n1/data" / name for name in ("outer", "inner"))
+    shell(hosts, "n1", f"mkdir {outer} {inner}; mount -t tmpfs tmpfs {inner}")
+    assert not inner.is_mount()
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", outer], check=True)
+    assert shell(hosts, "n1", f"stat -f -c %T {outer}") == "tmpfs"
+    subprocess.run(["umount", outer], check=True)
+    assert str(outer) not in shell(hosts, "n1", "cat /proc/self/mountinfo")
+
+
+def test_pause_stops_a_hosts_daemons_and_containers_and_no_others(hosts: LabCommand) -> None:
+    def states(host: str) -> set[str]:
+        return {process.state for process in processes.of_host(names.Names(hosts.name), host)}
+
+    container = run_container(hosts, "n1")
+    inspect = ["docker", "-H", f"unix://{docker_socket(hosts, 'n1')}", "inspect", "--format={{.State.Pid}}", container]
+    pid = int(subprocess.run(inspect, capture_output=True, text=True, check=True).stdout)
+    assert pid in {process.pid for process in processes.of_host(names.Names(hosts.name), "n1")}
+    hosts("pause", "n1")
+    try:
+        assert processes.wait_for(lambda: states("n1") == {"T"}, 60)
+        assert "T" not in states("n2")
+    finally:
+        hosts("resume", "n1")
+    assert "T" not in states("n1")
+    Engine(docker_socket(hosts, "n1")).remove(container)
+
+
+def test_a_reboot_keeps_only_files(hosts: LabCommand) -> None:
+    container = run_container(hosts, "n2")
+    identity = "cat /etc/machine-id /proc/sys/kernel/random/boot_id"
+    machine_id, boot_id = shell(hosts, "n2", identity).split()
+    shell(hosts, "n2", "touch /kept /run/lost; mkdir /memory; mount -t tmpfs tmpfs /memory; touch /memory/lost")
+    before = processes.of_host(names.Names(hosts.name), "n2")
+    hosts("reboot", "n2")
+    assert [process for process in before if process.state] == []
+    shell(hosts, "n2", "test -e /kept; test ! -e /run/lost; test ! -e /memory/lost")
+    assert [value in shell(hosts, "n2", identity) for value in (machine_id, boot_id)] == [True, False]
+    assert hosts.run("status").returncode == 0
+    assert reaches(hosts, "m1", address(hosts, "n2"))
+    assert Engine(docker_socket(hosts, "n2")).containers() == [container]
+    Engine(docker_socket(hosts, "n2")).remove(container)
+
+
 def test_up_again_starts_what_does_not_run(hosts: LabCommand) -> None:
     before = hosts.status()
     hosts("kill", "n1", "node")
@@ -148,6 +224,8 @@ def test_logs_hold_what_the_daemon_printed(hosts: LabCommand) -> None:
     ("words", "says"),
     [
         (("cut", "m9"), "no host m9"),
+        (("pause", "m9"), "no host m9"),
+        (("reboot", "m9"), "no host m9"),
         (("kill", "m1", "docker"), "m1 has no docker"),
         (("kill", "m1"), "which daemon?"),
         (("kill", "m1", "store", "--signal", "NOSUCH"), "no signal"),
@@ -188,8 +266,8 @@ def small(stand_ins: Path, tmp_path: Path) -> Iterator[LabCommand]:
 
 def test_down_leaves_nothing(small: LabCommand) -> None:
     run_container(small, "n1")
-    said = small("down")
-    assert "1 containers" in said
+    result = small("down")
+    assert "1 containers" in result
     assert small.leftovers() == []
     assert "There is no lab named" in small("down")
 
@@ -220,13 +298,13 @@ def test_up_after_a_crash_begins_anew(small: LabCommand) -> None:
     assert {one["state"] for one in small.status().values()} == {"Ready"}
 
 
-def test_a_daemon_that_ends_at_once_is_reported_with_its_last_words(small: LabCommand, tmp_path: Path) -> None:
+def test_a_daemon_that_exits_at_once_is_reported_with_its_log(small: LabCommand, tmp_path: Path) -> None:
     small("kill", "m1", "store")
     broken = tmp_path / "broken"
     broken.mkdir()
     program = broken / "kybern-store"
     program.write_text("#!/bin/sh\necho 'kybern-store: the port is taken' >&2\nexit 78\n")
     program.chmod(0o755)
-    said = LabCommand(small.name, {**small.environment, "KYBERN_LAB_BIN": str(broken)}).run("start", "m1", "store")
-    assert said.returncode == 1
-    assert "the port is taken" in said.stderr
+    result = LabCommand(small.name, {**small.environment, "KYBERN_LAB_BIN": str(broken)}).run("start", "m1", "store")
+    assert result.returncode == 1
+    assert "the port is taken" in result.stderr

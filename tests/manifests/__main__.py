@@ -13,9 +13,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from lab import state
+from lab.cluster import state
+from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
-from lab.names import Names
 from tests.lab.cluster.clusters import Cluster
 from tests.lab.labs import LabCommand
 from tests.manifests import files, trials

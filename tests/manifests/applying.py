@@ -8,8 +8,9 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from kybern.document import Document
 from tests.lab.cluster.clusters import Cluster
-from tests.manifests.files import DEFINITION, Document, of_kind, stream, title
+from tests.manifests.files import DEFINITION, of_kind, stream, title
 
 # Client-side apply keeps a copy in an annotation; on Kubernetes too, larger documents need server-side apply.
 _LARGEST = 256 * 1024
@@ -48,21 +49,21 @@ def pods_held(cluster: Cluster) -> Iterator[None]:
 def apply(cluster: Cluster, documents: Sequence[Document], *, server_side: bool) -> dict[str, Document]:
     """The objects as the API answered, by title."""
     first, last = of_kind(documents, *_FIRST), of_kind(documents, *_LAST)
-    found = _apply(cluster, first, server_side)
+    applied = _apply(cluster, first, server_side)
     if of_kind(first, DEFINITION):
         cluster.kubectl("wait", "--for=condition=Established", "--all", "crd", "--timeout=120s")
-    return found | _apply(cluster, [d for d in documents if d["kind"] not in _FIRST + _LAST] + last, server_side)
+    return applied | _apply(cluster, [d for d in documents if d["kind"] not in _FIRST + _LAST] + last, server_side)
 
 
 def _apply(cluster: Cluster, documents: Sequence[Document], server_side: bool) -> dict[str, Document]:
-    found: dict[str, Document] = {}
+    applied: dict[str, Document] = {}
     for side in (False, True):
         part = [d for d in documents if side == (server_side or len(json.dumps(d, separators=(",", ":"))) > _LARGEST)]
         if part:
             words = ("apply", f"--server-side={side}", "--output=json", "--show-managed-fields", "-f", "-")
             answer = json.loads(cluster.kubectl(*words, stdin=stream(part)))
-            found |= zip(map(title, part), answer.get("items", [answer]), strict=True)
-    return found
+            applied |= zip(map(title, part), answer.get("items", [answer]), strict=True)
+    return applied
 
 
 def apply_twice(cluster: Cluster, documents: Sequence[Document], *, server_side: bool) -> Iterator[str]:

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import yaml
 
+from kybern.document import Document
 from tests.lab.cluster.clusters import Cluster
-from tests.manifests.files import Document, namespace_of, of_kind
+from tests.manifests.files import namespace_of, of_kind
 from tests.manifests.running import inside
 from tests.manifests.stand_ins import IMAGE, LOCAL_PATH, REPLACED, moved, pod_spec
 

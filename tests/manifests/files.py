@@ -7,11 +7,11 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import yaml
 
-Document = dict[str, Any]
+from kybern.document import Document
+
 DEFINITION = "CustomResourceDefinition"
 WORKLOADS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job", "CronJob", "Pod")
 
@@ -32,16 +32,16 @@ class Manifest:
     documents: list[Document]
 
     def offers(self) -> set[tuple[str, str]]:
-        found = {(d["kind"], d["metadata"]["name"]) for d in self.documents}
-        found |= {("kind", d["spec"]["names"]["kind"]) for d in of_kind(self.documents, DEFINITION)}
-        return found | ({("any", "pods")} if of_kind(self.documents, *WORKLOADS) else set())
+        offered = {(d["kind"], d["metadata"]["name"]) for d in self.documents}
+        offered |= {("kind", d["spec"]["names"]["kind"]) for d in of_kind(self.documents, DEFINITION)}
+        return offered | ({("any", "pods")} if of_kind(self.documents, *WORKLOADS) else set())
 
     def needs(self) -> set[tuple[str, str]]:
-        found = {("kind", d["kind"]) for d in self.documents}
-        found |= {("Namespace", namespace_of(d)) for d in self.documents}
+        needed = {("kind", d["kind"]) for d in self.documents}
+        needed |= {("Namespace", namespace_of(d)) for d in self.documents}
         claims = of_kind(self.documents, "PersistentVolumeClaim")
-        found |= {("StorageClass", claim["spec"].get("storageClassName")) for claim in claims}
-        return (found | ({("any", "pods")} if of_kind(self.documents, "NetworkPolicy") else set())) - self.offers()
+        needed |= {("StorageClass", claim["spec"].get("storageClassName")) for claim in claims}
+        return (needed | ({("any", "pods")} if of_kind(self.documents, "NetworkPolicy") else set())) - self.offers()
 
 
 def read(folder: Path) -> list[Manifest]:
@@ -50,24 +50,24 @@ def read(folder: Path) -> list[Manifest]:
 
 
 def _documents(path: Path) -> Iterator[Document]:
-    for found in filter(None, yaml.load_all(path.read_bytes(), _Loader)):
-        if not isinstance(found, dict) or not {"apiVersion", "kind"} <= found.keys():
+    for loaded in filter(None, yaml.load_all(path.read_bytes(), _Loader)):
+        if not isinstance(loaded, dict) or not {"apiVersion", "kind"} <= loaded.keys():
             raise SystemExit(f"{path}: a document has no apiVersion or no kind")
-        if found["kind"].endswith("List") and "items" in found:
-            common = {"apiVersion": found["apiVersion"], "kind": found["kind"].removesuffix("List")}
-            yield from (common | item for item in found["items"])
-        elif found["kind"] != "Kustomization":
-            yield found
+        if loaded["kind"].endswith("List") and "items" in loaded:
+            common = {"apiVersion": loaded["apiVersion"], "kind": loaded["kind"].removesuffix("List")}
+            yield from (common | item for item in loaded["items"])
+        elif loaded["kind"] != "Kustomization":
+            yield loaded
 
 
 def with_needs(manifest: Manifest, manifests: Sequence[Manifest]) -> list[Document]:
     """A file's documents, after those of the project's files that it needs, and namespaces that nobody defines."""
-    found, needs = list(manifest.documents), manifest.needs()
+    documents, needs = list(manifest.documents), manifest.needs()
     for other in manifests:
         if other.path.parent == manifest.path.parent and needs & other.offers():
-            found, needs = [*other.documents, *found], needs - other.offers()
+            documents, needs = [*other.documents, *documents], needs - other.offers()
     spaces = [name for kind, name in needs if kind == "Namespace" and name not in ("default", "kube-system")]
-    return [*({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}} for name in spaces), *found]
+    return [*({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}} for name in spaces), *documents]
 
 
 def of_kind(documents: Sequence[Document], *kinds: str) -> list[Document]:

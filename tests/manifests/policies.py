@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 
 from kybern.api import selectors
+from kybern.document import Document
 from tests.lab.cluster.clusters import Cluster
-from tests.manifests.files import Document, namespace_of, title
+from tests.manifests.files import namespace_of, title
 from tests.manifests.running import inside
 
 
@@ -44,12 +45,12 @@ class Policies:
             ]
             return within[0] and not any(within[1:])
         space = namespace_of(pod)
-        there = (
+        namespace_matches = (
             _selects(peer["namespaceSelector"], self.namespaces[space])
             if "namespaceSelector" in peer
             else space == home
         )
-        return there and _selects(peer.get("podSelector"), pod)
+        return namespace_matches and _selects(peer.get("podSelector"), pod)
 
 
 def _selects(selector: Document | None, found: Document) -> bool:
@@ -58,12 +59,12 @@ def _selects(selector: Document | None, found: Document) -> bool:
 
 
 def _covers(entry: Document, port: Document) -> bool:
-    wanted = entry.get("port")
+    rule_port = entry.get("port")
     if entry.get("protocol", "TCP") != "TCP":
         return False
-    if isinstance(wanted, int):
-        return bool(wanted <= port["containerPort"] <= entry.get("endPort", wanted))
-    return wanted in (None, port.get("name"))
+    if isinstance(rule_port, int):
+        return bool(rule_port <= port["containerPort"] <= entry.get("endPort", rule_port))
+    return rule_port in (None, port.get("name"))
 
 
 def violations(cluster: Cluster, documents: Sequence[Document], pods: Sequence[Document]) -> Iterator[str]:

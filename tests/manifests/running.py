@@ -8,18 +8,19 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from kybern.document import Document
 from tests.lab.cluster.clusters import Cluster
-from tests.manifests.files import WORKLOADS, Document, namespace_of, of_kind, stream, title
+from tests.manifests.files import WORKLOADS, namespace_of, of_kind, stream, title
 
 
 def jobs_of(cluster: Cluster, documents: Sequence[Document]) -> list[Document]:
     """Starts each CronJob once, without waiting for its schedule. The Jobs go with their CronJob."""
-    found = []
+    jobs = []
     for cron in of_kind(documents, "CronJob"):
         name = cron["metadata"]["name"]
         words = ("create", "job", f"{name}-once", f"--from=cronjob/{name}", "--namespace", namespace_of(cron))
-        found.append(json.loads(cluster.kubectl(*words, "--output=json")))
-    return found
+        jobs.append(json.loads(cluster.kubectl(*words, "--output=json")))
+    return jobs
 
 
 def unready(cluster: Cluster, documents: Sequence[Document]) -> Iterator[str]:
@@ -29,9 +30,9 @@ def unready(cluster: Cluster, documents: Sequence[Document]) -> Iterator[str]:
     def ready() -> bool:
         words = ("get", "--ignore-not-found", "--output=json", "-f", "-")
         answer = json.loads(cluster.kubectl(*words, stdin=stream(list(waiting.values()))) or '{"items": []}')
-        found = {title(each): each for each in answer.get("items", [answer])}
+        by_title = {title(each): each for each in answer.get("items", [answer])}
         for name, sent in list(waiting.items()):
-            if _ready(found[name]) if name in found else "ttlSecondsAfterFinished" in sent["spec"]:
+            if _ready(by_title[name]) if name in by_title else "ttlSecondsAfterFinished" in sent["spec"]:
                 del waiting[name]
         time.sleep(1 if waiting else 0)
         return not waiting
@@ -40,8 +41,10 @@ def unready(cluster: Cluster, documents: Sequence[Document]) -> Iterator[str]:
         cluster.until(lambda: not waiting or ready(), "all workloads are ready")
     events = cluster.get("events", "--all-namespaces", "--field-selector=type=Warning")["items"] if waiting else []
     for name, sent in waiting.items():
-        said = {e["message"] for e in events if e["involvedObject"]["name"].startswith(sent["metadata"]["name"])}
-        yield f"{name} is not ready: {'; '.join(sorted(said))}"
+        event_messages = {
+            e["message"] for e in events if e["involvedObject"]["name"].startswith(sent["metadata"]["name"])
+        }
+        yield f"{name} is not ready: {'; '.join(sorted(event_messages))}"
 
 
 def _ready(found: Document) -> bool:
@@ -89,6 +92,6 @@ def unmet(cluster: Cluster, pod: Document) -> Iterator[str]:
         for port in container.get("ports", ()):
             if port.get("hostPort") and port["protocol"] == "TCP":
                 url = f"http://{pod['status']['hostIP']}:{port['hostPort']}/"
-                asked = cluster.command.run("exec", "m1", "--", "curl", "-fsm5", "--noproxy", "*", url)
-                holds[f"hostPort {port['hostPort']}"] = asked.returncode == 0
+                curl = cluster.command.run("exec", "m1", "--", "curl", "-fsm5", "--noproxy", "*", url)
+                holds[f"hostPort {port['hostPort']}"] = curl.returncode == 0
         yield from (f"{title(pod)}, {container['name']}: wrong {what}" for what, good in holds.items() if not good)

@@ -6,7 +6,7 @@ What else must change:
 - Probes that need the real program: gRPC and HTTPS ones connect, commands succeed. Hooks and webhooks are left out.
 - Secrets, ConfigMaps and storage classes that the real programs or their users would create are made up.
 - Devices such as GPUs are not requested, and storage classes get the built-in provisioner.
-- A lab's nodes share this machine's files, so host paths that can be written move into the lab's folder.
+- Host paths that can be written move into the lab's folder, where the tests can see them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from tests.manifests.files import WORKLOADS, Document, namespace_of, of_kind, title
+from kybern.document import Document
+from tests.manifests.files import WORKLOADS, namespace_of, of_kind, title
 
 IMAGE = "kybern/busybox:1"
 # An environment variable with the image that was replaced.
@@ -29,23 +30,23 @@ _NOBODY = 65534
 
 def rewritten(documents: Sequence[Document], host: Path) -> list[Document]:
     """`host` is the node's data folder."""
-    found = [copy.deepcopy(d) for d in documents if not d["kind"].endswith("WebhookConfiguration")]
-    for workload in of_kind(found, *WORKLOADS):
+    copies = [copy.deepcopy(d) for d in documents if not d["kind"].endswith("WebhookConfiguration")]
+    for workload in of_kind(copies, *WORKLOADS):
         _pod(pod_spec(workload), host, ends=workload["kind"] in ("Job", "CronJob"))
-    classes = {claim["spec"].get("storageClassName") for claim in of_kind(found, "PersistentVolumeClaim")}
-    for name in classes - {None, "", "local", *(each["metadata"]["name"] for each in of_kind(found, "StorageClass"))}:
-        found.append({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name}})
-    for each in of_kind(found, "StorageClass"):
+    classes = {claim["spec"].get("storageClassName") for claim in of_kind(copies, "PersistentVolumeClaim")}
+    for name in classes - {None, "", "local", *(each["metadata"]["name"] for each in of_kind(copies, "StorageClass"))}:
+        copies.append({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name}})
+    for each in of_kind(copies, "StorageClass"):
         if each.get("provisioner") != LOCAL_PATH:
             each.update(provisioner="kybern.io/local", volumeBindingMode="WaitForFirstConsumer")
-    for volume in of_kind(found, "PersistentVolume"):
+    for volume in of_kind(copies, "PersistentVolume"):
         if "hostPath" in volume["spec"]:
             volume["spec"]["hostPath"] = moved(volume["spec"]["hostPath"]["path"], host)
-    for claim in of_kind(found, "PersistentVolumeClaim"):
+    for claim in of_kind(copies, "PersistentVolumeClaim"):
         if "volumeName" in claim["spec"]:
             # It would get the default class, which its volume does not have.
             claim["spec"].setdefault("storageClassName", "")
-    return [*_made_up(found), *found]
+    return [*_made_up(copies), *copies]
 
 
 def pod_spec(workload: Document) -> Document:
@@ -77,7 +78,7 @@ def _pod(spec: Document, host: Path, *, ends: bool) -> None:
         if path and (volume["name"] in written or path not in ("/", "/sys", "/proc")):
             volume["hostPath"] = moved(path, host)
     if str(host / "log") in str(spec.get("volumes")):
-        # The links in there lead to the lab's paths, not to /var/log/pods and /var/lib/docker.
+        # The links in there lead to the lab's paths, not to /var/lib/docker.
         spec["volumes"].append({"name": "lab", "hostPath": {"path": str(host)}})
         for container in containers:
             container.setdefault("volumeMounts", []).append({"name": "lab", "mountPath": str(host), "readOnly": True})
@@ -121,10 +122,10 @@ def _made_up(documents: Sequence[Document]) -> Iterator[Document]:
                 entries = (reference, *reference.get("items", ()))
                 keys[kind, namespace_of(workload), name] |= {entry["key"] for entry in entries if "key" in entry}
     present = set(map(title, documents))
-    for (kind, namespace, name), wanted in keys.items():
-        made: Document = {"apiVersion": "v1", "kind": kind, "metadata": {"namespace": namespace, "name": name}}
-        if title(made) not in present and name != "kube-root-ca.crt":
-            yield made | {"data": dict.fromkeys(wanted, "bm9uZQ==")}
+    for (kind, namespace, name), data_keys in keys.items():
+        stand_in: Document = {"apiVersion": "v1", "kind": kind, "metadata": {"namespace": namespace, "name": name}}
+        if title(stand_in) not in present and name != "kube-root-ca.crt":
+            yield stand_in | {"data": dict.fromkeys(data_keys, "bm9uZQ==")}
 
 
 def _references(part: object) -> Iterator[tuple[str, Document]]:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from kybern.document import Document
 from tests.lab.cluster.clusters import Cluster
 from tests.manifests import applying, duties, policies, running, stand_ins
-from tests.manifests.files import Document, of_kind
+from tests.manifests.files import of_kind
 
 
 def client_side(cluster: Cluster, documents: Sequence[Document]) -> list[str]:

@@ -31,16 +31,16 @@ def test_another_process_is_given_another_port() -> None:
     assert int(done.stdout.split()[0]) in others
 
 
-def test_benchmarks_listen_where_the_kernel_lets_nobody_connect_from(tmp_path: Path) -> None:
+def test_benchmark_ports_are_outside_the_ephemeral_port_range(tmp_path: Path) -> None:
     cluster = Cluster("ours", tmp_path, {})
     addresses = [*cluster.clients.values(), *cluster.peers.values(), *cluster.metrics.values()]
     addresses += [config.peer_address for config in raft.configurations(tmp_path)]
-    found = {int(address.rpartition(":")[2]) for address in addresses}
-    assert len(found) == len(addresses)
-    assert found.isdisjoint(ports.handed_out())
+    port_numbers = {int(address.rpartition(":")[2]) for address in addresses}
+    assert len(port_numbers) == len(addresses)
+    assert port_numbers.isdisjoint(ports.handed_out())
 
 
-def test_a_kernel_that_leaves_no_ports_is_said_to(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ephemeral_port_range_leaving_no_ports_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Path, "read_text", lambda _: "1024\t65535\n")
     with pytest.raises(OSError, match="ip_local_port_range"):
         ports.free_port()

@@ -13,16 +13,16 @@ from functools import cached_property
 from typing import Any
 
 from kybern.api import formats
-from kybern.api.cel.running import KEYWORDS, unescaped
+from kybern.api.cel.interpreter import KEYWORDS, unescaped
 
 # As many bytes as a request has at most.
-REQUEST_SIZE = 3 * 1024 * 1024
+MAX_REQUEST_BYTES = 3 * 1024 * 1024
 
 _SCALARS = {"string": "string", "integer": "int", "number": "double", "boolean": "bool"}
 _TEXT_KINDS = {"date": "timestamp", "date-time": "timestamp", "duration": "duration", "byte": "bytes"}
 # Characters that the longest value takes.
 _LENGTHS = {"date": 10, "date-time": 35, "duration": 32}
-_SMALLEST = {"string": 2, "int": 1, "double": 1, "bool": 4, "list": 2, "map": 2, "object": 2}
+_MIN_BYTES = {"string": 2, "int": 1, "double": 1, "bool": 4, "list": 2, "map": 2, "object": 2}
 
 
 class Declared:
@@ -39,22 +39,22 @@ class Declared:
         schema = self.schema
         if schema.get("x-kubernetes-int-or-string"):
             return "dyn"
-        stated = schema.get("type", "")
-        if stated == "array":
+        schema_type = schema.get("type", "")
+        if schema_type == "array":
             return "list"
-        if stated == "object" or self.root:
+        if schema_type == "object" or self.root:
             return "map" if isinstance(schema.get("additionalProperties"), Mapping) else "object"
-        if stated == "string":
+        if schema_type == "string":
             return _TEXT_KINDS.get(schema.get("format", ""), "string")
-        return _SCALARS.get(stated, "")
+        return _SCALARS.get(schema_type, "")
 
     @cached_property
     def fields(self) -> Mapping[str, Declared]:
         """The fields of an object that expressions may read, by their names in documents."""
-        known = {name: Declared(schema) for name, schema in (self.schema.get("properties") or {}).items()}
+        properties = {name: Declared(schema) for name, schema in (self.schema.get("properties") or {}).items()}
         if self.root:
-            known |= {name: Declared(schema) for name, schema in _ROOT.items()}
-        return {name: child for name, child in known.items() if child.kind}
+            properties |= {name: Declared(schema) for name, schema in _ROOT.items()}
+        return {name: child for name, child in properties.items() if child.kind}
 
     @cached_property
     def element(self) -> Declared | None:
@@ -63,41 +63,41 @@ class Declared:
         return Declared(inner) if isinstance(inner, Mapping) else None
 
     @cached_property
-    def most(self) -> int:
+    def max_size(self) -> int:
         """The maximum number of items or characters."""
         schema = self.schema
         if self.kind == "list":
-            stated = schema.get("maxItems")
-            return stated if stated is not None else (REQUEST_SIZE - 2) // ((self.element or _ANY).least_bytes + 1)
+            limit = schema.get("maxItems")
+            return limit if limit is not None else (MAX_REQUEST_BYTES - 2) // ((self.element or _ANY).min_bytes + 1)
         if self.kind == "map":
-            stated = schema.get("maxProperties")
-            return stated if stated is not None else (REQUEST_SIZE - 2) // ((self.element or _ANY).least_bytes + 6)
+            limit = schema.get("maxProperties")
+            return limit if limit is not None else (MAX_REQUEST_BYTES - 2) // ((self.element or _ANY).min_bytes + 6)
         if self.kind in ("string", "bytes", "timestamp", "duration", "dyn"):
-            return self._longest()
+            return self._max_length()
         return 1
 
-    def _longest(self) -> int:
+    def _max_length(self) -> int:
         schema = self.schema
         if schema.get("enum"):
             return max(len(str(value)) for value in schema["enum"])
-        stated = schema.get("maxLength")
-        if stated is not None:
+        limit = schema.get("maxLength")
+        if limit is not None:
             # A character has up to four bytes.
-            return int(stated) * 4 if self.kind == "string" else int(stated)
-        return _LENGTHS.get(schema.get("format", ""), REQUEST_SIZE - 2)
+            return int(limit) * 4 if self.kind == "string" else int(limit)
+        return _LENGTHS.get(schema.get("format", ""), MAX_REQUEST_BYTES - 2)
 
     @cached_property
-    def least_bytes(self) -> int:
+    def min_bytes(self) -> int:
         """The minimum size of the value in JSON, in bytes."""
         if self.kind == "object":
             properties = self.schema.get("properties") or {}
             needed = (name for name in self.schema.get("required") or () if name in properties)
             return 2 + sum(
-                len(name) + 4 + Declared(properties[name]).least_bytes
+                len(name) + 4 + Declared(properties[name]).min_bytes
                 for name in needed
                 if "default" not in properties[name]
             )
-        return _SMALLEST.get(self.kind, 1)
+        return _MIN_BYTES.get(self.kind, 1)
 
     @cached_property
     def plain(self) -> bool:
@@ -133,8 +133,8 @@ class Declared:
 
 def _time(text: str) -> datetime:
     if len(text) == _LENGTHS["date"]:
-        return datetime.combine(formats.day(text), time(), UTC)
-    return formats.moment(text)
+        return datetime.combine(formats.parse_date(text), time(), UTC)
+    return formats.parse_timestamp(text)
 
 
 _CONVERSIONS: Mapping[str, Callable[[Any], Any]] = {

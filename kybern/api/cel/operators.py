@@ -9,7 +9,7 @@ from typing import Any
 
 from kybern.api.cel.values import EvaluationError, UInt, type_name
 
-_LOW, _HIGH = -(2**63), 2**63 - 1
+_MIN_INT64, _MAX_INT64 = -(2**63), 2**63 - 1
 _NUMBERS = frozenset({int, UInt, float})
 _ORDERED = frozenset({str, bytes, bool, datetime, timedelta})
 
@@ -18,7 +18,7 @@ def _no_overload(operator: str, *values: Any) -> EvaluationError:
     return EvaluationError(f"no such overload: {operator}({', '.join(map(type_name, values))})")
 
 
-def whole(value: int, kind: type = int) -> int:
+def checked_integer(value: int, kind: type = int) -> int:
     """A range-checked integer of the given type.
 
     Raises:
@@ -28,7 +28,7 @@ def whole(value: int, kind: type = int) -> int:
         if not 0 <= value < 2**64:
             raise EvaluationError("unsigned integer overflow")
         return UInt(value)
-    if not _LOW <= value <= _HIGH:
+    if not _MIN_INT64 <= value <= _MAX_INT64:
         raise EvaluationError("integer overflow")
     return value
 
@@ -38,7 +38,7 @@ def add(left: Any, right: Any) -> Any:
     kind, other = type(left), type(right)
     if kind is other:
         if kind is int or kind is UInt:
-            return whole(int(left) + int(right), kind)
+            return checked_integer(int(left) + int(right), kind)
         if kind in (float, str, bytes):
             return left + right
     if isinstance(left, list) and isinstance(right, list):
@@ -60,7 +60,7 @@ def subtract(left: Any, right: Any) -> Any:
     kind, other = type(left), type(right)
     if kind is other:
         if kind is int or kind is UInt:
-            return whole(int(left) - int(right), kind)
+            return checked_integer(int(left) - int(right), kind)
         if kind is float:
             return left - right
     if kind in (datetime, timedelta) and (other is timedelta or kind is other):
@@ -73,7 +73,7 @@ def multiply(left: Any, right: Any) -> Any:
     kind = type(left)
     if kind is type(right):
         if kind is int or kind is UInt:
-            return whole(int(left) * int(right), kind)
+            return checked_integer(int(left) * int(right), kind)
         if kind is float:
             return left * right
     raise _no_overload("_*_", left, right)
@@ -89,7 +89,7 @@ def divide(left: Any, right: Any) -> Any:
             if right == 0:
                 raise EvaluationError("division by zero")
             result = abs(int(left)) // abs(int(right))
-            return whole(-result if (left < 0) != (right < 0) else result, kind)
+            return checked_integer(-result if (left < 0) != (right < 0) else result, kind)
     raise _no_overload("_/_", left, right)
 
 
@@ -106,14 +106,14 @@ def modulo(left: Any, right: Any) -> Any:
         if right == 0:
             raise EvaluationError("modulus by zero")
         result = abs(int(left)) % abs(int(right))
-        return whole(-result if left < 0 else result, kind)
+        return checked_integer(-result if left < 0 else result, kind)
     raise _no_overload("_%_", left, right)
 
 
 def negate(value: Any) -> Any:
     """`-value`."""
     if type(value) is int:
-        return whole(-value)
+        return checked_integer(-value)
     if type(value) is float:
         return -value
     raise _no_overload("-_", value)
@@ -130,7 +130,7 @@ def less(left: Any, right: Any) -> bool:
     raise _no_overload("_<_", left, right)
 
 
-def _not_more(left: Any, right: Any) -> bool:
+def _less_or_equal(left: Any, right: Any) -> bool:
     # Not `not less(right, left)`: NaN is neither.
     return less(left, right) or left == right
 
@@ -142,7 +142,7 @@ BINARY: Mapping[str, Callable[[Any, Any], Any]] = {
     "_/_": divide,
     "_%_": modulo,
     "_<_": less,
-    "_<=_": _not_more,
+    "_<=_": _less_or_equal,
     "_>_": lambda left, right: less(right, left),
-    "_>=_": lambda left, right: _not_more(right, left),
+    "_>=_": lambda left, right: _less_or_equal(right, left),
 }

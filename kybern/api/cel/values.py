@@ -106,10 +106,10 @@ _TYPES: dict[type, str] = {
 
 def type_name(value: Any) -> str:
     """The name of a value's type."""
-    found = _TYPES.get(type(value))
-    if found is None:
-        found = "list" if isinstance(value, list) else "map" if isinstance(value, dict) else type(value).__name__
-    return found
+    name = _TYPES.get(type(value))
+    if name is None:
+        name = "list" if isinstance(value, list) else "map" if isinstance(value, dict) else type(value).__name__
+    return name
 
 
 _NUMBERS = frozenset({int, UInt, float})
@@ -130,7 +130,7 @@ def equal(left: Any, right: Any) -> bool:
     return kind in _NUMBERS and type(right) in _NUMBERS
 
 
-def seconds(value: timedelta) -> str:
+def format_duration(value: timedelta) -> str:
     """A duration as CEL writes it: `5400s`."""
     total = value // timedelta(microseconds=1)
     sign, total = ("-", -total) if total < 0 else ("", total)
@@ -138,7 +138,7 @@ def seconds(value: timedelta) -> str:
     return f"{sign}{whole}.{rest:06d}".rstrip("0") + "s" if rest else f"{sign}{whole}s"
 
 
-def moment(value: datetime) -> str:
+def format_timestamp(value: datetime) -> str:
     """A timestamp as CEL writes it: in UTC, with a fraction when there is one."""
     text = value.astimezone(UTC).replace(tzinfo=None).isoformat()
     return (text.rstrip("0") if "." in text else text) + "Z"
@@ -170,9 +170,9 @@ def to_json(value: Any) -> Any:
     if isinstance(value, dict):
         return {str(key): to_json(item) for key, item in value.items()}
     if isinstance(value, datetime):
-        return moment(value)
+        return format_timestamp(value)
     if isinstance(value, timedelta):
-        return seconds(value)
+        return format_duration(value)
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
     raise EvaluationError(f"a value of type {type_name(value)} cannot be written into an object")

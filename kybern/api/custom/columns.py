@@ -8,17 +8,16 @@ from typing import Any
 
 import msgspec
 
-from kybern.api.custom.paths import Path
+from kybern.api.custom.jsonpath import Path
 from kybern.api.printers.base import AGE, NAME, UNKNOWN, Cell, Column, Printer, Row, age
+
+_AGE = {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp", "description": AGE.description}
 
 
 def printer(columns: Iterable[Mapping[str, Any]]) -> Printer:
     """The printer of a version; name and age when it describes no columns."""
-    described = list(columns) or [{"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}]
-    heads = [
-        AGE if column == described[0] and len(described) == 1 and column["name"] == "Age" else _head(column)
-        for column in described
-    ]
+    described = list(columns) or [_AGE]
+    heads = [_head(column) for column in described]
     readers = [(str(column.get("type")), Path(column["jsonPath"])) for column in described]
 
     def row(data: bytes, now: datetime) -> Row:
@@ -39,10 +38,10 @@ def _head(column: Mapping[str, Any]) -> Column:
     )
 
 
-def _cell(kind: str, found: Sequence[Any], now: datetime) -> Cell:
-    values = [value for value in found if value is not None]
+def _cell(kind: str, matches: Sequence[Any], now: datetime) -> Cell:
+    values = [value for value in matches if value is not None]
     if not values:
-        return ""
+        return None
     if kind == "date":
         return _since(values[0], now)
     if kind in ("integer", "number") and isinstance(values[0], int | float) and not isinstance(values[0], bool):

@@ -12,7 +12,7 @@ _TYPE_META = frozenset({"apiVersion", "kind", "metadata"})
 
 def complete(structural: Structural, document: dict[str, Any]) -> None:
     """Drop disallowed nulls and fill in defaults, in place. Idempotent."""
-    _object(structural, document, whole=True)
+    _object(structural, document, is_resource=True)
 
 
 def complete_value(structural: Structural, value: Any) -> Any:
@@ -24,7 +24,7 @@ def complete_value(structural: Structural, value: Any) -> Any:
 
 def _value(structural: Structural, value: Any) -> None:
     if isinstance(value, dict):
-        _object(structural, value, whole=bool(structural.get(EMBEDDED)))
+        _object(structural, value, is_resource=bool(structural.get(EMBEDDED)))
     elif isinstance(value, list):
         items = structural.get("items")
         if items:
@@ -32,10 +32,10 @@ def _value(structural: Structural, value: Any) -> None:
                 _value(items, item)
 
 
-def _object(structural: Structural, value: dict[str, Any], *, whole: bool) -> None:
+def _object(structural: Structural, value: dict[str, Any], *, is_resource: bool) -> None:
     properties = structural.get("properties") or {}
     for name, child in properties.items():
-        if whole and name in _TYPE_META:
+        if is_resource and name in _TYPE_META:
             continue
         if name in value:
             if value[name] is not None or child.get("nullable"):
@@ -46,7 +46,7 @@ def _object(structural: Structural, value: dict[str, Any], *, whole: bool) -> No
     others = structural.get("additionalProperties")
     for name, item in value.items():
         inner = properties.get(name) or others
-        if isinstance(inner, dict) and not (whole and name in _TYPE_META):
+        if isinstance(inner, dict) and not (is_resource and name in _TYPE_META):
             if item is None and not inner.get("nullable") and "default" in inner:
                 value[name] = copy_json(inner["default"])
             _value(inner, value[name])

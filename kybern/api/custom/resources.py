@@ -7,32 +7,37 @@ cache holds anyway, and parses its schema when the first object is written.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any
 
 import msgspec
 
-from kybern.api import cel
-from kybern.api.custom import columns, defaulting, nodes, rules, values
+from kybern.api import cel, offload
+from kybern.api.cel.program import INLINE_COST_LIMIT
+from kybern.api.codec.pruning import prune
+from kybern.api.custom import cel_rules, columns, defaulting, schema, validation
 from kybern.api.custom.structural import Structural, slim
-from kybern.api.kinds.kind import ALL_VERBS, SCALE, STATUS, Causes, Document, Kind, Resource
-from kybern.api.pruning import prune
+from kybern.api.discovery import version_order
+from kybern.api.field_errors import invalid
+from kybern.api.kind import ALL_VERBS, SCALE, STATUS, Causes, Kind, Resource
 from kybern.api.schema.node import Schema
+from kybern.document import Document
 
+_MAX_REPLICAS = 2**31 - 1
 # Converts documents to an API version, as a definition's `spec.conversion` says.
 Converter = Callable[[Mapping[str, Any], str, list[Document]], Awaitable[list[Document]]]
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class CustomResources:
     """The resources of a definition: the storage version and each served version."""
 
     stored: Resource
     served: list[Resource]
 
 
-def resources_of(raw: bytes, converter: Converter) -> Made:
+def resources_of(raw: bytes, converter: Converter) -> CustomResources:
     """The resources that a definition makes.
 
     Args:
@@ -45,20 +50,49 @@ def resources_of(raw: bytes, converter: Converter) -> Made:
     ending = "deletionTimestamp" in metadata
     versions = [_Version(raw, spec, version, defined_by, ending=ending) for version in spec["versions"]]
     storage = next(v for v in versions if v.storage)
+    conversion_spec = spec.get("conversion") or {}
     stored = storage.resource()
+    if conversion_spec.get("strategy") != "Webhook":
+        # Selectors are matched against stored objects, whose fields are those of every version.
+        selectable = dict.fromkeys(field for version in (storage, *versions) for field in version.selectable)
+        stored = replace(stored, selectable_fields=tuple(selectable))
     # Objects that predate a default get it on read. That cannot happen in a definition's first generation.
     plain = metadata.get("generation", 1) == 1 or b'"default":' not in raw
     # Objects may also still be in an earlier storage version.
     plain = plain and len((document.get("status") or {}).get("storedVersions") or ()) <= 1
-    how = spec.get("conversion") or {}
+    plain = plain and stored.selectable_fields == storage.selectable
     served = [
         stored
         if version is storage and plain
-        else version.resource(_Conversion(version, storage, stored, how, converter))
+        else version.resource(_Conversion(version, versions, stored, conversion_spec, converter))
         for version in versions
         if version.served
     ]
-    return Made(stored, served)
+    return CustomResources(stored, served)
+
+
+def _deprecation_warning(spec: Mapping[str, Any], name: str) -> str:
+    """Names the highest version that is served and not deprecated, if it is a later one."""
+    group, kind = spec["group"], spec["names"]["kind"]
+    usable = (v["name"] for v in spec["versions"] if v.get("served") and not v.get("deprecated"))
+    best = max((name, *usable), key=version_order)
+    return f"{group}/{name} {kind} is deprecated" + (f"; use {group}/{best} {kind}" if best != name else "")
+
+
+def _scale_errors(scale: Mapping[str, str], document: Mapping[str, Any]) -> Causes:
+    """The fields that the `scale` subresource shows must fit a Scale, whatever the schema allows."""
+    out: Causes = []
+    for key, path in scale.items():
+        value: Any = document
+        for segment in path.lstrip(".").split("."):
+            value = value.get(segment) if isinstance(value, dict) else None
+        if value is None:
+            continue
+        if key == "labelSelectorPath":
+            out += [] if isinstance(value, str) else [invalid(path, value, "should be a string")]
+        elif type(value) is not int or not 0 <= value <= _MAX_REPLICAS:
+            out.append(invalid(path, value, f"should be a non-negative integer of at most {_MAX_REPLICAS}"))
+    return out
 
 
 class _Version:
@@ -75,30 +109,30 @@ class _Version:
         self._group, self._names, self._scope = str(spec["group"]), spec["names"], spec["scope"]
         self._subresources: Mapping[str, Any] = version.get("subresources") or {}
         self._columns = version.get("additionalPrinterColumns") or ()
-        self._selectable = tuple(f["jsonPath"].lstrip(".") for f in version.get("selectableFields") or ())
+        self.selectable = tuple(f["jsonPath"].lstrip(".") for f in version.get("selectableFields") or ())
         self._defined_by = defined_by
         self.api_version = f"{self._group}/{self.name}"
-        warning = version.get("deprecationWarning") or f"{self.api_version} {self._names['kind']} is deprecated"
+        warning = version.get("deprecationWarning") or _deprecation_warning(spec, self.name)
         self._deprecation = str(warning) if version.get("deprecated") else ""
 
     def resource(self, conversion: _Conversion | None = None) -> Resource:
         """The version as the API server serves it."""
-        found, scale = self._names, self._subresources.get("scale")
+        crd_names, scale = self._names, self._subresources.get("scale")
         subresources = (*((STATUS,) if "status" in self._subresources else ()), *((SCALE,) if scale else ()))
         return Resource(
             self._group,
             self.name,
-            found["kind"],
-            found["plural"],
+            crd_names["kind"],
+            crd_names["plural"],
             namespaced=self._scope == "Namespaced",
-            singular=found.get("singular", ""),
-            short_names=tuple(found.get("shortNames") or ()),
-            categories=tuple(found.get("categories") or ()),
+            singular=crd_names.get("singular", ""),
+            short_names=tuple(crd_names.get("shortNames") or ()),
+            categories=tuple(crd_names.get("categories") or ()),
             verbs=self._verbs,
             subresources=subresources,
             status_isolated="status" in self._subresources,
             has_generation=True,
-            selectable_fields=self._selectable,
+            selectable_fields=self.selectable,
             defined_by=self._defined_by,
             deprecation=self._deprecation,
             definition=self._kind(scale or {}),
@@ -111,16 +145,16 @@ class _Version:
         paths = (
             scale.get(key, "").lstrip(".") for key in ("specReplicasPath", "statusReplicasPath", "labelSelectorPath")
         )
-        wanted, actual, selector = paths
+        desired, actual, selector = paths
         return Kind(
             default=self.complete,
-            validate_new=lambda new, out: out.extend(values.validate(self.structural, new)),
+            validate_new=self._validate_new,
             validate_change=self._validate_change,
             validate_status=self._validate_change,
             costly_rules=self._rules,
             first_status=lambda _: None,
-            status_annotations=False,
-            scale=(wanted, actual, selector),
+            status_metadata=(),
+            scale=(desired, actual, selector),
             printer=columns.printer(self._columns),
         )
 
@@ -140,33 +174,52 @@ class _Version:
     @cached_property
     def schema(self) -> Schema:
         """The schema as pruning, patches and server-side apply read it."""
-        return nodes.schema_of(self.structural)
+        return schema.schema_of(self.structural)
 
     @cached_property
-    def _ruled(self) -> rules.Ruled | None:
-        return rules.compile_rules(self.structural)
+    def _ruled(self) -> cel_rules.RuleNode | None:
+        return cel_rules.compile_rules(self.structural)
 
     def complete(self, document: Document) -> None:
         """Set the defaults of the version, in place."""
         defaulting.complete(self.structural, document)
 
+    def _validate_new(self, new: Mapping[str, Any], out: Causes) -> None:
+        out += validation.validate(self.structural, new) + _scale_errors(self._subresources.get("scale") or {}, new)
+
     def _validate_change(self, new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-        out += values.validate(self.structural, new, old)
+        out += validation.validate(self.structural, new, old)
+        scale = self._subresources.get("scale") or {}
+        out += [cause for cause in _scale_errors(scale, new) if cause not in _scale_errors(scale, old)]
 
     def _rules(self, new: Document, old: Document | None, limit: int) -> Causes:
-        return rules.evaluate(self._ruled, new, old, cel.Budget(limit))
+        if "_ruled" not in self.__dict__:
+            if b"x-kubernetes-validations" not in self._raw:
+                return []
+            if limit <= INLINE_COST_LIMIT:
+                # Compiling a large definition's rules takes seconds, so it is left to the attempt in a worker.
+                raise cel.BudgetError("the rules are not compiled yet")
+        return cel_rules.evaluate(self._ruled, new, old, cel.Budget(limit))
 
 
 class _Conversion:
     """Converts between one served version and the storage version."""
 
     def __init__(
-        self, version: _Version, storage: _Version, stored: Resource, how: Mapping[str, Any], converter: Converter
+        self,
+        version: _Version,
+        versions: list[_Version],
+        stored: Resource,
+        conversion_spec: Mapping[str, Any],
+        converter: Converter,
     ) -> None:
         self.stored = stored
         self._version = version
-        self._storage = storage
-        self._convert = partial(converter, how) if how.get("strategy") == "Webhook" else _relabel
+        self._storage = next(v for v in versions if v.storage)
+        self._others = {v.api_version: v for v in versions if v is not version}
+        self._convert = (
+            partial(converter, conversion_spec) if conversion_spec.get("strategy") == "Webhook" else _relabel
+        )
 
     async def to_stored(self, documents: list[Document]) -> list[Document]:
         """Convert documents from the served version to the stored one."""
@@ -174,14 +227,25 @@ class _Conversion:
 
     async def from_stored(self, documents: list[Document]) -> list[Document]:
         """Convert documents from the stored version to the served one."""
+        if foreign := [d for d in documents if d.get("apiVersion") in self._others]:
+            await offload.run(lambda: self._complete_as_stored(foreign))
         return await self._into(self._version, documents)
+
+    def _complete_as_stored(self, documents: list[Document]) -> None:
+        """Set the defaults of the version that each is stored in, which may be an earlier storage version."""
+        for document in documents:
+            self._others[document["apiVersion"]].complete(document)
 
     async def _into(self, version: _Version, documents: list[Document]) -> list[Document]:
         converted = await self._convert(version.api_version, documents)
-        for before, after in zip(documents, converted, strict=True):
-            if before.get("apiVersion") != version.api_version:
-                prune(version.schema, after)
-            version.complete(after)
+
+        def finish() -> None:
+            for before, after in zip(documents, converted, strict=True):
+                if before.get("apiVersion") != version.api_version:
+                    prune(version.schema, after)
+                version.complete(after)
+
+        await offload.run(finish)
         return converted
 
 

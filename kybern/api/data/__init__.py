@@ -1,0 +1,1 @@
+"""The table of Protobuf fields and its generator. The counterparts are Kubernetes' generated.proto files."""

@@ -2,13 +2,15 @@
 
 Defaulting runs on every write, before validation, and is idempotent. The published schemas contain no defaults, so each
 kind names a function in its definition (`kybern.api.kinds`). These expect type-checked documents.
+
+Counterpart: `defaults.go` of each group in Kubernetes' pkg/apis.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from kybern.api.kinds.kind import Resource
+from kybern.api.kind import Resource
 
 __all__ = ["apply_defaults"]
 

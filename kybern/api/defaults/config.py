@@ -10,10 +10,10 @@ def secret(document: dict[str, Any]) -> None:
     """Defaults of a Secret; plain text in `stringData` moves into `data`."""
     if not document.get("type"):
         document["type"] = "Opaque"
-    plain = document.pop("stringData", None)
-    if plain:
+    string_data = document.pop("stringData", None)
+    if string_data:
         data = document.setdefault("data", {})
-        for key, text in plain.items():
+        for key, text in string_data.items():
             data[key] = base64.b64encode(text.encode()).decode()
 
 

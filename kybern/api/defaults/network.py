@@ -46,8 +46,8 @@ def _families(spec: dict[str, Any]) -> None:
         spec["clusterIP"] = spec.get("clusterIP") or addresses[0]
     families = spec.get("ipFamilies") or []
     # The families of the requested addresses, or else the cluster's primary one.
-    known = ["IPv6" if ":" in address else "IPv4" for address in addresses if address != "None"]
-    spec["ipFamilies"] = [*families, *known[len(families) :]] or ["IPv4"]
+    address_families = ["IPv6" if ":" in address else "IPv4" for address in addresses if address != "None"]
+    spec["ipFamilies"] = [*families, *address_families[len(families) :]] or ["IPv4"]
     if not spec.get("ipFamilyPolicy"):
         # Manually managed endpoints may be of any family.
         free = spec.get("clusterIP") == "None" and not spec.get("selector")
@@ -86,6 +86,8 @@ def carry_over(new: dict[str, Any], old: Mapping[str, Any]) -> None:
         _keep_ports(spec, before)
     elif now not in external and then in external:
         _drop_ports(spec, before)
+    if now not in external and before.get("externalIPs") and not spec.get("externalIPs"):
+        _drop_unchanged(spec, before, "externalTrafficPolicy")
     if then == "LoadBalancer":
         _carry_load_balancer(spec, before)
 
@@ -113,12 +115,12 @@ def _drop_addresses(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
 
 
 def _keep_ports(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
-    then = {(p.get("protocol") or "TCP", p.get("port")): p.get("nodePort") for p in before.get("ports") or ()}
+    old_ports = {(p.get("protocol") or "TCP", p.get("port")): p.get("nodePort") for p in before.get("ports") or ()}
     used = {p["nodePort"] for p in spec.get("ports") or () if p.get("nodePort")}
     for port in spec.get("ports") or ():
-        kept = then.get((port.get("protocol") or "TCP", port.get("port")))
-        if not port.get("nodePort") and kept and kept not in used:
-            port["nodePort"] = kept
+        node_port = old_ports.get((port.get("protocol") or "TCP", port.get("port")))
+        if not port.get("nodePort") and node_port and node_port not in used:
+            port["nodePort"] = node_port
 
 
 def _carry_load_balancer(spec: dict[str, Any], before: Mapping[str, Any]) -> None:

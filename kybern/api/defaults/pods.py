@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
+
+from kybern.api.helpers.pod_totals import containers_total, format_amount
 
 # rw-r--r--, as JSON has no octal numbers.
 _MODE_0644 = 0o644
@@ -22,6 +25,16 @@ def pod(document: dict[str, Any]) -> None:
         for container in spec.get(name) or ():
             _requests_from_limits(container["resources"])
     if "resources" in spec:
+        _pod_requests(spec)
+
+
+def _pod_requests(spec: dict[str, Any]) -> None:
+    """A pod that has limits as a whole requests what its containers do; its limit only if they state nothing."""
+    if spec["resources"].get("limits"):
+        requests = spec["resources"].setdefault("requests", {})
+        for name, amount in containers_total(spec, "requests").items():
+            if name in ("cpu", "memory"):
+                requests.setdefault(name, format_amount(amount))
         _requests_from_limits(spec["resources"])
 
 
@@ -92,9 +105,13 @@ def _container(container: dict[str, Any]) -> None:
             _http_get((lifecycle.get(name) or {}).get("httpGet"))
 
 
+# What no image reference contains. A malformed one has no tag to go by.
+_NO_REFERENCE = re.compile(r"[^\w.:/\[\]-]", re.ASCII)
+
+
 def pull_policy(image: str) -> str:
     """`Always` for images tagged `latest` or not at all, else `IfNotPresent`."""
-    if "@" in image:
+    if "@" in image or _NO_REFERENCE.search(image):
         return "IfNotPresent"
     # A colon before the last slash belongs to the registry's port.
     tag = image.rpartition("/")[2].partition(":")[2]

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
-CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class"
+from kybern.api import wellknown
+
+CLASS_ANNOTATION = wellknown.ANNOTATION_STORAGE_CLASS_BETA
 
 
 def claim(document: dict[str, Any]) -> None:
@@ -56,3 +59,19 @@ def csi_driver(document: dict[str, Any]) -> None:
         spec.setdefault(field, False)
     spec.setdefault("fsGroupPolicy", "ReadWriteOnceWithFSType")
     spec.setdefault("volumeLifecycleModes", ["Persistent"])
+
+
+def mirror_data_source(spec: dict[str, Any]) -> None:
+    """A new claim has its source in both fields: provisioners read one, volume populators the other."""
+    source, reference = spec.get("dataSource"), spec.get("dataSourceRef")
+    if source and not reference:
+        spec["dataSourceRef"] = dict(source)
+    elif reference and not source and not reference.get("namespace"):
+        spec["dataSource"] = dict(reference)
+
+
+def keep_data_source(new: dict[str, Any], old: Mapping[str, Any]) -> None:
+    """A manifest that names one of the two fields still fits the stored claim."""
+    stored = old.get("spec") or {}
+    if stored.get("dataSource") and stored.get("dataSourceRef"):
+        mirror_data_source(new.get("spec") or {})

@@ -102,20 +102,24 @@ def job(document: dict[str, Any]) -> None:
     spec.setdefault("manualSelector", False)
     policy = spec.get("podFailurePolicy")
     spec.setdefault("podReplacementPolicy", "Failed" if policy else "TerminatingOrFailed")
-    for rule in (policy or {}).get("rules") or ():
-        for condition in rule.get("onPodConditions") or ():
-            condition.setdefault("status", "True")
+    _failure_policy(spec)
     template = spec.get("template")
     if template is None:
         return
     pods.pod_template(template)
     metadata = document.get("metadata") or {}
-    if not spec["manualSelector"] and "selector" not in spec and metadata.get("uid"):
+    if not spec["manualSelector"] and not spec.get("selector") and metadata.get("uid"):
         labels = template.setdefault("metadata", {}).setdefault("labels", {})
         labels.update(dict.fromkeys(_UID_LABELS, metadata["uid"]))
         labels.update(dict.fromkeys(_NAME_LABELS, metadata["name"]))
         spec["selector"] = {"matchLabels": {_UID_LABELS[0]: metadata["uid"]}}
         metadata["labels"] = metadata.get("labels") or dict(labels)
+
+
+def _failure_policy(spec: dict[str, Any]) -> None:
+    for rule in (spec.get("podFailurePolicy") or {}).get("rules") or ():
+        for condition in rule.get("onPodConditions") or ():
+            condition.setdefault("status", "True")
 
 
 def cron_job(document: dict[str, Any]) -> None:
@@ -125,6 +129,8 @@ def cron_job(document: dict[str, Any]) -> None:
     spec.setdefault("suspend", False)
     spec.setdefault("successfulJobsHistoryLimit", 3)
     spec.setdefault("failedJobsHistoryLimit", 1)
-    template = ((spec.get("jobTemplate") or {}).get("spec") or {}).get("template")
+    job_spec = (spec.get("jobTemplate") or {}).get("spec") or {}
+    _failure_policy(job_spec)
+    template = job_spec.get("template")
     if template is not None:
         pods.pod_template(template)

@@ -1,0 +1,1 @@
+"""The built-in kinds, one module per API group. The counterparts are the strategies in Kubernetes' pkg/registry."""

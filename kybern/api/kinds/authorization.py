@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kybern.api.kinds.kind import Kind, Resource
-from kybern.api.validation import reviews
+from kybern.api.kind import Kind, Resource
+from kybern.api.kinds.validators import reviews
 
 GROUP = "authorization.k8s.io"
 

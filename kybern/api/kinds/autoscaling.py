@@ -8,16 +8,18 @@ from typing import Any
 
 import msgspec
 
-from kybern.api.kinds.converting import Renaming
-from kybern.api.kinds.kind import STATUS, Document, Kind, Resource
-from kybern.api.printers.base import AGE, NAME, NONE, UNKNOWN, UNSET, Cell, Column, number, table
-from kybern.api.validation import autoscaling as validation
+from kybern.api.kind import STATUS, Kind, Resource
+from kybern.api.kinds.conversion import FunctionConversion
+from kybern.api.kinds.validators import autoscaling as validation
+from kybern.api.kinds.validators import status as statuses
+from kybern.api.printers.base import AGE, NAME, NONE, UNKNOWN, UNSET, Cell, Column, table
+from kybern.document import Document
 
 # Annotations that preserve version 2's metrics and behavior in a version 1 object.
 _METRICS = "autoscaling.alpha.kubernetes.io/metrics"
 _BEHAVIOR = "autoscaling.alpha.kubernetes.io/behavior"
 # Read-only annotations with the rest of the status.
-_TOLD = {
+_STATUS_ANNOTATIONS = {
     "autoscaling.alpha.kubernetes.io/conditions": "conditions",
     "autoscaling.alpha.kubernetes.io/current-metrics": "currentMetrics",
 }
@@ -48,10 +50,10 @@ def _default(document: Document) -> None:
         rules.setdefault("selectPolicy", "Max")
 
 
-def _targets(it: Mapping[str, Any]) -> str:
-    present = (it.get("status") or {}).get("currentMetrics") or ()
-    shown = []
-    for index, metric in enumerate((it.get("spec") or {}).get("metrics") or ()):
+def _targets(obj: Mapping[str, Any]) -> str:
+    present = (obj.get("status") or {}).get("currentMetrics") or ()
+    targets = []
+    for index, metric in enumerate((obj.get("spec") or {}).get("metrics") or ()):
         kind = metric.get("type", "")
         field = kind[:1].lower() + kind[1:]
         source = metric.get(field) or {}
@@ -60,33 +62,33 @@ def _targets(it: Mapping[str, Any]) -> str:
         name = f"{source['name']}: " if source.get("name") else ""
         if goal.get("averageUtilization") is not None:
             used = f"{now['averageUtilization']}%" if "averageUtilization" in now else UNKNOWN
-            shown.append(f"{name}{used}/{goal['averageUtilization']}%")
+            targets.append(f"{name}{used}/{goal['averageUtilization']}%")
         else:
             key = "averageValue" if "averageValue" in goal else "value"
             average = " (avg)" if key == "averageValue" and field != "resource" else ""
-            shown.append(f"{name}{now.get(key, UNKNOWN)}/{goal.get(key, '')}{average}")
-    if len(shown) > 2:
-        return f"{', '.join(shown[:2])} + {len(shown) - 2} more..."
-    return ", ".join(shown) or NONE
+            targets.append(f"{name}{now.get(key, UNKNOWN)}/{goal.get(key, '')}{average}")
+    if len(targets) > 2:
+        return f"{', '.join(targets[:2])} + {len(targets) - 2} more..."
+    return ", ".join(targets) or NONE
 
 
-def _row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    spec = it.get("spec") or {}
+def _row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    spec = obj.get("spec") or {}
     reference = spec.get("scaleTargetRef") or {}
-    counts = (spec.get("minReplicas", UNSET), spec.get("maxReplicas", 0))
-    current = (it.get("status") or {}).get("currentReplicas", 0)
-    return f"{reference.get('kind', '')}/{reference.get('name', '')}", _targets(it), *map(str, counts), current
+    counts = str(spec.get("minReplicas", UNSET)), spec.get("maxReplicas", 0)
+    current = (obj.get("status") or {}).get("currentReplicas", 0)
+    return f"{reference.get('kind', '')}/{reference.get('name', '')}", _targets(obj), *counts, current
 
 
 HORIZONTAL_POD_AUTOSCALERS = Resource(
     "autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers", short_names=("hpa",),
     categories=("all",), status_isolated=True, subresources=(STATUS,),
     definition=Kind(
-        default=_default, validate=validation.autoscaler,
+        default=_default, validate=validation.autoscaler, validate_status=statuses.autoscaler,
         first_status=lambda _: {"currentReplicas": 0, "desiredReplicas": 0, "currentMetrics": None},
         printer=table(
             (
-                NAME, Column("Reference"), Column("Targets"), Column("MinPods"), Column("MaxPods"), number("Replicas"),
+                NAME, Column("Reference"), Column("Targets"), Column("MinPods"), Column("MaxPods"), Column("Replicas"),
                 AGE,
             ),
             _row,
@@ -107,7 +109,7 @@ def _from_v1(document: Document) -> Document:
     annotations = metadata.get("annotations") or {}
     metrics = _read(annotations.pop(_METRICS, ""), list)
     behavior = _read(annotations.pop(_BEHAVIOR, ""), dict)
-    for key in _TOLD:
+    for key in _STATUS_ANNOTATIONS:
         annotations.pop(key, None)
     if not annotations:
         metadata.pop("annotations", None)
@@ -140,12 +142,16 @@ def _to_v1(document: Document) -> Document:
     spec = document.get("spec") or {}
     metrics = spec.pop("metrics", None) or []
     first = next((m for m in metrics if _is_cpu(m)), None)
-    kept = [m for m in metrics if m is not first]
+    other_metrics = [m for m in metrics if m is not first]
     behavior = spec.pop("behavior", None)
     if first is not None:
         spec["targetCPUUtilizationPercentage"] = first["resource"]["target"]["averageUtilization"]
-    told = document.get("status") or {}
-    for key, value in ((_METRICS, kept), (_BEHAVIOR, behavior), *((k, told.get(f)) for k, f in _TOLD.items())):
+    autoscaler_status = document.get("status") or {}
+    for key, value in (
+        (_METRICS, other_metrics),
+        (_BEHAVIOR, behavior),
+        *((k, autoscaler_status.get(f)) for k, f in _STATUS_ANNOTATIONS.items()),
+    ):
         if value:
             annotations = document["metadata"].setdefault("annotations", {})
             annotations[key] = msgspec.json.encode(value).decode()
@@ -163,7 +169,7 @@ _V1 = Resource(
     "autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers", short_names=("hpa",),
     categories=("all",), status_isolated=True, subresources=(STATUS,),
     definition=HORIZONTAL_POD_AUTOSCALERS.definition,
-    conversion=Renaming(
+    conversion=FunctionConversion(
         HORIZONTAL_POD_AUTOSCALERS, ("autoscaling/v1", "HorizontalPodAutoscaler"), _from_v1, _to_v1
     ),
 )  # fmt: skip

@@ -7,11 +7,13 @@ from datetime import datetime
 from typing import Any
 
 from kybern.api import names, printers
-from kybern.api.kinds.kind import STATUS, Document, Kind, Resource, Subresource
+from kybern.api.field_errors import same_spec
+from kybern.api.helpers.pod_certificates import DEFAULT_SECONDS, outcome
+from kybern.api.kind import STATUS, Kind, Resource, Subresource
+from kybern.api.kinds.validators import certificates, pod_certificates
 from kybern.api.metadata import copy_json
 from kybern.api.printers.base import NAME, NONE, Cell, Column, table
-from kybern.api.validation import certificates, pod_certificates
-from kybern.api.validation.field import same_spec
+from kybern.document import Document
 
 
 def _keep_spec(new: Document, old: Mapping[str, Any]) -> None:
@@ -34,19 +36,19 @@ TRUST_BUNDLES = Resource(
     selectable_fields=("spec.signerName",),
     definition=Kind(
         name=names.path_segment, validate=pod_certificates.bundle, validate_change=pod_certificates.bundle_update,
-        printer=table((NAME, Column("SignerName")), lambda it, _: (it["spec"].get("signerName", NONE),)),
+        printer=table((NAME, Column("SignerName")), lambda obj, _: (obj["spec"].get("signerName", NONE),)),
     ),
 )  # fmt: skip
 
-_SHOWN = ("podName", "serviceAccountName", "nodeName", "signerName")
+_COLUMN_FIELDS = ("podName", "serviceAccountName", "nodeName", "signerName")
 
 
 def _default_lifetime(document: Document) -> None:
-    document.setdefault("spec", {}).setdefault("maxExpirationSeconds", pod_certificates.DEFAULT_SECONDS)
+    document.setdefault("spec", {}).setdefault("maxExpirationSeconds", DEFAULT_SECONDS)
 
 
-def _request_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    return *(it["spec"][field] for field in _SHOWN), pod_certificates.outcome(it).get("type", "Pending")
+def _request_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    return *(obj["spec"][field] for field in _COLUMN_FIELDS), outcome(obj).get("type", "Pending")
 
 
 POD_CERTIFICATE_REQUESTS = Resource(
@@ -54,8 +56,8 @@ POD_CERTIFICATE_REQUESTS = Resource(
     subresources=(STATUS,), selectable_fields=("spec.signerName", "spec.podName", "spec.nodeName"),
     definition=Kind(
         default=_default_lifetime, validate_new=pod_certificates.request, validate_change=same_spec,
-        validate_status=pod_certificates.request_status, status_annotations=False,
-        printer=table((NAME, *(Column(f[0].upper() + f[1:]) for f in _SHOWN), Column("State")), _request_row),
+        validate_status=pod_certificates.request_status, status_metadata=(),
+        printer=table((NAME, *(Column(f[0].upper() + f[1:]) for f in _COLUMN_FIELDS), Column("State")), _request_row),
     ),
 )  # fmt: skip
 

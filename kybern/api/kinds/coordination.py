@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from kybern.api import printers
-from kybern.api.kinds.kind import Kind, Resource
-from kybern.api.validation import cluster
+from kybern.api.kind import Kind, Resource
+from kybern.api.kinds.validators import cluster
 
 LEASES = Resource(
     "coordination.k8s.io", "v1", "Lease", "leases",

@@ -6,9 +6,10 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
-from kybern.api.kinds.converting import Renaming
-from kybern.api.kinds.core import EVENTS as CORE_EVENTS
-from kybern.api.kinds.kind import Document, Resource
+from kybern.api.kind import Resource
+from kybern.api.kinds.conversion import FunctionConversion
+from kybern.api.kinds.core.objects import EVENTS as CORE_EVENTS
+from kybern.document import Document
 
 _NAMES: Mapping[str, str] = {
     "regarding": "involvedObject", "note": "message", "reportingController": "reportingComponent",
@@ -18,11 +19,11 @@ _NAMES: Mapping[str, str] = {
 _OLD_NAMES = {old: new for new, old in _NAMES.items()}
 
 
-def _inward(document: Document) -> Document:
+def _to_core(document: Document) -> Document:
     return {_NAMES.get(k, k): v for k, v in document.items()}
 
 
-def _outward(document: Document) -> Document:
+def _from_core(document: Document) -> Document:
     return {_OLD_NAMES.get(k, k): v for k, v in document.items()}
 
 
@@ -33,7 +34,7 @@ def _selector(text: str) -> str:
 EVENTS = Resource(
     "events.k8s.io", "v1", "Event", "events", short_names=("ev",), selectable_fields=CORE_EVENTS.selectable_fields,
     definition=replace(CORE_EVENTS.definition, stored_fields=_selector),
-    conversion=Renaming(CORE_EVENTS, ("events.k8s.io/v1", "Event"), _inward, _outward),
+    conversion=FunctionConversion(CORE_EVENTS, ("events.k8s.io/v1", "Event"), _to_core, _from_core),
 )  # fmt: skip
 
 SERVED: tuple[Resource, ...] = (EVENTS,)

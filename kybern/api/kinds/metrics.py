@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api.kinds.kind import Document, Kind, Resource
+from kybern.api.kind import Kind, Resource
 from kybern.api.printers.base import NAME, Cell, Column, table
 from kybern.api.quantity import canonical, of
 from kybern.api.schema.node import Schema, SchemaType
+from kybern.document import Document
 
 GROUP = "metrics.k8s.io"
 
@@ -32,8 +33,8 @@ _CONTAINERS: Document = {
 def _schema() -> Schema:
     """These objects are never written, so the common fields are enough."""
     text = Schema(SchemaType.STRING)
-    about = {"apiVersion": text, "kind": text, "metadata": Schema(SchemaType.OBJECT, preserve_unknown=True)}
-    return Schema(SchemaType.OBJECT, properties=about, preserve_unknown=True)
+    common_fields = {"apiVersion": text, "kind": text, "metadata": Schema(SchemaType.OBJECT, preserve_unknown=True)}
+    return Schema(SchemaType.OBJECT, properties=common_fields, preserve_unknown=True)
 
 
 def _published(use: Document) -> Document:
@@ -45,9 +46,9 @@ def _sum(usages: list[Mapping[str, str]], resource: str) -> str:
     return canonical(f"{int(total) // 1024}Ki" if resource == "memory" else f"{total:f}")
 
 
-def _row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    usages = [c["usage"] for c in it["containers"]] if "containers" in it else [it["usage"]]
-    return _sum(usages, "cpu"), _sum(usages, "memory"), it["window"]
+def _row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    usages = [c["usage"] for c in obj["containers"]] if "containers" in obj else [obj["usage"]]
+    return _sum(usages, "cpu"), _sum(usages, "memory"), obj["window"]
 
 
 _PRINTER = table(

@@ -6,22 +6,21 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api import names
-from kybern.api.kinds.kind import STATUS, Causes, Document, Kind, Resource
+from kybern.api import names, wellknown
+from kybern.api.field_errors import IMMUTABLE, invalid, required
+from kybern.api.kind import STATUS, Causes, Kind, Resource
+from kybern.api.kinds.validators import ingresses_policies, services
 from kybern.api.printers.base import AGE, NAME, NONE, Cell, Column, selector, table
-from kybern.api.validation import networking
-from kybern.api.validation.field import IMMUTABLE, invalid, required
-
-_CLASS = "kubernetes.io/ingress.class"
+from kybern.document import Document
 
 
-def _ingress_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    spec = it.get("spec") or {}
+def _ingress_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    spec = obj.get("spec") or {}
     hosts = [r["host"] for r in spec.get("rules") or () if r.get("host")]
-    entries = ((it.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
-    named = (it["metadata"].get("annotations") or {}).get(_CLASS)
+    entries = ((obj.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
+    annotated_class = (obj["metadata"].get("annotations") or {}).get(wellknown.ANNOTATION_INGRESS_CLASS)
     return (
-        spec.get("ingressClassName") or named or NONE,
+        spec.get("ingressClassName") or annotated_class or NONE,
         ",".join(hosts[:3]) + (f" + {len(hosts) - 3} more..." if len(hosts) > 3 else "") or "*",
         ",".join(e.get("ip") or e.get("hostname") or "" for e in entries),
         "80, 443" if spec.get("tls") else "80",
@@ -32,7 +31,8 @@ INGRESSES = Resource(
     "networking.k8s.io", "v1", "Ingress", "ingresses", short_names=("ing",), status_isolated=True, has_generation=True,
     subresources=(STATUS,),
     definition=Kind(
-        validate=networking.ingress, first_status=lambda _: {"loadBalancer": {}},
+        validate=ingresses_policies.ingress, validate_status=services.load_balancer_status,
+        first_status=lambda _: {"loadBalancer": {}},
         printer=table(
             (NAME, Column("Class"), Column("Hosts"), Column("Address"), Column("Ports"), AGE), _ingress_row
         ),
@@ -60,8 +60,8 @@ def _same_controller(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes
         out.append(invalid("spec.controller", now, IMMUTABLE))
 
 
-def _ingress_class_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    spec = it.get("spec") or {}
+def _ingress_class_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    spec = obj.get("spec") or {}
     parameters = spec.get("parameters")
     if not parameters:
         return spec.get("controller", ""), NONE
@@ -91,16 +91,16 @@ def _default_policy(document: Document) -> None:
 NETWORK_POLICIES = Resource(
     "networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies", short_names=("netpol",), has_generation=True,
     definition=Kind(
-        default=_default_policy, validate=networking.network_policy,
+        default=_default_policy, validate=ingresses_policies.network_policy,
         printer=table(
-            (NAME, Column("Pod-Selector"), AGE), lambda it, _: (selector((it.get("spec") or {}).get("podSelector")),)
+            (NAME, Column("Pod-Selector"), AGE), lambda obj, _: (selector((obj.get("spec") or {}).get("podSelector")),)
         ),
     ),
 )  # fmt: skip
 
 
 def _address_name(name: str) -> tuple[str, ...]:
-    return names.ip_address(name)
+    return names.canonical_ip(name)
 
 
 def _address(document: Mapping[str, Any], out: Causes) -> None:
@@ -111,8 +111,8 @@ def _address(document: Mapping[str, Any], out: Causes) -> None:
     out += [required(f"spec.parentRef.{f}") for f in ("resource", "name") if not parent.get(f)]
 
 
-def _address_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    parent = (it.get("spec") or {}).get("parentRef") or {}
+def _address_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    parent = (obj.get("spec") or {}).get("parentRef") or {}
     parts = (parent.get("resource", ""), parent.get("namespace", ""), parent.get("name", ""))
     return ("/".join(p for p in parts if p),)
 
@@ -131,16 +131,16 @@ def _ranges(document: Mapping[str, Any], out: Causes) -> None:
     if not ranges:
         out.append(required("spec.cidrs", "at least one CIDR required"))
     for index, value in enumerate(ranges):
-        out += [invalid(f"spec.cidrs[{index}]", value, w) for w in names.cidr(value)]
+        out += [invalid(f"spec.cidrs[{index}]", value, w) for w in names.canonical_cidr(value)]
 
 
 SERVICE_CIDRS = Resource(
     "networking.k8s.io", "v1", "ServiceCIDR", "servicecidrs", namespaced=False, status_isolated=True,
     subresources=(STATUS,),
     definition=Kind(
-        validate=_ranges,
+        validate=_ranges, status_metadata=(),
         printer=table(
-            (NAME, Column("CIDRs"), AGE), lambda it, _: (",".join((it.get("spec") or {}).get("cidrs") or ()),)
+            (NAME, Column("CIDRs"), AGE), lambda obj, _: (",".join((obj.get("spec") or {}).get("cidrs") or ()),)
         ),
     ),
 )  # fmt: skip

@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api.kinds.kind import STATUS, Causes, Document, Kind, Resource
+from kybern.api import names
+from kybern.api.field_errors import invalid, non_negative, one_of
+from kybern.api.kind import STATUS, Causes, Kind, Resource
+from kybern.api.kinds.validators import apps, selectors, status
 from kybern.api.printers.base import AGE, NAME, Cell, Column, number, table
-from kybern.api.validation import selectors
-from kybern.api.validation.field import invalid, one_of
-from kybern.api.validation.workloads import number_or_percent
+from kybern.document import Document
 
 _UNHEALTHY = frozenset({"IfHealthyBudget", "AlwaysAllow"})
 _COUNTS = ("currentHealthy", "desiredHealthy", "disruptionsAllowed", "expectedPods")
@@ -22,14 +23,20 @@ def _budget(document: Mapping[str, Any], out: Causes) -> None:
         out.append(invalid("spec", dict(spec), "minAvailable and maxUnavailable cannot be both set"))
     for field in ("minAvailable", "maxUnavailable"):
         if field in spec:
-            number_or_percent(spec[field], f"spec.{field}", out)
+            apps.number_or_percent(spec[field], f"spec.{field}", out)
     one_of("spec.unhealthyPodEvictionPolicy", spec.get("unhealthyPodEvictionPolicy"), _UNHEALTHY, out, needed=False)
     selectors.validate(spec.get("selector"), "spec.selector", out)
 
 
-def _row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    spec = it.get("spec") or {}
-    allowed = (it.get("status") or {}).get("disruptionsAllowed", 0)
+def _status(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
+    for field in _COUNTS:
+        non_negative(f"status.{field}", (new.get("status") or {}).get(field), out)
+    status.standard_conditions(new, old, out)
+
+
+def _row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    spec = obj.get("spec") or {}
+    allowed = (obj.get("status") or {}).get("disruptionsAllowed", 0)
     return str(spec.get("minAvailable", "N/A")), str(spec.get("maxUnavailable", "N/A")), allowed
 
 
@@ -41,7 +48,7 @@ POD_DISRUPTION_BUDGETS = Resource(
     "policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets", short_names=("pdb",), status_isolated=True,
     has_generation=True, subresources=(STATUS,),
     definition=Kind(
-        validate=_budget, first_status=_first_status,
+        name=names.path_segment, validate=_budget, validate_status=_status, first_status=_first_status,
         printer=table(
             (NAME, Column("Min Available"), Column("Max Unavailable"), number("Allowed Disruptions"), AGE), _row
         ),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from kybern.api import names, printers
 from kybern.api.defaults import rbac as defaults
-from kybern.api.kinds.kind import Kind, Resource
-from kybern.api.validation import rbac
+from kybern.api.kind import Kind, Resource
+from kybern.api.kinds.validators import rbac
 
 ROLES = Resource(
     defaults.GROUP, "v1", "Role", "roles",

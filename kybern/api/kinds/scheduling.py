@@ -7,13 +7,14 @@ from datetime import datetime
 from typing import Any
 
 from kybern.api import names
-from kybern.api.kinds.kind import STATUS, Causes, Document, Kind, Resource
-from kybern.api.printers.base import AGE, NAME, Cell, Column, number, table
-from kybern.api.validation.containers import validate_amounts
-from kybern.api.validation.field import IMMUTABLE, forbidden, invalid, one_of, required
+from kybern.api.field_errors import IMMUTABLE, forbidden, invalid, one_of, required
+from kybern.api.kind import STATUS, Causes, Kind, Resource
+from kybern.api.kinds.validators import containers
+from kybern.api.printers.base import AGE, NAME, Cell, Column, flag, number, table
+from kybern.document import Document
 
 # Higher values belong to the classes of the system.
-_HIGHEST = 1_000_000_000
+_MAX_USER_PRIORITY = 1_000_000_000
 _SYSTEM = {"system-node-critical": 2_000_001_000, "system-cluster-critical": 2_000_000_000}
 _PREEMPTION = frozenset({"PreemptLowerPriority", "Never"})
 
@@ -29,8 +30,8 @@ def _priority_class(document: Mapping[str, Any], out: Causes) -> None:
         if _SYSTEM.get(name) != value:
             detail = "priority class names with 'system-' prefix are reserved for system use only"
             out.append(forbidden("metadata.name", detail))
-    elif value > _HIGHEST:
-        detail = f"maximum allowed value of a user defined priority is {_HIGHEST}"
+    elif value > _MAX_USER_PRIORITY:
+        detail = f"maximum allowed value of a user defined priority is {_MAX_USER_PRIORITY}"
         out.append(forbidden("value", detail))
     one_of("preemptionPolicy", document.get("preemptionPolicy"), _PREEMPTION, out)
 
@@ -42,8 +43,8 @@ def _same(*fields: str) -> Any:
     return check
 
 
-def _priority_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    return it.get("value", 0), str(bool(it.get("globalDefault"))).lower(), it.get("preemptionPolicy", "")
+def _priority_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    return obj.get("value", 0), bool(obj.get("globalDefault")), obj.get("preemptionPolicy", "")
 
 
 PRIORITY_CLASSES = Resource(
@@ -52,7 +53,7 @@ PRIORITY_CLASSES = Resource(
     definition=Kind(
         default=_default_preemption, validate=_priority_class, validate_change=_same("value", "preemptionPolicy"),
         printer=table(
-            (NAME, number("Value"), Column("Global-Default"), AGE, Column("PreemptionPolicy")), _priority_row
+            (NAME, number("Value"), flag("Global-Default"), AGE, Column("PreemptionPolicy")), _priority_row
         ),
     ),
 )  # fmt: skip
@@ -64,14 +65,14 @@ def _runtime_class(document: Mapping[str, Any], out: Causes) -> None:
         out.append(required("handler"))
     else:
         out += [invalid("handler", handler, w) for w in names.label(handler)]
-    validate_amounts((document.get("overhead") or {}).get("podFixed") or {}, "overhead.podFixed", out)
+    containers.validate_amounts((document.get("overhead") or {}).get("podFixed") or {}, "overhead.podFixed", out)
 
 
 RUNTIME_CLASSES = Resource(
     "node.k8s.io", "v1", "RuntimeClass", "runtimeclasses", namespaced=False,
     definition=Kind(
         validate=_runtime_class, validate_change=_same("handler"), create_on_update=True,
-        printer=table((NAME, Column("Handler"), AGE), lambda it, _: (it.get("handler", ""),)),
+        printer=table((NAME, Column("Handler"), AGE), lambda obj, _: (obj.get("handler", ""),)),
     ),
 )  # fmt: skip
 
@@ -85,8 +86,8 @@ def _pod_group(document: Mapping[str, Any], out: Causes) -> None:
         out.append(invalid("spec.schedulingPolicy.gang.minCount", count, "must be greater than zero"))
 
 
-def _pod_group_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    gang = ((it.get("spec") or {}).get("schedulingPolicy") or {}).get("gang") or {}
+def _pod_group_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    gang = ((obj.get("spec") or {}).get("schedulingPolicy") or {}).get("gang") or {}
     return "Gang" if gang else "Basic", gang.get("minCount", 0)
 
 
@@ -94,7 +95,7 @@ POD_GROUPS = Resource(
     "scheduling.k8s.io", "v1beta1", "PodGroup", "podgroups", status_isolated=True, has_generation=True,
     subresources=(STATUS,),
     definition=Kind(
-        validate=_pod_group, status_annotations=False,
+        validate=_pod_group, status_metadata=(),
         printer=table((NAME, Column("Policy"), number("Min-Count"), AGE), _pod_group_row),
     ),
 )  # fmt: skip

@@ -6,13 +6,17 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
+from kybern.api import wellknown
 from kybern.api.defaults import storage as defaults
-from kybern.api.kinds.kind import STATUS, Causes, Document, Kind, Resource
-from kybern.api.printers.base import AGE, NAME, UNSET, Cell, Column, Printer, Row, number, table
-from kybern.api.validation import storage
-from kybern.api.validation.field import required, same_spec
+from kybern.api.field_errors import required, same_spec
+from kybern.api.kind import STATUS, Causes, Kind, Resource
+from kybern.api.kinds.validators import status as statuses
+from kybern.api.kinds.validators import storage
+from kybern.api.printers.base import AGE, NAME, UNSET, Cell, Column, Printer, Row, flag, number, table
+from kybern.api.types.base import Object, decode
+from kybern.document import Document
 
-IS_DEFAULT = "storageclass.kubernetes.io/is-default-class"
+IS_DEFAULT = wellknown.ANNOTATION_DEFAULT_STORAGE_CLASS
 
 
 def _needs(*fields: str) -> Any:
@@ -29,9 +33,9 @@ def _needs(*fields: str) -> Any:
     return check
 
 
-def _class_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    expansion = str(bool(it.get("allowVolumeExpansion"))).lower()
-    return it.get("provisioner", ""), it.get("reclaimPolicy", ""), it.get("volumeBindingMode", ""), expansion
+def _class_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    expansion = bool(obj.get("allowVolumeExpansion"))
+    return obj.get("provisioner", ""), obj.get("reclaimPolicy", ""), obj.get("volumeBindingMode", ""), expansion
 
 
 _CLASSES = table(
@@ -45,8 +49,8 @@ _CLASSES = table(
 
 def _class_with_default(data: bytes, now: datetime) -> Row:
     row = _CLASSES.row(data, now)
-    marked = f'"{IS_DEFAULT}":"true"'.encode() in data
-    return Row([f"{row.cells[0]} (default)", *row.cells[1:]]) if marked else row
+    is_default = decode(data, Object).metadata.annotations.get(IS_DEFAULT) == "true"
+    return Row([f"{row.cells[0]} (default)", *row.cells[1:]]) if is_default else row
 
 
 STORAGE_CLASSES = Resource(
@@ -59,12 +63,12 @@ STORAGE_CLASSES = Resource(
 )  # fmt: skip
 
 
-def _driver_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    spec = it.get("spec") or {}
-    flags = [str(bool(spec.get(f))).lower() for f in ("attachRequired", "podInfoOnMount", "storageCapacity")]
+def _driver_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    spec = obj.get("spec") or {}
+    flags = [bool(spec.get(f)) for f in ("attachRequired", "podInfoOnMount", "storageCapacity")]
     tokens = ",".join(t.get("audience", "") for t in spec.get("tokenRequests") or ()) or UNSET
     modes = ",".join(spec.get("volumeLifecycleModes") or ())
-    return *flags, tokens, str(bool(spec.get("requiresRepublish"))).lower(), modes
+    return *flags, tokens, bool(spec.get("requiresRepublish")), modes
 
 
 CSI_DRIVERS = Resource(
@@ -74,8 +78,8 @@ CSI_DRIVERS = Resource(
         default=defaults.csi_driver, validate=_needs("spec"),
         printer=table(
             (
-                NAME, Column("AttachRequired"), Column("PodInfoOnMount"), Column("StorageCapacity"),
-                Column("TokenRequests"), Column("RequiresRepublish"), Column("Modes"), AGE,
+                NAME, flag("AttachRequired"), flag("PodInfoOnMount"), flag("StorageCapacity"),
+                Column("TokenRequests"), flag("RequiresRepublish"), Column("Modes"), AGE,
             ),
             _driver_row,
         ),
@@ -84,9 +88,9 @@ CSI_DRIVERS = Resource(
 CSI_NODES = Resource(
     "storage.k8s.io", "v1", "CSINode", "csinodes", namespaced=False, delete_returns_object=True,
     definition=Kind(
-        default=lambda it: it.setdefault("spec", {}).setdefault("drivers", []),
+        default=lambda obj: obj.setdefault("spec", {}).setdefault("drivers", []),
         printer=table(
-            (NAME, number("Drivers"), AGE), lambda it, _: (len((it.get("spec") or {}).get("drivers") or ()),)
+            (NAME, number("Drivers"), AGE), lambda obj, _: (len((obj.get("spec") or {}).get("drivers") or ()),)
         ),
     ),
 )  # fmt: skip
@@ -96,16 +100,16 @@ CSI_STORAGE_CAPACITIES = Resource(
         validate=_needs("storageClassName"),
         printer=table(
             (NAME, Column("StorageClassName"), Column("Capacity")),
-            lambda it, _: (it.get("storageClassName", ""), str(it.get("capacity", ""))),
+            lambda obj, _: (obj.get("storageClassName", ""), str(obj.get("capacity", ""))),
         ),
     ),
 )  # fmt: skip
 
 
-def _attachment_row(it: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
-    spec = it.get("spec") or {}
+def _attachment_row(obj: Mapping[str, Any], _: datetime) -> tuple[Cell, ...]:
+    spec = obj.get("spec") or {}
     volume = (spec.get("source") or {}).get("persistentVolumeName", "")
-    return spec.get("attacher", ""), volume, spec.get("nodeName", ""), str((it.get("status") or {}).get("attached"))
+    return spec.get("attacher", ""), volume, spec.get("nodeName", ""), bool((obj.get("status") or {}).get("attached"))
 
 
 def _not_attached(_: Mapping[str, Any]) -> Document:
@@ -117,9 +121,9 @@ VOLUME_ATTACHMENTS = Resource(
     status_isolated=True, subresources=(STATUS,),
     definition=Kind(
         validate=_needs("spec.attacher", "spec.nodeName", "spec.source"), validate_change=same_spec,
-        first_status=_not_attached, status_annotations=False,
+        first_status=_not_attached, validate_status=statuses.attachment, status_metadata=(),
         printer=table(
-            (NAME, Column("Attacher"), Column("PV"), Column("Node"), Column("Attached"), AGE), _attachment_row
+            (NAME, Column("Attacher"), Column("PV"), Column("Node"), flag("Attached"), AGE), _attachment_row
         ),
     ),
 )  # fmt: skip
@@ -128,7 +132,7 @@ VOLUME_ATTRIBUTES_CLASSES = Resource(
     delete_returns_object=True,
     definition=Kind(
         validate=_needs("driverName"),
-        printer=table((NAME, Column("DriverName"), AGE), lambda it, _: (it.get("driverName", ""),)),
+        printer=table((NAME, Column("DriverName"), AGE), lambda obj, _: (obj.get("driverName", ""),)),
     ),
 )  # fmt: skip
 

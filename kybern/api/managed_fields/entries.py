@@ -6,15 +6,15 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from kybern.api.managed_fields import sets
-from kybern.api.managed_fields.sets import Fields
+from kybern.api.managed_fields import fieldset
+from kybern.api.managed_fields.fieldset import Fields
 from kybern.clock import rfc3339
 
 APPLY = "Apply"
 UPDATE = "Update"
 
 # The maximum number of update entries; beyond it, the oldest are merged.
-_MOST_UPDATERS = 10
+_MAX_UPDATE_MANAGERS = 10
 _ANCIENT = "ancient-changes"
 
 Entry = dict[str, Any]
@@ -53,13 +53,13 @@ def current(live: Mapping[str, Any] | None, new: Mapping[str, Any], subresource:
     leave them out or send an empty list, change nothing.
     """
     sent = (new.get("metadata") or {}).get("managedFields")
-    kept = ((live or {}).get("metadata") or {}).get("managedFields") or []
+    live_entries = ((live or {}).get("metadata") or {}).get("managedFields") or []
     # Compared first: most writes bring back what they read.
-    if subresource or not sent or sent == kept:
-        return list(kept)
+    if subresource or not sent or sent == live_entries:
+        return list(live_entries)
     if sent == [{}]:
         return []
-    return list(sent) if valid(sent) else list(kept)
+    return list(sent) if valid(sent) else list(live_entries)
 
 
 def keep_times(live: Mapping[str, Any], new: dict[str, Any]) -> None:
@@ -69,8 +69,8 @@ def keep_times(live: Mapping[str, Any], new: dict[str, Any]) -> None:
 
 
 def _timeless(document: Mapping[str, Any]) -> dict[str, Any]:
-    listed = {manager_of(e): {**e, "time": None} for e in document["metadata"].get("managedFields") or ()}
-    return {**document, "metadata": {**document["metadata"], "managedFields": listed, "resourceVersion": None}}
+    by_manager = {manager_of(e): {**e, "time": None} for e in document["metadata"].get("managedFields") or ()}
+    return {**document, "metadata": {**document["metadata"], "managedFields": by_manager, "resourceVersion": None}}
 
 
 def valid(entries: Any) -> bool:
@@ -79,7 +79,7 @@ def valid(entries: Any) -> bool:
         isinstance(e, dict)
         and e.get("operation") in (APPLY, UPDATE)
         and e.get("fieldsType", "FieldsV1") == "FieldsV1"
-        and sets.valid(e.get("fieldsV1") or {})
+        and fieldset.valid(e.get("fieldsV1") or {})
         for e in entries
     )
 
@@ -101,10 +101,10 @@ def make(manager: Manager, api_version: str, fields: Fields, now: datetime) -> E
 
 def store(document: dict[str, Any], entries: Sequence[Entry]) -> None:
     """Put entries into a document, in place: in Kubernetes' order, those without fields left out."""
-    kept = _capped([e for e in entries if e.get("fieldsV1")])
+    capped = _capped([e for e in entries if e.get("fieldsV1")])
     metadata = document.setdefault("metadata", {})
-    if kept:
-        metadata["managedFields"] = sorted(kept, key=_order) if len(kept) > 1 else kept
+    if capped:
+        metadata["managedFields"] = sorted(capped, key=_order) if len(capped) > 1 else capped
     else:
         metadata.pop("managedFields", None)
 
@@ -114,21 +114,23 @@ def _order(entry: Entry) -> tuple[str, ...]:
 
 
 def _capped(entries: list[Entry]) -> list[Entry]:
-    if len(entries) <= _MOST_UPDATERS:
+    if len(entries) <= _MAX_UPDATE_MANAGERS:
         return entries
     updates = sorted((e for e in entries if e.get("operation") == UPDATE), key=_order)
-    surplus = len(updates) - _MOST_UPDATERS
+    surplus = len(updates) - _MAX_UPDATE_MANAGERS
     if surplus <= 0:
         return entries
     # One more, for the entry that they become; one entry per API version, since sets are written for one.
-    merged: dict[str, Entry] = {}
-    old = updates[: surplus + 1]
-    for entry in old:
-        version = str(entry.get("apiVersion") or "")
-        known = merged.get(version)
-        if known is None:
-            merged[version] = {k: v for k, v in entry.items() if k != "subresource"} | {"manager": _ANCIENT}
-        else:
-            known["fieldsV1"] = sets.union(known["fieldsV1"], entry["fieldsV1"])
-            known["time"] = max(str(known.get("time") or ""), str(entry.get("time") or ""))
-    return [e for e in entries if not any(e is o for o in old)] + list(merged.values())
+    by_version: dict[str, list[Entry]] = {}
+    for entry in updates[: surplus + 1]:
+        by_version.setdefault(str(entry.get("apiVersion") or ""), []).append(entry)
+    old = {id(entry) for entry in updates[: surplus + 1]}
+    return [e for e in entries if id(e) not in old] + [_ancient(group) for group in by_version.values()]
+
+
+def _ancient(entries: list[Entry]) -> Entry:
+    merged = {k: v for k, v in entries[0].items() if k != "subresource"} | {"manager": _ANCIENT}
+    if len(entries) > 1:
+        merged["fieldsV1"] = fieldset.union_all(e["fieldsV1"] for e in entries)
+        merged["time"] = max(str(e.get("time") or "") for e in entries)
+    return merged

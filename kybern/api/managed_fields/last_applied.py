@@ -10,15 +10,16 @@ from typing import Any
 
 import msgspec
 
-from kybern.api.managed_fields import merging, sets
-from kybern.api.managed_fields.comparing import compare, fields_of
-from kybern.api.managed_fields.sets import Fields
-from kybern.api.pruning import conform
+from kybern.api import wellknown
+from kybern.api.codec.pruning import conform
+from kybern.api.managed_fields import fieldset, merge
+from kybern.api.managed_fields.compare import compare, fields_of
+from kybern.api.managed_fields.fieldset import Fields
 from kybern.api.schema import Schema
 
 MANAGER = "kubectl"
-ANNOTATION = "kubectl.kubernetes.io/last-applied-configuration"
-_MOST_BYTES = 256 * 1024
+ANNOTATION = wellknown.ANNOTATION_LAST_APPLIED
+_MAX_BYTES = 256 * 1024
 
 
 def _annotations(document: Mapping[str, Any]) -> dict[str, str]:
@@ -31,11 +32,11 @@ def inherited(schema: Schema, live: dict[str, Any]) -> Fields:
         last = msgspec.json.decode(_annotations(live).get(ANNOTATION, ""), type=dict)
         if last.get("apiVersion") != live.get("apiVersion") or conform(schema, last, partial=True).causes:
             return {}
-        merging.check(schema, last)
-    except (msgspec.DecodeError, RecursionError, merging.NotMergeableError):
+        merge.check(schema, last)
+    except (msgspec.DecodeError, RecursionError, merge.NotMergeableError):
         return {}
     since = compare(schema, last, live, frozenset())
-    return sets.without_subtrees(sets.difference(fields_of(schema, last), since.changed), since.removed)
+    return fieldset.without_subtrees(fieldset.difference(fields_of(schema, last), since.changed), since.removed)
 
 
 def record(result: dict[str, Any], applied: Mapping[str, Any]) -> None:
@@ -44,7 +45,7 @@ def record(result: dict[str, Any], applied: Mapping[str, Any]) -> None:
     if not annotations.get(ANNOTATION):
         return
     others = {key: value for key, value in _annotations(applied).items() if key != ANNOTATION}
-    plain = {**applied, "metadata": {**(applied.get("metadata") or {}), "annotations": others}}
-    annotations[ANNOTATION] = msgspec.json.encode(plain, order="sorted").decode() + "\n"
-    if sum(len(key) + len(value.encode()) for key, value in annotations.items()) > _MOST_BYTES:
+    configuration = {**applied, "metadata": {**(applied.get("metadata") or {}), "annotations": others}}
+    annotations[ANNOTATION] = msgspec.json.encode(configuration, order="sorted").decode() + "\n"
+    if sum(len(key) + len(value.encode()) for key, value in annotations.items()) > _MAX_BYTES:
         del annotations[ANNOTATION]

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable
 from typing import Any
 
-from kybern.api.errors import Reason, StatusError, bad_request
+from kybern.api.errors import Reason, StatusError, bad_request, too_large
 from kybern.api.schema import Schema
 
 _PATCH = "$patch"
@@ -24,11 +24,14 @@ _RETAIN_KEYS = "$retainKeys"
 _DELETE_FROM = "$deleteFromPrimitiveList/"
 _ORDER = "$setElementOrder/"
 
+# Each merge into an item costs as much as the item is large.
+_MAX_MERGES = 100
+
 # Defaults for list keys that an item omits.
 KEY_DEFAULTS = {"protocol": "TCP"}
 
 
-def merge_strategically(schema: Schema | None, target: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]:
+def strategic_merge(schema: Schema | None, target: dict[str, Any], patch: dict[str, Any]) -> dict[str, Any]:
     """Merge a patch into a document. Both arguments may be modified.
 
     Raises:
@@ -46,8 +49,8 @@ def merge_strategically(schema: Schema | None, target: dict[str, Any], patch: di
     deletions = _take(patch, _DELETE_FROM)
     for field, values in deletions.items():
         if isinstance(target.get(field), list):
-            gone = set(map(_frozen, values))
-            target[field] = [item for item in target[field] if _frozen(item) not in gone]
+            deleted = set(map(_frozen, values))
+            target[field] = [item for item in target[field] if _frozen(item) not in deleted]
     for key, value in patch.items():
         child = schema.child(key) if schema is not None else None
         if value is None:
@@ -67,9 +70,9 @@ def merge_strategically(schema: Schema | None, target: dict[str, Any], patch: di
 
 def _take(patch: dict[str, Any], prefix: str) -> dict[str, list[Any]]:
     """Remove the directives with a prefix from a patch; their lists by field."""
-    found = [key for key in patch if key.startswith(prefix)]
+    keys = [key for key in patch if key.startswith(prefix)]
     result = {}
-    for key in found:
+    for key in keys:
         value = patch.pop(key)
         if not isinstance(value, list):
             raise bad_request(f"invalid patch format: {key} must be a list")
@@ -94,12 +97,12 @@ def _retain(target: dict[str, Any], patch: dict[str, Any]) -> None:
 def _merge_object(schema: Schema | None, present: Any, value: dict[str, Any]) -> dict[str, Any]:
     if schema is not None and "replace" in schema.patch_strategy:
         return _without_directives(schema, value)
-    return merge_strategically(schema, present if isinstance(present, dict) else {}, value)
+    return strategic_merge(schema, present if isinstance(present, dict) else {}, value)
 
 
 def _without_directives(schema: Schema | None, patch: dict[str, Any]) -> dict[str, Any]:
     """The content of a patch, with nothing to merge it into."""
-    return merge_strategically(schema, {}, {k: v for k, v in patch.items() if k not in (_PATCH, _RETAIN_KEYS)})
+    return strategic_merge(schema, {}, {k: v for k, v in patch.items() if k not in (_PATCH, _RETAIN_KEYS)})
 
 
 # --- lists
@@ -108,8 +111,8 @@ def _without_directives(schema: Schema | None, patch: dict[str, Any]) -> dict[st
 def _merge_list(schema: Schema, present: Any, patch: list[Any], order: list[Any] | None) -> list[Any]:
     before: list[Any] = present if isinstance(present, list) else []
     if not schema.patch_merge_key:
-        known, added = set(map(_frozen, before)), {_frozen(item): item for item in patch}
-        merged = [*before, *(item for key, item in added.items() if key not in known)]
+        existing, added = set(map(_frozen, before)), {_frozen(item): item for item in patch}
+        merged = [*before, *(item for key, item in added.items() if key not in existing)]
         return merged if order is None else _ordered(_frozen, merged, before, order)
     merger = _ItemMerger(schema, list(before), order)
     merged = merger.merge(patch)
@@ -132,38 +135,39 @@ class _ItemMerger:
         self._by_key: dict[Hashable, int] = {}
         self._by_full_key: dict[Hashable, int] = {}
         self._repeated: set[Hashable] = set()
+        self._merges: Counter[int] = Counter()
 
     def key(self, item: Any) -> Hashable:
         value = item.get(self._merge_key) if isinstance(item, dict) else None
         if value is None or isinstance(value, dict | list):
             message = f"map: {item} does not contain declared merge key: {self._merge_key}"
             raise StatusError(422, Reason.INVALID, message)
-        kept: Hashable = value
-        return kept
+        merge_value: Hashable = value
+        return merge_value
 
     def merge(self, patch: list[Any]) -> list[Any]:
-        plain, deleted = [], []
+        merged_items, deleted = [], []
         for item in patch:
             directive = item.pop(_PATCH, None) if isinstance(item, dict) else None
             if directive is None:
-                plain.append(item)
+                merged_items.append(item)
             elif directive == "delete":
                 deleted.append(item)
             elif directive == "replace":
                 self.replaced = True
-                plain += [item] if item else []
+                merged_items += [item] if item else []
             else:
                 raise bad_request(f"unknown patch type {directive!r} in an item of a list: must be replace or delete")
         self._delete(deleted)
         if self.replaced:
             self._items = []
-        self._check_order(plain)
-        for listed in (plain, self._order or ()):
-            self._repeated.update(key for key, count in Counter(map(self.key, listed)).items() if count > 1)
-        for at, item in enumerate(self._items if plain else ()):
+        self._check_order(merged_items)
+        for entries in (merged_items, self._order or ()):
+            self._repeated.update(key for key, count in Counter(map(self.key, entries)).items() if count > 1)
+        for at, item in enumerate(self._items if merged_items else ()):
             if isinstance(item, dict):
                 self._index(item, at)
-        for item in plain:
+        for item in merged_items:
             self._merge_one(item)
         return self._items
 
@@ -183,17 +187,17 @@ class _ItemMerger:
                 keys.add(key)
         if deleted:
             self._items = [
-                it
-                for it in self._items
-                if _frozen(it.get(self._merge_key)) not in keys and self._full_key(it) not in full_keys
+                existing
+                for existing in self._items
+                if _frozen(existing.get(self._merge_key)) not in keys and self._full_key(existing) not in full_keys
             ]
 
-    def _check_order(self, plain: list[Any]) -> None:
+    def _check_order(self, items: list[Any]) -> None:
         if self._order is None:
             return
-        named = {self.key(entry) for entry in self._order}
-        for item in plain:
-            if self.key(item) not in named:
+        ordered_keys = {self.key(entry) for entry in self._order}
+        for item in items:
+            if self.key(item) not in ordered_keys:
                 raise bad_request(
                     f"the item with {self._merge_key}={item[self._merge_key]} is not in $setElementOrder of its list"
                 )
@@ -204,7 +208,10 @@ class _ItemMerger:
             self._index(item, len(self._items))
             self._items.append(_without_directives(self._schema, item))
         else:
-            self._items[at] = merge_strategically(self._schema, self._items[at], item)
+            self._merges[at] += 1
+            if self._merges[at] > _MAX_MERGES:
+                raise too_large(f"the patch names the same {self._merge_key} more than {_MAX_MERGES} times in a list")
+            self._items[at] = strategic_merge(self._schema, self._items[at], item)
 
     def _find(self, item: dict[str, Any]) -> int | None:
         """The position of the item that a patch item refers to.
@@ -240,15 +247,20 @@ def _frozen(value: Any) -> Hashable:
 
 def _ordered(key: Callable[[Any], Hashable], merged: list[Any], before: list[Any], order: list[Any]) -> list[Any]:
     """The merged items: those that `order` names in its order, the others where they were relative to the old ones."""
-    wanted = {key(entry): place for place, entry in reversed(list(enumerate(order)))}
+    positions = {key(entry): place for place, entry in reversed(list(enumerate(order)))}
     old = {key(item): place for place, item in reversed(list(enumerate(before)))}
-    named = sorted((item for item in merged if key(item) in wanted), key=lambda item: wanted[key(item)])
-    others = [item for item in merged if key(item) not in wanted]
+    ordered = sorted((item for item in merged if key(item) in positions), key=lambda item: positions[key(item)])
+    others = [item for item in merged if key(item) not in positions]
     result: list[Any] = []
     at = 0
-    for item in named:
-        here = old.get(key(item))
-        while at < len(others) and here is not None and key(others[at]) in old and old[key(others[at])] < here:
+    for item in ordered:
+        old_position = old.get(key(item))
+        while (
+            at < len(others)
+            and old_position is not None
+            and key(others[at]) in old
+            and old[key(others[at])] < old_position
+        ):
             result.append(others[at])
             at += 1
         result.append(item)

@@ -1,11 +1,13 @@
 """How kinds look in tables (`kubectl get`): columns and cells, computed by the server, one file per group of kinds.
 
 A kind without a printer of its own is shown by name and age.
+
+Counterpart: Kubernetes' pkg/printers.
 """
 
 from __future__ import annotations
 
-from kybern.api.kinds.kind import Resource
+from kybern.api.kind import Resource
 from kybern.api.printers import (
     apps,
     authentication,
@@ -26,12 +28,12 @@ __all__ = [
 ]  # fmt: skip
 
 # The kinds that subresources answer with.
-_ANSWERS = {("autoscaling", "Scale"): apps.SCALES}
+_SUBRESOURCE_PRINTERS = {("autoscaling", "Scale"): apps.SCALES}
 
 
 def printer_of(resource: Resource, subresource: str = "") -> Printer:
     """The printer of a resource, or of the kind that a subresource answers with."""
-    found = resource.subresource(subresource) if subresource else None
-    if found is not None and found.kind:
-        return _ANSWERS.get((found.group or resource.group, found.kind), FALLBACK)
+    target = resource.subresource(subresource) if subresource else None
+    if target is not None and target.kind:
+        return _SUBRESOURCE_PRINTERS.get((target.group or resource.group, target.kind), FALLBACK)
     return resource.definition.printer or FALLBACK

@@ -13,32 +13,32 @@ from kybern.api.types.apps import Deployment, ReplicaSet
 from kybern.api.types.base import Object, View
 
 
-def _deployment(it: Deployment, now: datetime) -> Sequence[Cell]:
+def _deployment(deployment: Deployment, now: datetime) -> Sequence[Cell]:
     return (
-        it.name,
-        f"{it.status.ready_replicas}/{it.spec.replicas}",
-        it.status.updated_replicas,
-        it.status.available_replicas,
-        age(it.metadata.creation_timestamp, now),
-        *workloads.cells(it.spec.template, it.spec.selector),
+        deployment.name,
+        f"{deployment.status.ready_replicas}/{deployment.spec.replicas}",
+        deployment.status.updated_replicas,
+        deployment.status.available_replicas,
+        age(deployment.metadata.creation_timestamp, now),
+        *workloads.cells(deployment.spec.template, deployment.spec.selector),
     )
 
 
 DEPLOYMENTS = printer(
     Deployment,
-    (NAME, Column("Ready"), number("Up-to-date"), number("Available"), AGE, *workloads.COLUMNS),
+    (NAME, Column("Ready"), Column("Up-to-date"), Column("Available"), AGE, *workloads.COLUMNS),
     _deployment,
 )
 
 
-def _replica_set(it: ReplicaSet, now: datetime) -> Sequence[Cell]:
+def _replica_set(replica_set: ReplicaSet, now: datetime) -> Sequence[Cell]:
     return (
-        it.name,
-        it.spec.replicas,
-        it.status.replicas,
-        it.status.ready_replicas,
-        age(it.metadata.creation_timestamp, now),
-        *workloads.cells(it.spec.template, it.spec.selector),
+        replica_set.name,
+        replica_set.spec.replicas,
+        replica_set.status.replicas,
+        replica_set.status.ready_replicas,
+        age(replica_set.metadata.creation_timestamp, now),
+        *workloads.cells(replica_set.spec.template, replica_set.spec.selector),
     )
 
 
@@ -58,8 +58,8 @@ class _Scale(Object):
     status: _Replicas = msgspec.field(default_factory=_Replicas)
 
 
-def _scale(it: _Scale, now: datetime) -> Sequence[Cell]:
-    return it.name, it.spec.replicas, it.status.replicas, age(it.metadata.creation_timestamp, now)
+def _scale(scale: _Scale, now: datetime) -> Sequence[Cell]:
+    return scale.name, scale.spec.replicas, scale.status.replicas, age(scale.metadata.creation_timestamp, now)
 
 
 SCALES = printer(_Scale, (NAME, number("Desired"), number("Available"), AGE), _scale)

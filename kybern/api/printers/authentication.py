@@ -23,8 +23,8 @@ class _Review(Object):
     status: _Status = msgspec.field(default_factory=_Status)
 
 
-def _review(it: _Review, _: datetime) -> Sequence[Cell]:
-    return (it.status.user_info.username,)
+def _review(review: _Review, _: datetime) -> Sequence[Cell]:
+    return (review.status.user_info.username,)
 
 
 SELF_SUBJECT_REVIEWS = printer(_Review, (Column("Username"),), _review)

@@ -3,42 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
 from kybern.api import selectors
+from kybern.api.table import Cell, Column, Printer, Row
 from kybern.api.types.base import Object, decode
+from kybern.duration import format_age
+
+__all__ = [
+    "AGE", "FALLBACK", "NAME", "NONE", "UNKNOWN", "UNSET", "Cell", "Column", "Printer", "Row", "age", "flag",
+    "joined", "labels", "list_with_more", "number", "printer", "selector", "table", "wide",
+]  # fmt: skip
 
 NONE = "<none>"
 UNKNOWN = "<unknown>"
 UNSET = "<unset>"
-
-Cell = str | int
-
-
-@dataclass(frozen=True, slots=True)
-class Column:
-    """A column header. Priority 0 is always shown, 1 only with `-o wide`."""
-
-    name: str
-    type: str = "string"
-    format: str = ""
-    priority: int = 0
-    description: str = ""
-
-    def document(self) -> dict[str, Any]:
-        """The columnDefinition of a Table."""
-        return {
-            "name": self.name,
-            "type": self.type,
-            "format": self.format,
-            "description": self.description,
-            "priority": self.priority,
-        }
-
 
 NAME = Column("Name", format="name", description="Name of the object, unique among those of its kind in its namespace.")
 AGE = Column("Age", description="Time since the object was created.")
@@ -54,19 +36,9 @@ def number(name: str) -> Column:
     return Column(name, "integer")
 
 
-class Row(NamedTuple):
-    """Cells in the order of the columns, and conditions of the row (`Completed` for pods that have ended)."""
-
-    cells: Sequence[Cell]
-    conditions: Sequence[Mapping[str, str]] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Printer:
-    """How one kind is shown: its columns, and the row of a document as of a moment."""
-
-    columns: tuple[Column, ...]
-    row: Callable[[bytes, datetime], Row]
+def flag(name: str) -> Column:
+    """A boolean column."""
+    return Column(name, "boolean")
 
 
 T = TypeVar("T", bound=Object)
@@ -96,36 +68,7 @@ FALLBACK = printer(Object, (NAME, AGE), lambda it, now: (it.name, age(it.metadat
 
 def age(moment: datetime | None, now: datetime) -> str:
     """Time since a moment in a few characters."""
-    return UNKNOWN if moment is None else duration((now - moment).total_seconds())
-
-
-def duration(seconds: float) -> str:
-    """A length of time as kubectl writes it: two units at most, the second only while it matters."""
-    whole = int(seconds)
-    if whole < -1:
-        return "<invalid>"
-    minutes, hours, days = whole // 60, whole // 3600, whole // 86400
-    if whole < 120:
-        return f"{max(whole, 0)}s"
-    if minutes < 10:
-        return _two(minutes, "m", whole % 60, "s")
-    if minutes < 180:
-        return f"{minutes}m"
-    if hours < 8:
-        return _two(hours, "h", minutes % 60, "m")
-    if hours < 48:
-        return f"{hours}h"
-    if days < 8:
-        return _two(days, "d", hours % 24, "h")
-    if days < 730:
-        return f"{days}d"
-    if days < 2920:
-        return _two(days // 365, "y", days % 365, "d")
-    return f"{days // 365}y"
-
-
-def _two(first: int, unit: str, second: int, smaller: str) -> str:
-    return f"{first}{unit}{second}{smaller}" if second else f"{first}{unit}"
+    return UNKNOWN if moment is None else format_age((now - moment).total_seconds())
 
 
 def labels(values: Mapping[str, str]) -> str:
@@ -142,12 +85,12 @@ def selector(document: Mapping[str, Any] | None) -> str:
     return (selectors.to_text(parsed) if parsed is not None else "") or NONE
 
 
-def some(texts: Sequence[str], most: int = 3) -> str:
+def list_with_more(texts: Sequence[str], limit: int = 3) -> str:
     """The first few, and how many more there are."""
     if not texts:
         return NONE
-    more = len(texts) - most
-    return ",".join(texts[:most]) + (f" + {more} more..." if more > 0 else "")
+    more = len(texts) - limit
+    return ",".join(texts[:limit]) + (f" + {more} more..." if more > 0 else "")
 
 
 def joined(texts: Iterable[str]) -> str:

@@ -16,8 +16,8 @@ from kybern.api.printers.base import (
     age,
     joined,
     labels,
+    list_with_more,
     printer,
-    some,
     wide,
 )
 from kybern.api.types.base import Object, View
@@ -27,8 +27,8 @@ from kybern.api.types.network import Service, ServicePort
 _ROLE = "node-role.kubernetes.io/"
 
 
-def _namespace(it: Namespace, now: datetime) -> Sequence[Cell]:
-    return it.name, it.status.phase, age(it.metadata.creation_timestamp, now)
+def _namespace(namespace: Namespace, now: datetime) -> Sequence[Cell]:
+    return namespace.name, namespace.status.phase, age(namespace.metadata.creation_timestamp, now)
 
 
 NAMESPACES = printer(Namespace, (NAME, Column("Status"), AGE), _namespace)
@@ -49,14 +49,14 @@ class _Node(Node):
     status: _NodeStatus = msgspec.field(default_factory=_NodeStatus)
 
 
-def _node(it: _Node, now: datetime) -> Sequence[Cell]:
-    info = it.status.node_info
-    addresses = {a.type: a.address for a in reversed(it.status.addresses)}
+def _node(node: _Node, now: datetime) -> Sequence[Cell]:
+    info = node.status.node_info
+    addresses = {a.type: a.address for a in reversed(node.status.addresses)}
     return (
-        it.name,
-        _node_state(it),
-        joined(sorted(_roles(it))),
-        age(it.metadata.creation_timestamp, now),
+        node.name,
+        _node_state(node),
+        joined(sorted(_roles(node))),
+        age(node.metadata.creation_timestamp, now),
         info.kubelet_version,
         addresses.get("InternalIP", NONE),
         addresses.get("ExternalIP", NONE),
@@ -66,16 +66,16 @@ def _node(it: _Node, now: datetime) -> Sequence[Cell]:
     )
 
 
-def _node_state(it: Node) -> str:
-    ready = next((c for c in it.status.conditions if c.type == "Ready"), None)
+def _node_state(node: Node) -> str:
+    ready = next((c for c in node.status.conditions if c.type == "Ready"), None)
     state = "Unknown" if ready is None else "Ready" if ready.true else "NotReady"
-    return f"{state},SchedulingDisabled" if it.spec.unschedulable else state
+    return f"{state},SchedulingDisabled" if node.spec.unschedulable else state
 
 
-def _roles(it: Node) -> set[str]:
-    found = {key.removeprefix(_ROLE) for key in it.metadata.labels if key.startswith(_ROLE) and key != _ROLE}
-    named = it.metadata.labels.get("kubernetes.io/role")
-    return found | {named} if named else found
+def _roles(node: Node) -> set[str]:
+    roles = {key.removeprefix(_ROLE) for key in node.metadata.labels if key.startswith(_ROLE) and key != _ROLE}
+    legacy_role = node.metadata.labels.get("kubernetes.io/role")
+    return roles | {legacy_role} if legacy_role else roles
 
 
 NODES = printer(
@@ -88,26 +88,26 @@ NODES = printer(
 )  # fmt: skip
 
 
-def _service(it: Service, now: datetime) -> Sequence[Cell]:
-    spec = it.spec
+def _service(service: Service, now: datetime) -> Sequence[Cell]:
+    spec = service.spec
     return (
-        it.name,
+        service.name,
         spec.type,
         (spec.cluster_ips[0] if spec.cluster_ips else spec.cluster_ip) or NONE,
-        _external(it),
+        _external(service),
         joined(_port(p) for p in spec.ports),
-        age(it.metadata.creation_timestamp, now),
+        age(service.metadata.creation_timestamp, now),
         labels(spec.selector),
     )
 
 
-def _external(it: Service) -> str:
-    if it.spec.type == "ExternalName":
-        return it.spec.external_name
-    if it.spec.type == "LoadBalancer":
-        given = [i.ip or i.hostname for i in it.status.load_balancer.ingress]
-        return ",".join([*given, *it.spec.external_ips]) or "<pending>"
-    return joined(it.spec.external_ips)
+def _external(service: Service) -> str:
+    if service.spec.type == "ExternalName":
+        return service.spec.external_name
+    if service.spec.type == "LoadBalancer":
+        ingress_addresses = [i.ip or i.hostname for i in service.status.load_balancer.ingress]
+        return ",".join([*ingress_addresses, *service.spec.external_ips]) or "<pending>"
+    return joined(service.spec.external_ips)
 
 
 def _port(port: ServicePort) -> str:
@@ -140,14 +140,15 @@ class _Endpoints(Object):
     subsets: tuple[_Subset, ...] = ()
 
 
-def _endpoints(it: _Endpoints, now: datetime) -> Sequence[Cell]:
+def _endpoints(endpoints: _Endpoints, now: datetime) -> Sequence[Cell]:
     texts = []
-    for subset in it.subsets:
+    for subset in endpoints.subsets:
         if subset.ports:
             texts += [_host_port(a.ip, p.port) for p in subset.ports for a in subset.addresses]
         else:
             texts += [a.ip for a in subset.addresses]
-    return it.name, some(texts), age(it.metadata.creation_timestamp, now)
+    cell = list_with_more(texts) if texts or not endpoints.subsets else ""
+    return endpoints.name, cell, age(endpoints.metadata.creation_timestamp, now)
 
 
 def _host_port(host: str, port: int) -> str:

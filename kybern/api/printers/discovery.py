@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from kybern.api.printers.base import AGE, NAME, Cell, Column, age, printer, some
+from kybern.api.printers.base import AGE, NAME, Cell, Column, age, list_with_more, printer
 from kybern.api.types.network import EndpointSlice
 
 _UNSET = "<unset>"
 
 
-def _endpoint_slice(it: EndpointSlice, now: datetime) -> Sequence[Cell]:
-    ports = [str(p.port) if p.port is not None else "*" for p in it.ports]
-    addresses = [address for endpoint in it.endpoints for address in endpoint.addresses]
+def _endpoint_slice(endpoint_slice: EndpointSlice, now: datetime) -> Sequence[Cell]:
+    ports = [str(p.port) if p.port is not None else "*" for p in endpoint_slice.ports]
+    addresses = [address for endpoint in endpoint_slice.endpoints for address in endpoint.addresses]
     return (
-        it.name,
-        it.address_type,
-        some(ports) if ports else _UNSET,
-        some(addresses) if addresses else _UNSET,
-        age(it.metadata.creation_timestamp, now),
+        endpoint_slice.name,
+        endpoint_slice.address_type,
+        list_with_more(ports) if ports else _UNSET,
+        list_with_more(addresses) if addresses else _UNSET,
+        age(endpoint_slice.metadata.creation_timestamp, now),
     )
 
 

@@ -29,31 +29,31 @@ class _Event(Event):
     reporting_instance: str = ""
 
 
-def _event(it: _Event, now: datetime) -> Sequence[Cell]:
-    first = it.first_timestamp or it.event_time
-    last = it.last_timestamp or first
-    count = it.count or 1
-    if it.series is not None:
-        last = it.series.last_observed_time or last
-        count = it.series.count
-    target = it.involved_object
+def _event(event: _Event, now: datetime) -> Sequence[Cell]:
+    first = event.first_timestamp or event.event_time
+    last = event.last_timestamp or first
+    count = event.count or 1
+    if event.series is not None:
+        last = event.series.last_observed_time or last
+        count = event.series.count
+    target = event.involved_object
     return (
         age(last, now),
-        it.type,
-        it.reason,
+        event.type,
+        event.reason,
         f"{target.kind.lower()}/{target.name}" if target.name else target.kind.lower(),
         target.field_path,
-        _source(it),
-        it.message.strip(),
+        _source(event),
+        event.message.strip(),
         age(first, now),
         count,
-        it.name,
+        event.name,
     )
 
 
-def _source(it: _Event) -> str:
-    component = it.source.component or it.reporting_component
-    host = it.source.host or it.reporting_instance
+def _source(event: _Event) -> str:
+    component = event.source.component or event.reporting_component
+    host = event.source.host or event.reporting_instance
     return f"{component}, {host}" if host else component
 
 
@@ -61,7 +61,7 @@ EVENTS = printer(
     _Event,
     (
         Column("Last Seen"), Column("Type"), Column("Reason"), Column("Object"), wide("Subobject"), wide("Source"),
-        Column("Message"), wide("First Seen"), wide("Count", "integer"), Column("Name", format="name", priority=1),
+        Column("Message"), wide("First Seen"), wide("Count"), Column("Name", format="name", priority=1),
     ),
     _event,
 )  # fmt: skip

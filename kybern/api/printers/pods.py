@@ -59,18 +59,18 @@ class Summary:
 def summarize(pod: Pod) -> Summary:
     """One word, and counts, for a pod."""
     sidecars = {c.name for c in pod.spec.init_containers if c.restart_policy == "Always"}
-    found = Summary(_first_reason(pod.status), total=len(pod.spec.containers) + len(sidecars))
+    summary = Summary(_first_reason(pod.status), total=len(pod.spec.containers) + len(sidecars))
     of_sidecars = Summary("")
-    initializing = _init_containers(pod, sidecars, found, of_sidecars)
+    initializing = _init_containers(pod, sidecars, summary, of_sidecars)
     if not initializing or _condition(pod, "Initialized"):
         # Init containers have finished by now; only sidecars still count.
-        found.restarts, found.last_restart = of_sidecars.restarts, of_sidecars.last_restart
-        _containers(pod, found)
+        summary.restarts, summary.last_restart = of_sidecars.restarts, of_sidecars.last_restart
+        _containers(pod, summary)
     if pod.deleting and pod.status.reason == "NodeLost":
-        found.reason = "Unknown"
+        summary.reason = "Unknown"
     elif pod.deleting and not pod.finished:
-        found.reason = "Terminating"
-    return found
+        summary.reason = "Terminating"
+    return summary
 
 
 def _first_reason(status: PodStatus) -> str:
@@ -78,10 +78,10 @@ def _first_reason(status: PodStatus) -> str:
     return "SchedulingGated" if gated else status.reason or status.phase
 
 
-def _init_containers(pod: Pod, sidecars: set[str], found: Summary, of_sidecars: Summary) -> bool:
-    """Whether any is still unfinished. Records which one and why in `found`."""
+def _init_containers(pod: Pod, sidecars: set[str], summary: Summary, of_sidecars: Summary) -> bool:
+    """Whether any is still unfinished. Records which one and why in `summary`."""
     for at, status in enumerate(pod.status.init_container_statuses):
-        found.count(status)
+        summary.count(status)
         sidecar = status.name in sidecars
         if sidecar:
             of_sidecars.count(status)
@@ -89,34 +89,34 @@ def _init_containers(pod: Pod, sidecars: set[str], found: Summary, of_sidecars: 
         if ended is not None and ended.exit_code == 0:
             continue
         if sidecar and status.started:
-            found.ready += status.ready
+            summary.ready += status.ready
             continue
         waiting = status.state.waiting
         if ended is not None:
-            found.reason = f"Init:{_end(status.state)}"
+            summary.reason = f"Init:{_end(status.state)}"
         elif waiting is not None and waiting.reason not in ("", "PodInitializing"):
-            found.reason = f"Init:{waiting.reason}"
+            summary.reason = f"Init:{waiting.reason}"
         else:
-            found.reason = f"Init:{at}/{len(pod.spec.init_containers)}"
+            summary.reason = f"Init:{at}/{len(pod.spec.init_containers)}"
         return True
     return False
 
 
-def _containers(pod: Pod, found: Summary) -> None:
+def _containers(pod: Pod, summary: Summary) -> None:
     running = False
     for status in reversed(pod.status.container_statuses):
-        found.count(status)
+        summary.count(status)
         state = status.state
         if state.waiting is not None and state.waiting.reason:
-            found.reason = state.waiting.reason
+            summary.reason = state.waiting.reason
         elif state.terminated is not None:
-            found.reason = _end(state)
+            summary.reason = _end(state)
         elif status.ready and state.running is not None:
             running = True
-            found.ready += 1
+            summary.ready += 1
     # One container has completed, another serves: the pod as a whole runs.
-    if found.reason == "Completed" and running:
-        found.reason = "Running" if _condition(pod, "Ready") else "NotReady"
+    if summary.reason == "Completed" and running:
+        summary.reason = "Running" if _condition(pod, "Ready") else "NotReady"
 
 
 def _end(state: ContainerState) -> str:
@@ -128,24 +128,24 @@ def _end(state: ContainerState) -> str:
 
 
 def _condition(pod: Pod, kind: str) -> bool:
-    found = pod.condition(kind)
-    return found is not None and found.true
+    condition = pod.condition(kind)
+    return condition is not None and condition.true
 
 
 def _row(data: bytes, now: datetime) -> Row:
     pod = decode(data, _Pod)
-    found = summarize(pod)
-    restarts: Cell = str(found.restarts)
-    if found.restarts and found.last_restart is not None:
-        restarts = f"{found.restarts} ({age(found.last_restart, now)} ago)"
+    summary = summarize(pod)
+    restarts: Cell = str(summary.restarts)
+    if summary.restarts and summary.last_restart is not None:
+        restarts = f"{summary.restarts} ({age(summary.last_restart, now)} ago)"
     status = pod.status
     address = status.pod_ips[0].ip if status.pod_ips else status.pod_ip
     gates = pod.spec.readiness_gates
     met = sum(_condition(pod, gate.condition_type) for gate in gates)
     cells = (
         pod.name,
-        f"{found.ready}/{found.total}",
-        found.reason,
+        f"{summary.ready}/{summary.total}",
+        summary.reason,
         restarts,
         age(pod.metadata.creation_timestamp, now),
         address or NONE,

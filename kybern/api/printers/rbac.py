@@ -10,23 +10,23 @@ from kybern.api.types.rbac import Role, RoleBinding
 from kybern.clock import rfc3339
 
 
-def _role(it: Role, _: datetime) -> Sequence[Cell]:
-    made = it.metadata.creation_timestamp
-    return it.name, rfc3339(made) if made else UNKNOWN
+def _role(role: Role, _: datetime) -> Sequence[Cell]:
+    created = role.metadata.creation_timestamp
+    return role.name, rfc3339(created) if created else UNKNOWN
 
 
-def _binding(it: RoleBinding, now: datetime) -> Sequence[Cell]:
-    reference = it.role_ref
+def _binding(binding: RoleBinding, now: datetime) -> Sequence[Cell]:
+    reference = binding.role_ref
     return (
-        it.name,
+        binding.name,
         f"{reference.kind}/{reference.name}",
-        age(it.metadata.creation_timestamp, now),
-        *(", ".join(s.name for s in it.subjects if s.kind == kind) for kind in ("User", "Group")),
-        ", ".join(f"{s.namespace}/{s.name}" for s in it.subjects if s.kind == "ServiceAccount"),
+        age(binding.metadata.creation_timestamp, now),
+        *(", ".join(s.name for s in binding.subjects if s.kind == kind) for kind in ("User", "Group")),
+        ", ".join(f"{s.namespace}/{s.name}" for s in binding.subjects if s.kind == "ServiceAccount"),
     )
 
 
-ROLES = printer(Role, (NAME, Column("Created At")), _role)
+ROLES = printer(Role, (NAME, Column("Created At", "date")), _role)
 BINDINGS = printer(
     RoleBinding, (NAME, Column("Role"), AGE, wide("Users"), wide("Groups"), wide("ServiceAccounts")), _binding
 )

@@ -7,6 +7,8 @@ their faults; so the types may refuse a good document, but must never accept one
 
 from __future__ import annotations
 
+import contextlib
+import threading
 from collections.abc import Mapping
 from typing import Annotated, Any
 
@@ -15,7 +17,7 @@ import msgspec
 from kybern.api.schema.node import Schema, SchemaType
 
 _DAY = r"(?:(?:0[13578]|1[02])-(?:0[1-9]|[12]\d|3[01])|(?:0[469]|11)-(?:0[1-9]|[12]\d|30)|02-(?:0[1-9]|1\d|2[0-8]))"
-_MOMENT = rf"(?!0000)\d{{4}}-{_DAY}T(?:[01]\d|2[0-3]):[0-5]\d:[0-5]\d"
+_TIMESTAMP = rf"(?!0000)\d{{4}}-{_DAY}T(?:[01]\d|2[0-3]):[0-5]\d:[0-5]\d"
 # Canonical quantities, as far as an expression can tell: whole numbers that the next suffix could not shorten, and that
 # are not too large.
 _LONG = r"(?!\d*000(?!\d))[1-9]\d{3"
@@ -34,9 +36,9 @@ _FORMATS: Mapping[tuple[SchemaType, str], Any] = {
     (SchemaType.INTEGER, "int32"): _INT32,
     (SchemaType.INTEGER, "int64"): _INT64,
     (SchemaType.STRING, "byte"): bytes,
-    (SchemaType.STRING, "date-time"): Annotated[str, msgspec.Meta(pattern=rf"(?a)^{_MOMENT}Z\Z")],
+    (SchemaType.STRING, "date-time"): Annotated[str, msgspec.Meta(pattern=rf"(?a)^{_TIMESTAMP}Z\Z")],
 }
-_MICRO_TIME = Annotated[str, msgspec.Meta(pattern=rf"(?a)^{_MOMENT}\.\d{{6}}Z\Z")]
+_MICRO_TIME = Annotated[str, msgspec.Meta(pattern=rf"(?a)^{_TIMESTAMP}\.\d{{6}}Z\Z")]
 _QUANTITY_TYPE = Annotated[str, msgspec.Meta(pattern=_QUANTITY)]
 
 
@@ -57,6 +59,8 @@ _NOT_ZERO: Mapping[tuple[SchemaType, str], Any] = {
 # Types of the published definitions by name; nodes of custom resources keep theirs themselves.
 _named: dict[str, Any] = {}
 _NO_TYPE = object()
+# msgspec crashes if two threads use a type for the first time at once.
+_building = threading.Lock()
 
 
 class _NoTypeError(Exception):
@@ -89,10 +93,14 @@ def has_fast_check(schema: Schema) -> bool:
 def strict_type(schema: Schema) -> Any:
     """The msgspec type of the documents that need no repair, or a mark that there can be none."""
     if schema.strict is None:
-        try:
-            schema.strict = _type(schema, ())
-        except _NoTypeError:
-            schema.strict = _NO_TYPE
+        with _building:
+            try:
+                expected = _type(schema, ())
+                with contextlib.suppress(msgspec.ValidationError):
+                    msgspec.convert(None, expected)
+            except _NoTypeError:
+                expected = _NO_TYPE
+            schema.strict = expected
     return schema.strict
 
 
@@ -128,14 +136,14 @@ def _object(schema: Schema, outer: tuple[int, ...]) -> Any:
         return dict[str, Any]
     if schema.additional is not None:
         return dict[str, _type(schema.additional, outer)]  # type: ignore[misc]
-    known = _named.get(schema.definition)
-    if known is None:
+    struct_type = _named.get(schema.definition)
+    if struct_type is None:
         if id(schema.properties) in outer:
             raise _NoTypeError
-        known = _struct(schema, (*outer, id(schema.properties)))
+        struct_type = _struct(schema, (*outer, id(schema.properties)))
         if schema.definition:
-            _named[schema.definition] = known
-    return known
+            _named[schema.definition] = struct_type
+    return struct_type
 
 
 def _struct(schema: Schema, outer: tuple[int, ...]) -> Any:

@@ -3,6 +3,8 @@
 A view holds the fields that some code reads; decoding drops the rest, so a view is never written back. Components write
 patches. Fields are in snake_case here and in Kubernetes' camelCase on the wire; absent fields have the values that
 Kubernetes gives them a meaning for. Views are immutable and hold tuples, so they can be shared freely.
+
+Counterpart: k8s.io/api.
 """
 
 from kybern.api.types.apps import (

@@ -47,6 +47,7 @@ class DeploymentStatus(View):
     unavailable_replicas: int = 0
     collision_count: int = 0
     conditions: tuple[Condition, ...] = ()
+    terminating_replicas: int | None = None
 
 
 class Deployment(Object):
@@ -74,6 +75,7 @@ class ReplicaSetStatus(View):
     ready_replicas: int = 0
     available_replicas: int = 0
     conditions: tuple[Condition, ...] = ()
+    terminating_replicas: int | None = None
 
 
 class ReplicaSet(Object):

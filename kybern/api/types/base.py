@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from datetime import datetime
 from typing import Any, TypeVar, cast
 
@@ -120,6 +121,8 @@ class Object(View):
 T = TypeVar("T", bound=View)
 
 _decoders: dict[type[View], msgspec.json.Decoder[View]] = {}
+# msgspec crashes if two threads use a type for the first time at once.
+_building = threading.Lock()
 
 
 def decode(data: bytes, kind: type[T]) -> T:
@@ -130,5 +133,6 @@ def decode(data: bytes, kind: type[T]) -> T:
     """
     decoder = _decoders.get(kind)
     if decoder is None:
-        decoder = _decoders[kind] = msgspec.json.Decoder(kind)
+        with _building:
+            decoder = _decoders[kind] = msgspec.json.Decoder(kind)
     return cast(T, decoder.decode(data))

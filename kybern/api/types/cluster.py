@@ -71,6 +71,8 @@ class NodeStatus(View):
     daemon_endpoints: DaemonEndpoints = msgspec.field(default_factory=DaemonEndpoints)
     # Features of the node's agent that older agents lack.
     declared_features: tuple[str, ...] = ()
+    # Attached volumes that may be mounted.
+    volumes_in_use: tuple[str, ...] = ()
 
 
 class Node(Object):

@@ -19,6 +19,8 @@ CONTROLLER = "kybern.io/gateway"
 # The ConfigMap with the `RoutingTable`, and its entry.
 TABLE = Key("kube-system", "kybern-gateways")
 ENTRY = "table.json"
+# Older masters write no times: their routes are newer than every Ingress.
+_UNKNOWN_AGE = 1e12
 
 Name = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9_.-]{1,256}\Z")]
 Text = Annotated[str, Meta(pattern=r"\A[^\x00-\x1f\x7f]{1,4096}\Z")]
@@ -160,7 +162,10 @@ class ListenerTls(View):
     """A listener's certificates."""
 
     certificate_refs: tuple[Reference, ...] = ()
+    # These three are read only to refuse them.
     frontend_validation: dict[str, Any] | None = None
+    mode: str = "Terminate"
+    options: dict[str, Any] = {}
 
 
 class Listener(View):
@@ -222,6 +227,22 @@ class ServedListener(View):
     certificates: tuple[Key, ...] = ()
     # The hostnames that each attached route has here, by the route's name in the table.
     routes: dict[str, tuple[Hostname, ...]] = {}
+    closed_routes: dict[str, tuple[Hostname, ...]] = {}
+    # Set for an HTTPS listener without certificates: it is closed, or they come by ACME.
+    secure: bool = False
+    gateway: Key = Key("", "")
+    uid: str = ""
+    # Since when the Gateway has had this listener, and since when routes have named it that did not from their start.
+    since: float = _UNKNOWN_AGE
+    attached: dict[str, float] = {}
+
+
+class Origin(View):
+    """Of a route: what events need, and what `route_claims.ClaimTimes` is made of."""
+
+    uid: str = ""
+    created: float = _UNKNOWN_AGE
+    claimed_at: str = ""
 
 
 class RoutingTable(View):
@@ -229,6 +250,10 @@ class RoutingTable(View):
 
     listeners: tuple[ServedListener, ...] = ()
     routes: dict[str, tuple[Rule, ...]] = {}
+    origins: dict[str, Origin] = {}
+    # What is refused for something that may restrict access. It holds its requests, so that no other rule gets them.
+    closed_listeners: tuple[ServedListener, ...] = ()
+    closed_routes: dict[str, tuple[Rule, ...]] = {}
 
     @property
     def certificates(self) -> set[Key]:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
+from kybern.api import wellknown
 from kybern.api.types.base import Object, View
+from kybern.api.types.cluster import Node
 from kybern.api.types.network import LoadBalancerStatus
 
 
@@ -94,20 +98,78 @@ class IngressClass(Object):
 OWN_CLASS = "kybern"
 OWN_CONTROLLER = "kybern.io/ingress"
 SERVING = "kybern.io/ingress"
+# That label's value when the masters have set it, to have the node start the proxy; and the declared feature of the
+# nodes that obey it.
+AUTOSTARTED = "auto"
+AUTOSTART = "IngressProxyAutostart"
+DEFAULT_PORTS = {"HTTP": 80, "HTTPS": 443}
 # Labels with the ports of a node's proxy, by protocol.
 PORT_LABELS = {"HTTP": "kybern.io/ingress-http-port", "HTTPS": "kybern.io/ingress-https-port"}
 # Marks the default class for Ingresses that name none.
-DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
-_OLD_NAME = "kubernetes.io/ingress.class"
+DEFAULT_CLASS = wellknown.ANNOTATION_DEFAULT_INGRESS_CLASS
+CLASS_ANNOTATION = wellknown.ANNOTATION_INGRESS_CLASS
+# The condition of a node that says whether its proxy listens.
+PROXY_READY = "IngressProxyReady"
+# That condition's message for the moment before the proxy listens.
+STARTING = "HAProxy has not started yet"
+# The reason of the masters' event about an Ingress that no node serves.
+NO_PROXY = "NoProxy"
+# The annotation of a Namespace with the hosts that are reserved for it.
+RESERVED_HOSTS = "kybern.io/reserved-hosts"
+# The reasons of the proxies' events, the gravest first, and the reason of the event that ends them.
+IGNORED = "IgnoredAnnotation"
+PROBLEM_REASONS = (
+    "ProxyRefused", "TooManyRules", "UnsupportedAnnotation", "AuthenticationUnusable", "HostReserved", "RuleConflict",
+    "InvalidHost", "UnsupportedPath", "UnsupportedBackend", "CertificateConflict", "CertificateUnusable",
+    "CertificateNotIssued", "InvalidAnnotation", IGNORED,
+)  # fmt: skip
+SERVED = "Served"
+# Seconds after which a proxy repeats an event that still holds.
+REPORT_INTERVAL = 300.0
+# The start of a path that is plain text, and what may follow it in an expression that means "this prefix".
+_LITERAL = re.compile(r"(?:[A-Za-z0-9/_~%@:,=-](?![?*{])|\.(?=well-known)){0,1000}")
+_ANY_REST = re.compile(r"\$|\(/\|\$\)\(?\.\*\)?|\(/\.\*\)\?\$?|/\?\(?\.\*\)?")
 
 
 def is_ours(ingress: Ingress, classes: dict[str, IngressClass]) -> bool:
     """Whether the cluster's own proxies serve the Ingress. `classes` are all, by name."""
-    name = ingress.spec.ingress_class_name or ingress.metadata.annotations.get(_OLD_NAME)
+    name = ingress.spec.ingress_class_name or ingress.metadata.annotations.get(CLASS_ANNOTATION)
     if name is None:
         chosen = [c for c in classes.values() if c.metadata.annotations.get(DEFAULT_CLASS) == "true"]
         return any(c.spec.controller == OWN_CONTROLLER for c in chosen)
     return name in classes and classes[name].spec.controller == OWN_CONTROLLER
+
+
+def literal_prefixes(pattern: str) -> list[str]:
+    """The path prefixes to close for a regular expression, or a path that cannot be served.
+
+    The last covers all that it may stand for. An older rule may have just that prefix, so its plain start comes too.
+    """
+    text = pattern.removeprefix("^")
+    start = _LITERAL.match(text)
+    head = start[0] if start else ""
+    rest = text[len(head) :]
+    # An alternative outside of parentheses starts anew.
+    if not head.startswith("/") or "|" in re.sub(r"\([^()]*\)", "", rest):
+        return ["/"]
+    return list(dict.fromkeys([head, head if _ANY_REST.fullmatch(rest) else head[: head.rindex("/") + 1]]))
+
+
+def proxy_listens(node: Node) -> bool:
+    """Whether clients can be sent to the node's proxy. Older agents do not report the condition."""
+    listens = next((c.true for c in node.status.conditions if c.type == PROXY_READY), not is_autostarted(node))
+    return SERVING in node.metadata.labels and node.ready and bool(node.internal_ip) and listens
+
+
+def proxy_problem(node: Node) -> str:
+    """What the node says keeps its proxy from listening; empty if nothing does."""
+    messages = (c.message for c in node.status.conditions if c.type == PROXY_READY and not c.true)
+    return next((message for message in messages if message != STARTING), "")
+
+
+def is_autostarted(node: Object) -> bool:
+    """Whether the masters ask the node to run the proxy."""
+    return node.metadata.labels.get(SERVING) == AUTOSTARTED
 
 
 def proxy_ports(node: Object) -> dict[str, int]:
@@ -115,5 +177,5 @@ def proxy_ports(node: Object) -> dict[str, int]:
     labels = node.metadata.labels
     if SERVING not in labels:
         return {}
-    named = {protocol: labels.get(label, "") for protocol, label in PORT_LABELS.items()}
-    return {"HTTP": 80, "HTTPS": 443} | {protocol: int(text) for protocol, text in named.items() if text.isdecimal()}
+    labelled_ports = {protocol: labels.get(label, "") for protocol, label in PORT_LABELS.items()}
+    return DEFAULT_PORTS | {protocol: int(text) for protocol, text in labelled_ports.items() if text.isdecimal()}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from kybern.api import wellknown
 from kybern.api.types.base import Condition, Object, View
 from kybern.api.types.cluster import ObjectReference
 
@@ -67,6 +68,14 @@ class ServiceSpec(View):
 PORT_ERRORS = "LoadBalancerPortErrors"
 # Type of the condition of Services with such ports.
 PORTS_ERROR = "LoadBalancerPortsError"
+# Reasons of a node's events about an object whose rules it leaves out, and then has again. The first is repeated after
+# this many seconds for as long as it holds.
+RULES_REFUSED, RULES_APPLIED = "NetworkRulesRefused", "NetworkRulesApplied"
+RULES_REFUSED_INTERVAL = 300.0
+# Type of the condition of a node whose rules or routes are not as they should be.
+NETWORK_DEGRADED = "NetworkDegraded"
+# The form of `loadBalancerSourceRanges` that is older than the field.
+SOURCE_RANGES = "service.beta.kubernetes.io/load-balancer-source-ranges"
 
 
 class PortStatus(View):
@@ -88,7 +97,11 @@ class LoadBalancerIngress(View):
 
     def serves(self, port: ServicePort) -> bool:
         """Whether clients of this address reach a port of the Service."""
-        return not any(p.error and (p.port, p.protocol) == (port.port, port.protocol) for p in self.ports)
+        return (port.protocol, port.port) not in self.refused_ports()
+
+    def refused_ports(self) -> set[tuple[str, int]]:
+        """Protocol and number of the ports that are not served here; for callers that ask about many."""
+        return {(port.protocol, port.port) for port in self.ports if port.error}
 
 
 class LoadBalancerStatus(View):
@@ -109,6 +122,13 @@ class Service(Object):
 
     spec: ServiceSpec = msgspec.field(default_factory=ServiceSpec)
     status: ServiceStatus = msgspec.field(default_factory=ServiceStatus)
+
+    @property
+    def source_ranges(self) -> tuple[str, ...]:
+        """The client ranges that its load balancer is open to, as written; empty for all."""
+        annotated = self.metadata.annotations.get(SOURCE_RANGES, "").strip()
+        texts = self.spec.load_balancer_source_ranges or (annotated.split(",") if annotated else ())
+        return tuple(text.strip() for text in texts)
 
 
 class EndpointConditions(View):
@@ -149,4 +169,4 @@ class EndpointSlice(Object):
     @property
     def service(self) -> str:
         """Name of the Service that it belongs to; empty when it belongs to none."""
-        return self.metadata.labels.get("kubernetes.io/service-name", "")
+        return self.metadata.labels.get(wellknown.LABEL_SERVICE_NAME, "")

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from kybern.api import names, quantity
-from kybern.api.validation.field import Causes, duplicate, forbidden, in_range, invalid, not_supported, required
+from kybern.api.field_errors import Causes, duplicate, forbidden, in_range, invalid, not_supported, required
 
 # Gets a value, its path, and the list that it adds complaints to.
 Check = Callable[[Any, str, Causes], None]
@@ -38,9 +38,9 @@ def among(*supported: str) -> Check:
     return lambda value, path, out: None if value in supported else out.append(not_supported(path, value, supported))
 
 
-def amount(least: int) -> Check:
+def amount(minimum: int) -> Check:
     """A quantity with a lower bound."""
-    return named(lambda value: (f"must be greater than or equal to {least}",) if quantity.of(value) < least else ())
+    return named(lambda value: (f"must be greater than or equal to {minimum}",) if quantity.of(value) < minimum else ())
 
 
 def between(low: int, high: int = 2**63 - 1) -> Check:
@@ -75,21 +75,23 @@ DRIVER = named(lambda value: names.subdomain(value.lower()))
 
 def needs(*fields: str) -> Check:
     """A struct in which some fields are not empty."""
-    return lambda it, path, out: out.extend(required(f"{path}.{f}".lstrip(".")) for f in fields if not it.get(f))
+    return lambda struct, path, out: out.extend(
+        required(f"{path}.{f}".lstrip(".")) for f in fields if not struct.get(f)
+    )
 
 
-def without(*fields: str, why: str) -> Check:
+def without(*fields: str, reason: str) -> Check:
     """A struct in which the fields are unset or false."""
-    return lambda it, path, out: out.extend(
-        forbidden(f"{path}.{f}", why) for f in fields if it.get(f, False) is not False
+    return lambda struct, path, out: out.extend(
+        forbidden(f"{path}.{f}", reason) for f in fields if struct.get(f, False) is not False
     )
 
 
 def implies(field: str, other: str) -> Check:
     """A struct that has `other` whenever it has `field`."""
 
-    def check(it: Struct, path: str, out: Causes) -> None:
-        if it.get(field) and it.get(other) in (None, ""):
+    def check(struct: Struct, path: str, out: Causes) -> None:
+        if struct.get(field) and struct.get(other) in (None, ""):
             out.append(required(f"{path}.{other}".lstrip("."), f"must be set together with `{field}`"))
 
     return check
@@ -98,8 +100,8 @@ def implies(field: str, other: str) -> Check:
 def exactly_one(*fields: str) -> Check:
     """A struct that has one of some fields."""
 
-    def check(it: Mapping[str, Any], path: str, out: Causes) -> None:
-        if sum(it.get(f) not in (None, "", False) for f in fields) != 1:
+    def check(struct: Mapping[str, Any], path: str, out: Causes) -> None:
+        if sum(struct.get(f) not in (None, "", False) for f in fields) != 1:
             out.append(required(path, f"must specify exactly one of {', '.join(f'`{f}`' for f in fields)}"))
 
     return check
@@ -108,11 +110,11 @@ def exactly_one(*fields: str) -> Check:
 def only_with(field: str, switch: str, value: str, *, needed: bool = True) -> Check:
     """A struct that has a field when, and only when, another field has some value."""
 
-    def check(it: Mapping[str, Any], path: str, out: Causes) -> None:
-        present = field in it
-        if it.get(switch) != value and present:
+    def check(struct: Mapping[str, Any], path: str, out: Causes) -> None:
+        present = field in struct
+        if struct.get(switch) != value and present:
             out.append(forbidden(f"{path}.{field}", f"may only be set when `{switch}` is {value}"))
-        elif it.get(switch) == value and needed and not present:
+        elif struct.get(switch) == value and needed and not present:
             out.append(required(f"{path}.{field}", f"must be set when `{switch}` is {value}"))
 
     return check
@@ -121,9 +123,9 @@ def only_with(field: str, switch: str, value: str, *, needed: bool = True) -> Ch
 def unique_names(field: str, key: str = "name") -> Check:
     """A struct with a list whose items have different names."""
 
-    def check(it: Mapping[str, Any], path: str, out: Causes) -> None:
+    def check(struct: Mapping[str, Any], path: str, out: Causes) -> None:
         seen = set()
-        for index, item in enumerate(it.get(field) or ()):
+        for index, item in enumerate(struct.get(field) or ()):
             if item.get(key) in seen:
                 out.append(duplicate(f"{path}.{field}[{index}].{key}", item.get(key)))
             seen.add(item.get(key))

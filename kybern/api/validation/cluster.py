@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from kybern.api import names
-from kybern.api.validation.field import Causes, forbidden, invalid, non_negative, required
-from kybern.api.validation.scheduling import validate_taints
+from kybern.api.field_errors import Causes, forbidden, invalid, non_negative, required
+from kybern.api.validation.pod.scheduling import validate_taints
 
 
 def namespace(document: Mapping[str, Any], out: Causes) -> None:
@@ -37,8 +37,8 @@ def node_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> 
     spec, before = new.get("spec") or {}, old.get("spec") or {}
     for field in ("podCIDR", "podCIDRs", "providerID"):
         if before.get(field) and spec.get(field) != before[field]:
-            shown = "podCIDR" if field == "podCIDRs" else field
-            out.append(forbidden(f"spec.{field}", f'node updates may not change {shown} except from "" to valid'))
+            field_name = "podCIDR" if field == "podCIDRs" else field
+            out.append(forbidden(f"spec.{field}", f'node updates may not change {field_name} except from "" to valid'))
 
 
 def lease(document: Mapping[str, Any], out: Causes) -> None:
@@ -53,10 +53,12 @@ def lease(document: Mapping[str, Any], out: Causes) -> None:
 def event(document: Mapping[str, Any], out: Causes) -> None:
     """Validate an Event, which must be in the namespace of its subject, or in `default`."""
     namespace_of_event = (document.get("metadata") or {}).get("namespace") or ""
-    about = (document.get("involvedObject") or {}).get("namespace") or ""
+    subject_namespace = (document.get("involvedObject") or {}).get("namespace") or ""
     path = "involvedObject.namespace"
-    if (about and about != namespace_of_event) or (not about and namespace_of_event not in ("default", "kube-system")):
-        out.append(invalid(path, about, "does not match event.namespace"))
+    if (subject_namespace and subject_namespace != namespace_of_event) or (
+        not subject_namespace and namespace_of_event not in ("default", "kube-system")
+    ):
+        out.append(invalid(path, subject_namespace, "does not match event.namespace"))
     for field in ("reason", "reportingComponent"):
         if len(document.get(field) or "") > 1024:
             out.append(invalid(field, document[field][:32] + "...", "can have at most 1024 characters"))

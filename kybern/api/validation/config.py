@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import names
-from kybern.api.validation.field import IMMUTABLE, Causes, forbidden, invalid, required, too_long
+from kybern.api import names, wellknown
+from kybern.api.field_errors import IMMUTABLE, Causes, forbidden, invalid, required, too_long
 
 # Bytes of all values together: what fits a transaction of the store.
 _DATA_LIMIT = 1024 * 1024
@@ -50,13 +50,13 @@ def _decoded_size(text: str) -> int:
 
 # Keys that secrets of a type must have.
 _TYPE_KEYS: Mapping[str, tuple[str, ...]] = {
-    "kubernetes.io/dockercfg": (".dockercfg",),
-    "kubernetes.io/dockerconfigjson": (".dockerconfigjson",),
+    wellknown.SECRET_TYPE_DOCKERCFG: (".dockercfg",),
+    wellknown.SECRET_TYPE_DOCKER_CONFIG_JSON: (".dockerconfigjson",),
     "kubernetes.io/ssh-auth": ("ssh-privatekey",),
     "kubernetes.io/tls": ("tls.crt", "tls.key"),
 }
 _JSON_KEYS = frozenset({".dockercfg", ".dockerconfigjson"})
-_ACCOUNT_NAME = "kubernetes.io/service-account.name"
+_ACCOUNT_NAME = wellknown.ANNOTATION_SERVICE_ACCOUNT_NAME
 
 
 def secret(document: Mapping[str, Any], out: Causes) -> None:
@@ -73,7 +73,7 @@ def secret(document: Mapping[str, Any], out: Causes) -> None:
 
 def _secret_type(document: Mapping[str, Any], data: Mapping[str, str], out: Causes) -> None:
     kind = document.get("type") or "Opaque"
-    if kind == "kubernetes.io/service-account-token":
+    if kind == wellknown.SECRET_TYPE_SERVICE_ACCOUNT_TOKEN:
         annotations = (document.get("metadata") or {}).get("annotations") or {}
         if not annotations.get(_ACCOUNT_NAME):
             out.append(required(f"metadata.annotations[{_ACCOUNT_NAME}]"))

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from kybern.api import names
-from kybern.api.kinds.kind import Resource
-from kybern.api.validation.field import IMMUTABLE, Causes, forbidden, invalid, non_negative, required, show, too_long
+from kybern.api.field_errors import IMMUTABLE, Causes, forbidden, invalid, non_negative, required, show, too_long
+from kybern.api.kind import Resource
 
 # Bytes of all annotations of an object together.
 _ANNOTATIONS_LIMIT = 256 * 1024
@@ -95,7 +95,9 @@ def _owners(owners: Sequence[Mapping[str, Any]], out: Causes) -> None:
                     'Only one reference can have Controller set to true. Found "true" in references for '
                     f"{controller} and {owner.get('name')}"
                 )
+                # Once: the message shows the whole list.
                 out.append(invalid("metadata.ownerReferences", owners, detail))
+                return
             controller = str(owner.get("name"))
 
 

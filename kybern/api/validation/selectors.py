@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kybern.api import names
-from kybern.api.validation.field import Causes, forbidden, invalid, not_supported, required
+from kybern.api.field_errors import Causes, forbidden, invalid, not_supported, required
 
 _OPERATORS = frozenset({"In", "NotIn", "Exists", "DoesNotExist"})
 
@@ -44,6 +44,6 @@ def _expression(expression: Mapping[str, Any], path: str, out: Causes) -> None:
         out += [invalid(f"{path}.values[{index}]", value, w) for w in names.label_value(value)]
 
 
-def selects_nothing_in_particular(selector: Mapping[str, Any]) -> bool:
+def is_empty(selector: Mapping[str, Any]) -> bool:
     """Whether a selector has no condition, and so matches everything."""
     return not selector.get("matchLabels") and not selector.get("matchExpressions")

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import names, quantity
+from kybern.api import names, quantity, wellknown
+from kybern.api.field_errors import Causes, forbidden, invalid, not_supported, one_of, required
+from kybern.api.helpers import volume_backups
 from kybern.api.metadata import copy_json
 from kybern.api.validation import selectors
-from kybern.api.validation.containers import validate_amounts
-from kybern.api.validation.field import Causes, forbidden, invalid, not_supported, one_of, required
+from kybern.api.validation.pod.containers import validate_amounts
 
 _MODES = frozenset({"ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOncePod"})
 _VOLUME_MODES = frozenset({"Filesystem", "Block"})
@@ -58,6 +59,8 @@ def volume(document: Mapping[str, Any], out: Causes) -> None:
 def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
     """Reject changes to a PersistentVolume's source, mode and node affinity."""
     now, then = new.get("spec") or {}, old.get("spec") or {}
+    if _completes_transfer(new, old):
+        then = {**then, "hostPath": now["hostPath"], "nodeAffinity": now.get("nodeAffinity")}
     sources = [{k: v for k, v in s.items() if k not in _COMMON} for s in (now, then)]
     if sources[0] != sources[1]:
         detail = "spec.persistentvolumesource is immutable after creation"
@@ -66,6 +69,20 @@ def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -
         out.append(invalid("spec.volumeMode", now.get("volumeMode"), "field is immutable"))
     if then.get("nodeAffinity") and now.get("nodeAffinity") != then["nodeAffinity"]:
         out.append(invalid("spec.nodeAffinity", now.get("nodeAffinity"), "field is immutable"))
+
+
+def _completes_transfer(new: Mapping[str, Any], old: Mapping[str, Any]) -> bool:
+    """Whether a volume of the built-in provisioner changes to the directory that a restore or move has prepared.
+
+    One write does it, so that a claim always has either its old data or all of the new.
+    """
+    before, after = ((document.get("metadata") or {}).get("annotations") or {} for document in (old, new))
+    transfer = volume_backups.transfer_of(before)
+    if transfer is None or before.get(wellknown.ANNOTATION_PROVISIONED_BY) != wellknown.LOCAL_PROVISIONER:
+        return False
+    old_path, path = (((document.get("spec") or {}).get("hostPath") or {}).get("path") for document in (old, new))
+    prepared = (path, after.get(wellknown.VOLUME_IDENTITY)) == (transfer.target.path, transfer.target.identity)
+    return prepared and old_path not in (None, path)
 
 
 def _class_name(spec: Mapping[str, Any], path: str, out: Causes) -> None:
@@ -107,7 +124,7 @@ def claim_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) ->
         # A default class that came later is filled in.
         then.pop("storageClassName", None)
         now.pop("storageClassName", None)
-    wanted, had = ((s.get("resources", {}).get("requests") or {}).pop("storage", "0") for s in (now, then))
+    new_size, old_size = ((s.get("resources", {}).get("requests") or {}).pop("storage", "0") for s in (now, then))
     if (old.get("status") or {}).get("phase") == "Bound":
         for spec in (now, then):
             spec.pop("volumeAttributesClassName", None)
@@ -116,10 +133,10 @@ def claim_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) ->
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"
         )
         out.append(forbidden("spec", detail))
-    if wanted != had:
+    if new_size != old_size:
         if (old.get("status") or {}).get("phase") != "Bound":
             out.append(forbidden("spec.resources.requests.storage", "only a bound claim can be expanded"))
-        elif quantity.of(wanted) < quantity.of(had):
+        elif quantity.of(new_size) < quantity.of(old_size):
             detail = "field can not be less than previous value"
             out.append(forbidden("spec.resources.requests.storage", detail))
 

@@ -6,6 +6,7 @@ The rules are a table (`struct_rules`). A kind's schema says where they apply, s
 from __future__ import annotations
 
 import re
+import threading
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -13,9 +14,9 @@ from functools import cache
 from typing import Any
 
 from kybern.api.errors import Cause
+from kybern.api.field_errors import IMMUTABLE, Causes, invalid
 from kybern.api.schema import Schema
 from kybern.api.validation.checks import Check
-from kybern.api.validation.field import IMMUTABLE, Causes, invalid
 from kybern.api.validation.struct_rules import FIELDS, FIXED, WHOLE
 
 
@@ -32,15 +33,17 @@ class _Plan:
 
 def validate(schema: Schema, new: Mapping[str, Any], old: Mapping[str, Any] | None, out: Causes) -> None:
     """Validate the structs of an object. Errors that `old` already had pass, so stored objects stay writable."""
-    found: Causes = []
-    _visit(_plan_of_kind(schema), new, old, "", found)
-    if found and old is not None:
+    causes: Causes = []
+    _visit(_plan_of_kind(schema), new, old, "", causes)
+    if causes and old is not None:
         # Count the unchanged errors too, so that they do not excuse new ones of the same sort.
-        found = beyond([*_errors(schema, new), *(it for it in found if it.message.endswith(IMMUTABLE))], schema, old)
-    out += found
+        causes = ratchet(
+            [*_errors(schema, new), *(cause for cause in causes if cause.message.endswith(IMMUTABLE))], schema, old
+        )
+    out += causes
 
 
-def beyond(causes: Causes, schema: Schema, stored: Mapping[str, Any]) -> Causes:
+def ratchet(causes: Causes, schema: Schema, stored: Mapping[str, Any]) -> Causes:
     """The causes that a stored object does not already have, wherever in it they occur."""
     excused = Counter(map(_identity, _errors(schema, stored)))
     remaining = []
@@ -52,9 +55,9 @@ def beyond(causes: Causes, schema: Schema, stored: Mapping[str, Any]) -> Causes:
 
 
 def _errors(schema: Schema, document: Mapping[str, Any]) -> Causes:
-    found: Causes = []
-    _visit(_plan_of_kind(schema), document, None, "", found)
-    return found
+    causes: Causes = []
+    _visit(_plan_of_kind(schema), document, None, "", causes)
+    return causes
 
 
 def _identity(cause: Cause) -> tuple[str, str]:
@@ -64,9 +67,9 @@ def _identity(cause: Cause) -> tuple[str, str]:
 def _visit(plan: _Plan, new: Any, old: Any, path: str, out: Causes) -> None:
     if type(new) is list:
         for index, item in enumerate(new):
-            was = old[index] if old and index < len(old) else None
-            if item != was:
-                _visit(plan, item, was, f"{path}[{index}]", out)
+            old_value = old[index] if old and index < len(old) else None
+            if item != old_value:
+                _visit(plan, item, old_value, f"{path}[{index}]", out)
         return
     for check in plan.checks:
         check(new, path, out)
@@ -80,16 +83,19 @@ def _visit(plan: _Plan, new: Any, old: Any, path: str, out: Causes) -> None:
         out += [invalid(prefix + key, new.get(key), IMMUTABLE) for key in plan.fixed if new.get(key) != old.get(key)]
     below = plan.below
     for key in new:
-        if key in below and (value := new[key]) is not None and value != (was := old.get(key) if old else None):
-            _visit(below[key], value, was, prefix + key, out)
+        if key in below and (value := new[key]) is not None and value != (old_value := old.get(key) if old else None):
+            _visit(below[key], value, old_value, prefix + key, out)
 
 
 @cache
 def _plan_of_kind(schema: Schema) -> _Plan:
-    return _plan(schema)
+    with _planning:
+        return _plan(schema)
 
 
 _plans: dict[str, _Plan] = {}
+# Worker threads validate too, and `_plans` holds unfinished plans meanwhile.
+_planning = threading.Lock()
 
 
 def _plan(schema: Schema) -> _Plan:

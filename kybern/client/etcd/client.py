@@ -1,7 +1,7 @@
 """`StoreClient` over gRPC: etcd v3, plus the pipe if the store supports it.
 
 Writes go through the pipe, which makes retries safe. On a real etcd they are unary calls, and an unknown outcome raises
-`StoreUnavailable`. Reads, leases and watches use etcd's calls on both.
+`StoreUnavailableError`. Reads, leases and watches use etcd's calls on both.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 from typing_extensions import override
 
 from kybern.backoff import Backoff
-from kybern.client.etcd.endpoints import Endpoint, EndpointFailed, Endpoints
+from kybern.client.etcd.endpoints import Endpoint, EndpointFailedError, Endpoints
 from kybern.client.etcd.errors import (
     COMPACTED_TEXT,
     LEASE_EXISTS_TEXT,
@@ -29,16 +29,16 @@ from kybern.client.etcd.errors import (
     to_caller,
 )
 from kybern.client.etcd.messages import range_result, swap_of, swap_result, txn_request, txn_result
-from kybern.client.etcd.pipe import PipeClient, PipeUnsupported
+from kybern.client.etcd.pipe import PipeClient, PipeUnsupportedError
 from kybern.client.etcd.watching import Watching
 from kybern.client.store import (
-    Compacted,
+    CompactedError,
     Compare,
     Operation,
     RangeResult,
     StoreClient,
-    StoreRefused,
-    StoreUnavailable,
+    StoreRefusedError,
+    StoreUnavailableError,
     TxnResult,
     WatchBatch,
 )
@@ -67,25 +67,25 @@ class EtcdClient(StoreClient):
     ) -> None:
         self._endpoints = Endpoints(endpoints, tls)
         self._timeout = timeout
-        self._watch_patience = watch_patience
+        self._watch_timeout = watch_patience
         self._pipe = PipeClient(self._endpoints)
         self._watches: set[Watching] = set()
-        self._asking: asyncio.Task[int] | None = None
-        self._next_asking: asyncio.Task[int] | None = None
+        self._revision_request: asyncio.Task[int] | None = None
+        self._next_revision_request: asyncio.Task[int] | None = None
 
     # --- keys
 
     @override
     async def revision(self) -> int:
         # An in-flight request may have been answered before this call, so wait for the next one.
-        if self._asking is None or self._asking.done():
-            self._asking = asyncio.create_task(self._ask_revision())
-            self._asking.add_done_callback(_retrieve)
-            return await asyncio.shield(self._asking)
-        if self._next_asking is None or self._next_asking.done():
-            self._next_asking = asyncio.create_task(self._ask_after(self._asking))
-            self._next_asking.add_done_callback(_retrieve)
-        return await asyncio.shield(self._next_asking)
+        if self._revision_request is None or self._revision_request.done():
+            self._revision_request = asyncio.create_task(self._fetch_revision())
+            self._revision_request.add_done_callback(_retrieve)
+            return await asyncio.shield(self._revision_request)
+        if self._next_revision_request is None or self._next_revision_request.done():
+            self._next_revision_request = asyncio.create_task(self._ask_after(self._revision_request))
+            self._next_revision_request.add_done_callback(_retrieve)
+        return await asyncio.shield(self._next_revision_request)
 
     @override
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
@@ -93,10 +93,10 @@ class EtcdClient(StoreClient):
         try:
             # Large responses would block other calls on the pipe.
             response = await (self._read(request) if end is None else self._unary_range(request))
-        except StoreRefused as refused:
+        except StoreRefusedError as refused:
             if COMPACTED_TEXT in str(refused):
                 # etcd does not report the compacted revision, only that it is past the requested one.
-                raise Compacted(revision + 1) from refused
+                raise CompactedError(revision + 1) from refused
             raise
         return range_result(response)
 
@@ -109,7 +109,7 @@ class EtcdClient(StoreClient):
             if swap is not None:
                 return swap_result(await self._pipe.swap(swap, self._timeout), swap)
             return txn_result(await self._pipe.txn(txn_request(compares, then, otherwise), self._timeout))
-        except PipeUnsupported:
+        except PipeUnsupportedError:
             request = txn_request(compares, then, otherwise)
             response = await self._unary("/etcdserverpb.KV/Txn", request, kv_pb2.TxnResponse, repeatable=False)
             return txn_result(response)
@@ -120,7 +120,7 @@ class EtcdClient(StoreClient):
     async def watch(self, start: bytes, end: bytes, *, since: int) -> AsyncGenerator[WatchBatch, None]:
         """Watch a range, failing over to another member when needed."""
         loop = asyncio.get_running_loop()
-        watching = Watching(self._endpoints, start, end, since, self._watch_patience, loop.time)
+        watching = Watching(self._endpoints, start, end, since, self._watch_timeout, loop.time)
         self._watches.add(watching)
         try:
             async with aclosing(watching.batches()) as batches:
@@ -142,7 +142,7 @@ class EtcdClient(StoreClient):
         request = lease_pb2.LeaseGrantRequest(TTL=ttl, ID=secrets.randbits(62) | 1)
         try:
             await self._unary("/etcdserverpb.Lease/LeaseGrant", request, lease_pb2.LeaseGrantResponse)
-        except StoreRefused as refused:
+        except StoreRefusedError as refused:
             if LEASE_EXISTS_TEXT not in str(refused):
                 raise
         return request.ID
@@ -160,7 +160,7 @@ class EtcdClient(StoreClient):
                 await send(call, lease_pb2.LeaseKeepAliveRequest(ID=lease))
                 async for response in call:
                     return bool(response.TTL > 0)
-                raise EndpointFailed(endpoint.address, "it has ended the stream")
+                raise EndpointFailedError(endpoint.address, "it has ended the stream")
             finally:
                 call.cancel()
 
@@ -171,7 +171,7 @@ class EtcdClient(StoreClient):
         request = lease_pb2.LeaseRevokeRequest(ID=lease)
         try:
             await self._unary("/etcdserverpb.Lease/LeaseRevoke", request, lease_pb2.LeaseRevokeResponse)
-        except StoreRefused as refused:
+        except StoreRefusedError as refused:
             if "lease not found" not in str(refused):
                 raise
 
@@ -181,8 +181,8 @@ class EtcdClient(StoreClient):
         Returns the client addresses of started members, by name.
 
         Raises:
-            StoreUnavailable: when none answers.
-            StoreRefused: when the request is rejected.
+            StoreUnavailableError: when none answers.
+            StoreRefusedError: when the request is rejected.
         """
         request = cluster_pb2.MemberListRequest()
         answer = await self._unary("/etcdserverpb.Cluster/MemberList", request, cluster_pb2.MemberListResponse)
@@ -194,7 +194,7 @@ class EtcdClient(StoreClient):
     @override
     async def close(self) -> None:
         """Close the connections; open watches fail."""
-        for task in (self._asking, self._next_asking):
+        for task in (self._revision_request, self._next_revision_request):
             if task is not None:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
@@ -203,19 +203,19 @@ class EtcdClient(StoreClient):
 
     # --- internals
 
-    async def _ask_revision(self) -> int:
+    async def _fetch_revision(self) -> int:
         return (await self._read(_REVISION)).header.revision
 
     async def _ask_after(self, earlier: asyncio.Task[int]) -> int:
         await asyncio.wait((earlier,))
         # Later callers need a new request.
-        self._asking, self._next_asking = self._next_asking, None
-        return await self._ask_revision()
+        self._revision_request, self._next_revision_request = self._next_revision_request, None
+        return await self._fetch_revision()
 
     async def _read(self, request: kv_pb2.RangeRequest) -> kv_pb2.RangeResponse:
         try:
             return await self._pipe.range(request, self._timeout)
-        except PipeUnsupported:
+        except PipeUnsupportedError:
             return await self._unary_range(request)
 
     async def _unary_range(self, request: kv_pb2.RangeRequest) -> kv_pb2.RangeResponse:
@@ -242,17 +242,17 @@ class EtcdClient(StoreClient):
             try:
                 await endpoint.connect()
                 return await endpoint.run(call(endpoint))
-            except EndpointFailed as error:
-                trouble, sent = str(error), error.sent
+            except EndpointFailedError as error:
+                failure, sent = str(error), error.sent
             except grpc.aio.AioRpcError as error:
                 if not elsewhere(error.code()):
                     raise to_caller(error.code(), details(error)) from error
-                trouble, sent = f"{endpoint.address}: {details(error)}", not surely_not_done(details(error))
+                failure, sent = f"{endpoint.address}: {details(error)}", not surely_not_done(details(error))
             self._endpoints.next(endpoint)
             if sent and not repeatable:
-                raise StoreUnavailable(f"the outcome is not known: {trouble}")
+                raise StoreUnavailableError(f"the outcome is not known: {failure}")
             if loop.time() >= deadline:
-                raise StoreUnavailable(f"no answer within {self._timeout:g} s: {trouble}")
+                raise StoreUnavailableError(f"no answer within {self._timeout:g} s: {failure}")
             await asyncio.sleep(backoff.next())
 
 

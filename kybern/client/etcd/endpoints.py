@@ -19,6 +19,7 @@ from kybern.config.models import Tls
 from kybern.daemon import StartupError
 from kybern.pb.etcd import kv_pb2
 from kybern.rpc.credentials import channel_credentials, open_channel
+from kybern.tasks import spawn, spawn_supervised
 from kybern.tls import Stamp, stamp
 
 log = logging.getLogger(__name__)
@@ -40,7 +41,7 @@ _CHANNEL_OPTIONS: list[tuple[str, Any]] = [
 _PROBE = kv_pb2.RangeRequest(key=b"\0", count_only=True, serializable=True)
 
 
-class EndpointFailed(Exception):  # noqa: N818 - an event that the caller goes on from
+class EndpointFailedError(Exception):
     """The member cannot be reached or has stopped answering. `sent` is False when nothing can have reached it."""
 
     def __init__(self, address: str, reason: str, *, sent: bool = True) -> None:
@@ -75,26 +76,26 @@ class Endpoint:
         """Wait until there is a connection.
 
         Raises:
-            EndpointFailed: when there is none in time.
+            EndpointFailedError: when there is none in time.
         """
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 await self.channel.channel_ready()
         except StartupError as error:
             # The certificate files existed at startup; they may be mid-rotation.
-            raise EndpointFailed(self.address, str(error), sent=False) from error
+            raise EndpointFailedError(self.address, str(error), sent=False) from error
         except (TimeoutError, grpc.aio.UsageError):
             # A usage error means that another task found the member dead and closed the channel.
             if self._channel is not None and stamp(self._tls) != self._stamp:
                 # gRPC would keep retrying with a certificate that may have expired.
                 self.fail()
-            raise EndpointFailed(self.address, "no connection", sent=False) from None
+            raise EndpointFailedError(self.address, "no connection", sent=False) from None
 
     async def run(self, work: Awaitable[T]) -> T:
         """Await a response from this member for as long as it is alive.
 
         Raises:
-            EndpointFailed: when the member stopped answering.
+            EndpointFailedError: when the member stopped answering.
         """
         async with self.watched() as failed:
             task = asyncio.ensure_future(work)
@@ -103,7 +104,7 @@ class Endpoint:
                 await asyncio.wait((task, waiter), return_when=asyncio.FIRST_COMPLETED)
                 # Closing the connection cancels what waits on it: that is not a cancellation of the caller.
                 if not task.done() or task.cancelled():
-                    raise EndpointFailed(self.address, "it has stopped answering")
+                    raise EndpointFailedError(self.address, "it has stopped answering")
                 return task.result()
             finally:
                 waiter.cancel()
@@ -121,7 +122,7 @@ class Endpoint:
         failed = self._failed
         self._users += 1
         if self._monitor is None:
-            self._monitor = asyncio.create_task(self._probe())
+            self._monitor = spawn_supervised(self._probe, name="store-probe")
         try:
             yield failed
         finally:
@@ -142,7 +143,7 @@ class Endpoint:
             self._monitor.cancel()
             self._monitor = None
         if self._channel is not None:
-            _spawn(self._channel.close(None))
+            spawn(self._channel.close(None), name="store-channel-close")
             self._channel = None
 
     async def close(self) -> None:
@@ -208,8 +209,8 @@ class Endpoints:
 
         Members are never removed, since a watch may be using any of them. A former member costs an occasional attempt.
         """
-        known = {endpoint.address for endpoint in self._all}
-        new = [address for address in dict.fromkeys(addresses) if address not in known]
+        present = {endpoint.address for endpoint in self._all}
+        new = [address for address in dict.fromkeys(addresses) if address not in present]
         if new:
             log.info("members of the store that the configuration does not name: %s", ", ".join(new))
             self._all += [Endpoint(address, self._tls) for address in new]
@@ -220,11 +221,5 @@ class Endpoints:
             await endpoint.close()
 
 
-# The loop itself keeps only weak references to tasks.
-_tasks: set[asyncio.Future[None]] = set()
-
-
-def _spawn(work: Awaitable[None]) -> None:
-    task = asyncio.ensure_future(work)
-    _tasks.add(task)
-    task.add_done_callback(_tasks.discard)
+# The name that version 0.1.0 released.
+EndpointFailed = EndpointFailedError

@@ -5,7 +5,7 @@ from __future__ import annotations
 import grpc
 import grpc.aio
 
-from kybern.client.store import StoreRefused, StoreUnavailable
+from kybern.client.store import StoreRefusedError, StoreUnavailableError
 
 # The member, not the request, is in trouble: another member may answer.
 _TRY_ELSEWHERE = frozenset(
@@ -43,11 +43,11 @@ def elsewhere(code: grpc.StatusCode) -> bool:
     return code in _TRY_ELSEWHERE
 
 
-def to_caller(code: grpc.StatusCode, text: str) -> StoreUnavailable | StoreRefused:
+def to_caller(code: grpc.StatusCode, text: str) -> StoreUnavailableError | StoreRefusedError:
     """The exception for an error that no other member would answer differently."""
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED or elsewhere(code) or OUTCOME_FORGOTTEN_TEXT in text:
-        return StoreUnavailable(text)
-    return StoreRefused(text)
+        return StoreUnavailableError(text)
+    return StoreRefusedError(text)
 
 
 def surely_not_done(text: str) -> bool:

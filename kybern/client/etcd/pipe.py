@@ -17,12 +17,13 @@ import grpc
 import grpc.aio
 
 from kybern.backoff import Backoff
-from kybern.client.etcd.endpoints import Endpoint, EndpointFailed, Endpoints
+from kybern.client.etcd.endpoints import Endpoint, EndpointFailedError, Endpoints
 from kybern.client.etcd.errors import REQUIRE_LEADER, code_of, details, elsewhere, to_caller
-from kybern.client.store import StoreUnavailable
+from kybern.client.store import StoreUnavailableError
 from kybern.pb.etcd import kv_pb2
 from kybern.pb.v1 import store_pipe_pb2 as pb
 from kybern.rpc.streams import send
+from kybern.tasks import spawn
 
 # Batch limits, in calls and bytes. A single call may exceed the byte limit.
 _BATCH = 256
@@ -31,7 +32,7 @@ _BATCH_BYTES = 512 * 1024
 _IN_FLIGHT = 2048
 
 
-class PipeUnsupported(Exception):  # noqa: N818
+class PipeUnsupportedError(Exception):
     """The store is a real etcd, which has no pipe."""
 
 
@@ -63,9 +64,9 @@ class PipeClient:
         """Run a transaction at most once.
 
         Raises:
-            PipeUnsupported: nothing was done; use unary calls.
-            StoreUnavailable: no answer within `timeout` seconds.
-            StoreRefused: the store rejected it.
+            PipeUnsupportedError: nothing was done; use unary calls.
+            StoreUnavailableError: no answer within `timeout` seconds.
+            StoreRefusedError: the store rejected it.
         """
         return (await self._call(pb.PipeCall(txn=request), timeout)).txn
 
@@ -82,13 +83,13 @@ class PipeClient:
         if self._runner is not None:
             self._runner.cancel()
             await asyncio.gather(self._runner, return_exceptions=True)
-        self._fail_all(StoreUnavailable("the client is closed"))
+        self._fail_all(StoreUnavailableError("the client is closed"))
 
     # --- calls
 
     async def _call(self, message: pb.PipeCall, timeout: float) -> pb.PipeReply:
         if self.unsupported:
-            raise PipeUnsupported
+            raise PipeUnsupportedError
         async with self._slots:
             message.id = self._next_id
             self._next_id += 1
@@ -98,12 +99,12 @@ class PipeClient:
             self._unsent.append(call)
             self._wake.set()
             if self._runner is None or self._runner.done():
-                self._runner = asyncio.create_task(self._run())
+                self._runner = spawn(self._run(), name="store-pipe")
             try:
                 async with asyncio.timeout(timeout):
                     reply = await call.future
             except TimeoutError:
-                raise StoreUnavailable(f"no answer within {timeout:g} s: {call.trouble}") from None
+                raise StoreUnavailableError(f"no answer within {timeout:g} s: {call.trouble}") from None
             finally:
                 self._waiting.pop(call.id, None)
         if reply.HasField("error"):
@@ -130,12 +131,12 @@ class PipeClient:
             endpoint = self._endpoints.current
             try:
                 await self._connection(endpoint, backoff)
-            except EndpointFailed as error:
+            except EndpointFailedError as error:
                 self._trouble(str(error))
             except grpc.aio.AioRpcError as error:
                 if error.code() is grpc.StatusCode.UNIMPLEMENTED:
                     self.unsupported = True
-                    self._fail_all(PipeUnsupported())
+                    self._fail_all(PipeUnsupportedError())
                     return
                 if not elsewhere(error.code()):
                     self._fail_all(to_caller(error.code(), details(error)))
@@ -203,12 +204,12 @@ class PipeClient:
                     self._answered(pb.PipeReply(id=number, swap=pb.SwapReply(revision=revision, succeeded=True)))
             for reply in response.replies:
                 if reply.HasField("error") and elsewhere(code_of(reply.error.code)) and reply.id in self._waiting:
-                    raise EndpointFailed("the store", reply.error.message)
+                    raise EndpointFailedError("the store", reply.error.message)
                 self._answered(reply)
             backoff.reset()
         code = await stream.code()
         raise (
-            EndpointFailed("the store", f"the pipe was closed ({code.name})")
+            EndpointFailedError("the store", f"the pipe was closed ({code.name})")
             if code is grpc.StatusCode.OK
             else (grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), await stream.details()))
         )
@@ -218,3 +219,7 @@ async def _first(tasks: Sequence[asyncio.Future[None]]) -> None:
     done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in done:
         task.result()
+
+
+# The name that version 0.1.0 released.
+PipeUnsupported = PipeUnsupportedError

@@ -11,12 +11,13 @@ import grpc
 import grpc.aio
 
 from kybern.backoff import Backoff
-from kybern.client.etcd.endpoints import Endpoint, EndpointFailed, Endpoints
+from kybern.client.etcd.endpoints import Endpoint, EndpointFailedError, Endpoints
 from kybern.client.etcd.errors import REQUIRE_LEADER, details, elsewhere, to_caller
 from kybern.client.etcd.messages import change
-from kybern.client.store import Compacted, StoreUnavailable, WatchBatch
+from kybern.client.store import CompactedError, StoreUnavailableError, WatchBatch
 from kybern.pb.etcd import watch_pb2
 from kybern.rpc.streams import send
+from kybern.tasks import spawn
 
 # Seconds between the client's own requests for progress.
 _PROGRESS_INTERVAL = 5.0
@@ -33,7 +34,7 @@ class Watching:
         self._start = start
         self._end = end
         self._since = since
-        self._patience = patience
+        self._idle_timeout = patience
         self._now = now
         self._asked = asyncio.Event()
 
@@ -45,9 +46,9 @@ class Watching:
         """Yield batches of changes forever.
 
         Raises:
-            Compacted: when the revision to resume from is no longer kept.
-            StoreUnavailable: when no member has served the watch for `patience` seconds.
-            StoreRefused: when the store will not serve it.
+            CompactedError: when the revision to resume from is no longer kept.
+            StoreUnavailableError: when no member has served the watch for `patience` seconds.
+            StoreRefusedError: when the store will not serve it.
         """
         backoff = Backoff(base=0.05, cap=1.0)
         served = self._now()
@@ -61,14 +62,14 @@ class Watching:
                         if batch is not None:
                             self._since = max(self._since, batch.revision)
                             yield batch
-            except EndpointFailed as error:
-                trouble = str(error)
+            except EndpointFailedError as error:
+                failure = str(error)
             except grpc.aio.AioRpcError as error:
                 if not elsewhere(error.code()):
                     raise to_caller(error.code(), details(error)) from error
-                trouble = f"{endpoint.address}: {details(error)}"
-            if self._now() - served > self._patience:
-                raise StoreUnavailable(f"the watch is not served: {trouble}")
+                failure = f"{endpoint.address}: {details(error)}"
+            if self._now() - served > self._idle_timeout:
+                raise StoreUnavailableError(f"the watch is not served: {failure}")
             self._endpoints.next(endpoint)
             await asyncio.sleep(backoff.next())
 
@@ -90,21 +91,21 @@ class Watching:
         asking: asyncio.Task[None] | None = None
         try:
             async with endpoint.watched() as failed:
-                stopper = asyncio.create_task(_cancel_when(failed, call))
+                stopper = spawn(_cancel_when(failed, call), name="store-watch-cancel")
                 try:
                     # Must be guarded: gRPC never wakes a writer whose stream was cancelled before it started.
                     await endpoint.run(send(call, watch_pb2.WatchRequest(create_request=create)))
-                    asking = asyncio.create_task(self._ask_progress(call))
+                    asking = spawn(self._send_progress_requests(call), name="store-watch-progress")
                     async for response in call:
                         yield self._batch(response, endpoint)
                 except asyncio.CancelledError:
                     # Either we cancelled the call, or this task was cancelled.
                     if not failed.is_set():
                         raise
-                    raise EndpointFailed(endpoint.address, "it has stopped answering") from None
+                    raise EndpointFailedError(endpoint.address, "it has stopped answering") from None
                 finally:
                     stopper.cancel()
-            raise EndpointFailed(endpoint.address, "it has ended the watch")
+            raise EndpointFailedError(endpoint.address, "it has ended the watch")
         finally:
             if asking is not None:
                 asking.cancel()
@@ -112,9 +113,9 @@ class Watching:
 
     def _batch(self, response: watch_pb2.WatchResponse, endpoint: Endpoint) -> WatchBatch | None:
         if response.compact_revision:
-            raise Compacted(response.compact_revision)
+            raise CompactedError(response.compact_revision)
         if response.canceled:
-            raise EndpointFailed(endpoint.address, response.cancel_reason or "it has cancelled the watch")
+            raise EndpointFailedError(endpoint.address, response.cancel_reason or "it has cancelled the watch")
         if response.created:
             # Events up to its revision have not been sent yet.
             return None
@@ -123,7 +124,7 @@ class Watching:
             return WatchBatch([change(event) for event in response.events], response.events[-1].kv.mod_revision)
         return WatchBatch((), response.header.revision)
 
-    async def _ask_progress(self, call: _Stream) -> None:
+    async def _send_progress_requests(self, call: _Stream) -> None:
         request = watch_pb2.WatchRequest(progress_request=watch_pb2.WatchProgressRequest())
         while True:
             with contextlib.suppress(TimeoutError):

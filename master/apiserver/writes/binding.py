@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from kybern.api import errors
-from kybern.api.kinds.core import BINDINGS
+from kybern.api.helpers.conditions import with_document
+from kybern.api.kinds.core.objects import BINDINGS
 from kybern.api.schema import load_kind
 from kybern.api.validation import validate
 from kybern.clock import rfc3339
-from master.apiserver.machinery import Machinery
-from master.apiserver.writes import bodies
-from master.apiserver.writes.committing import Committer, Next
-from master.apiserver.writes.updating import check_preconditions
+from kybern.document import Document
+from master.apiserver import bodies
+from master.apiserver.registry.context import ServerContext
+from master.apiserver.writes.commit import Committer, NextState
+from master.apiserver.writes.update import check_preconditions
 from master.interface import Body, Target, User, WriteOptions, Written
-
-Document = dict[str, Any]
 
 
 class Binder:
     """Binds pods."""
 
-    def __init__(self, machinery: Machinery, committer: Committer) -> None:
-        self._machinery = machinery
+    def __init__(self, context: ServerContext, committer: Committer) -> None:
+        self._context = context
         self._committer = committer
 
     async def bind(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
@@ -35,10 +33,10 @@ class Binder:
         if causes:
             raise errors.invalid(BINDINGS.kind, BINDINGS.group, target.name, causes)
 
-        async def transform(old: Document) -> Next:
+        async def transform(old: Document) -> NextState:
             check_preconditions(target, binding["metadata"], old["metadata"])
             # As in Kubernetes, no manager is recorded for what a binding sets.
-            return Next(_bound(target, binding, old, rfc3339(self._machinery.clock.now())))
+            return NextState(_bound(target, binding, old, rfc3339(self._context.clock.now())))
 
         committed = await self._committer.change(target, transform, options)
         return Written(committed.document, created=True, warnings=warnings)
@@ -72,7 +70,5 @@ def _bound(target: Target, binding: Document, old: Document, now: str) -> Docume
         if binding["metadata"].get(field):
             metadata[field] = {**metadata.get(field, {}), **binding["metadata"][field]}
     status.pop("nominatedNodeName", None)
-    conditions = [c for c in status.get("conditions") or () if c.get("type") != "PodScheduled"]
-    scheduled = {"type": "PodScheduled", "status": "True", "lastTransitionTime": now}
-    status["conditions"] = [*conditions, scheduled]
+    status["conditions"] = with_document(status.get("conditions"), {"type": "PodScheduled", "status": "True"}, now)
     return new

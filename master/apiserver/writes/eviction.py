@@ -8,24 +8,25 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import errors, selectors
+from kybern.api import errors, offload, selectors
 from kybern.api.errors import Cause, Reason, StatusError
+from kybern.api.helpers.conditions import with_document
 from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
 from kybern.api.metadata import encode
 from kybern.api.resources import Resource
 from kybern.api.schema import load_kind
 from kybern.api.types import Pod, decode
 from kybern.clock import rfc3339
-from master.apiserver.machinery import Machinery
-from master.apiserver.writes import bodies
-from master.apiserver.writes.deleting import Deleter
+from kybern.document import Document
+from master.apiserver import bodies
+from master.apiserver.registry import deletion
+from master.apiserver.registry.context import ServerContext
+from master.apiserver.writes.delete import Deleter
 from master.interface import Body, DeleteOptions, Target, User, WriteOptions, Written
 from master.storage.entry import Entry
 from master.storage.store import Change
 
-Document = dict[str, Any]
-
-_ATTEMPTS = 10
+_MAX_ATTEMPTS = 10
 
 EVICTION = Resource("policy", "v1", "Eviction", "evictions")
 _SUCCESS: dict[str, Any] = {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}
@@ -34,8 +35,8 @@ _SUCCESS: dict[str, Any] = {"kind": "Status", "apiVersion": "v1", "metadata": {}
 class Evictor:
     """Evicts pods."""
 
-    def __init__(self, machinery: Machinery, deleter: Deleter) -> None:
-        self._machinery = machinery
+    def __init__(self, context: ServerContext, deleter: Deleter) -> None:
+        self._context = context
         self._deleter = deleter
 
     async def evict(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
@@ -44,41 +45,47 @@ class Evictor:
         schema = load_kind(EVICTION.group, EVICTION.version, EVICTION.kind)
         warnings = bodies.conform(EVICTION, schema, eviction, options, complaints)
         bodies.check_name(target, eviction)
-        stated = eviction.get("deleteOptions") or {}
-        preconditions = stated.get("preconditions") or {}
-        dry_run = stated.get("dryRun") or []
+        body_options = eviction.get("deleteOptions") or {}
+        preconditions = body_options.get("preconditions") or {}
+        dry_run = body_options.get("dryRun") or []
         if dry_run not in ([], ["All"]):
             raise errors.bad_request(f"deleteOptions.dryRun: Invalid value: {dry_run}")
         write = options if not dry_run else WriteOptions(True, options.field_manager, options.field_validation)
-        asked = DeleteOptions(
-            grace_seconds=stated.get("gracePeriodSeconds"),
-            propagation=str(stated.get("propagationPolicy") or ""),
+        delete_options = DeleteOptions(
+            grace_seconds=body_options.get("gracePeriodSeconds"),
+            propagation=str(body_options.get("propagationPolicy") or ""),
             uid=str(preconditions.get("uid") or ""),
             resource_version=str(preconditions.get("resourceVersion") or ""),
             write=write,
         )
         pod = Target(target.resource, target.namespace, target.name)
-        for _ in range(_ATTEMPTS):
-            if await self._try(user, pod, asked):
+        for _ in range(_MAX_ATTEMPTS):
+            if await self._try(user, pod, delete_options):
                 return Written(msgspec.json.encode(_SUCCESS), created=True, warnings=warnings)
         raise errors.modified("pods", "", target.name)
 
-    async def _try(self, user: User, target: Target, asked: DeleteOptions) -> bool:
+    async def _try(self, user: User, target: Target, delete_options: DeleteOptions) -> bool:
         """Evict the pod as it is now; False when it has changed meanwhile, by becoming ready for instance."""
-        entry = await self._machinery.lookup.fresh(target.resource, target.namespace, target.name)
+        entry = await self._context.lookup.fresh(target.resource, target.namespace, target.name)
         if entry is None:
             raise errors.not_found("pods", "", target.name)
-        dry_run = asked.write.dry_run
+        dry_run = delete_options.write.dry_run
         # A deletion that would be refused must not use up the budget.
         metadata = entry.document()["metadata"]
-        if asked.uid not in ("", metadata["uid"]) or asked.resource_version not in ("", str(entry.revision)):
+        if delete_options.uid not in ("", metadata["uid"]) or delete_options.resource_version not in (
+            "",
+            str(entry.revision),
+        ):
             raise errors.conflict("pods", "", target.name, "Precondition failed: the UID or ResourceVersion differs")
+        if delete_options.grace_seconds == 0 and deletion.needs_confirmation(entry.document()):
+            # `kubectl drain --grace-period=0` asks for haste; it does not vouch that the pod has ended.
+            delete_options = replace(delete_options, grace_seconds=1)
         await self._charge(target, entry, dry_run=dry_run)
-        revision = entry.revision if dry_run or asked.resource_version else await self._mark(entry)
+        revision = entry.revision if dry_run or delete_options.resource_version else await self._mark(entry)
         if revision is None:
             return False
         try:
-            await self._deleter.delete(user, target, replace(asked, resource_version=str(revision)))
+            await self._deleter.delete(user, target, replace(delete_options, resource_version=str(revision)))
         except StatusError as error:
             if error.reason != Reason.CONFLICT:
                 raise
@@ -94,15 +101,15 @@ class Evictor:
         status = pod.get("status") or {}
         condition = {
             "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI",
-            "message": "Eviction API: evicting", "lastTransitionTime": rfc3339(self._machinery.clock.now()),
+            "message": "Eviction API: evicting",
         }  # fmt: skip
         present = status.get("conditions") or ()
         marked = any((c.get("reason"), c.get("status")) == (condition["reason"], "True") for c in present)
         if marked or status.get("phase") in ("Succeeded", "Failed"):
             return entry.revision
-        others = [c for c in present if c.get("type") != condition["type"]]
-        after = {**pod, "status": {**status, "conditions": [*others, condition]}}
-        outcome = await self._machinery.storage.commit(Change(entry.key, entry.revision, encode(after)))
+        conditions = with_document(present, condition, rfc3339(self._context.clock.now()))
+        after = {**pod, "status": {**status, "conditions": conditions}}
+        outcome = await self._context.storage.commit(Change(entry.key, entry.revision, encode(after)))
         return outcome.revision if outcome.done else None
 
     async def _charge(self, target: Target, entry: Entry, *, dry_run: bool) -> None:
@@ -111,48 +118,58 @@ class Evictor:
         Raises:
             StatusError: 429 when none is left; 500 when several budgets are about the pod.
         """
-        lookup = self._machinery.lookup
+        lookup = self._context.lookup
         pod = entry.document()
         status = pod.get("status") or {}
         if status.get("phase") not in ("Running", None) or "deletionTimestamp" in pod["metadata"]:
             return  # Nobody is served by it.
         await lookup.catch_up()
-        found = [b for b in lookup.all(POD_DISRUPTION_BUDGETS, target.namespace) if _selects(b, entry)]
-        if len(found) > 1:
+        budgets = list(lookup.all(POD_DISRUPTION_BUDGETS, target.namespace))
+        matching = await offload.run(lambda: [b for b in budgets if _selects(b, entry)], _weight(budgets))
+        if len(matching) > 1:
             text = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support."
-            raise errors.internal(text)
-        if not found:
+            raise errors.StatusError(500, "", text)
+        if not matching:
             return
         ready = any(c.get("type") == "Ready" and c.get("status") == "True" for c in status.get("conditions") or ())
-        for _ in range(_ATTEMPTS):
-            budget = await lookup.fresh(POD_DISRUPTION_BUDGETS, target.namespace, found[0].name)
+        for _ in range(_MAX_ATTEMPTS):
+            budget = await lookup.fresh(POD_DISRUPTION_BUDGETS, target.namespace, matching[0].name)
             if budget is None:
                 return
             document = budget.document()
-            if not ready and _may_go(document):
+            if not ready and _may_evict_unhealthy(document):
                 return
-            after = _charged(document, target.name, rfc3339(self._machinery.clock.now()))
+            after = _charged(document, target.name, rfc3339(self._context.clock.now()))
             await self._recount(after, target)
             if dry_run:
                 return
-            if (await self._machinery.storage.commit(Change(budget.key, budget.revision, encode(after)))).done:
+            if (await self._context.storage.commit(Change(budget.key, budget.revision, encode(after)))).done:
                 return
-        raise _too_many(found[0].name, "too many concurrent updates")
+        raise _budget_violation(matching[0].name, "too many concurrent updates")
 
     async def _recount(self, budget: Document, target: Target) -> None:
         """Refuse unless enough healthy pods really remain: the status is stale while no controller runs."""
-        status, lookup = budget["status"], self._machinery.lookup
+        status, lookup = budget["status"], self._context.lookup
         needed, selector = status.get("desiredHealthy", 0), _selector(budget)
         await lookup.catch_up()
-        others = (
-            decode(entry.raw, Pod)
-            for entry in lookup.all(target.resource, target.namespace)
-            if selector is not None and selector.matches(entry.labels) and entry.name not in status["disruptedPods"]
-        )
-        left = sum(1 for _ in islice((p for p in others if p.ready and not p.deleting and not p.finished), needed))
+        candidates = lookup.labelled(target.resource, target.namespace, selector) if selector is not None else ()
+        entries = [entry for entry in candidates if entry.name not in status["disruptedPods"]]
+
+        def count_healthy() -> int:
+            others = (decode(e.raw, Pod) for e in entries if selector is not None and selector.matches(e.labels))
+            return sum(1 for _ in islice((p for p in others if p.ready and not p.deleting and not p.finished), needed))
+
+        left = await offload.run(count_healthy, _weight(entries))
         if left < needed:
             name = budget["metadata"]["name"]
-            raise _too_many(name, f"The disruption budget {name} needs {needed} healthy pods and would have {left}")
+            raise _budget_violation(
+                name, f"The disruption budget {name} needs {needed} healthy pods and would have {left}"
+            )
+
+
+def _weight(entries: list[Entry]) -> int:
+    """About the number of JSON values in them."""
+    return sum(entry.length for entry in entries) // 16
 
 
 def _selector(budget: Document) -> selectors.Selector | None:
@@ -164,7 +181,7 @@ def _selects(budget: Entry, pod: Entry) -> bool:
     return selector is not None and selector.matches(pod.labels)
 
 
-def _may_go(budget: Document) -> bool:
+def _may_evict_unhealthy(budget: Document) -> bool:
     """Whether a pod that is not ready may go: always, or while the others are enough."""
     status = budget.get("status") or {}
     if (budget.get("spec") or {}).get("unhealthyPodEvictionPolicy") == "AlwaysAllow":
@@ -175,20 +192,20 @@ def _may_go(budget: Document) -> bool:
 def _charged(budget: Document, pod: str, moment: str) -> Document:
     status, metadata = budget.get("status") or {}, budget["metadata"]
     if status.get("observedGeneration", 0) < metadata.get("generation", 0):
-        raise _too_many(metadata["name"], "the disruption budget is still being processed by the server")
+        raise _budget_violation(metadata["name"], "the disruption budget is still being processed by the server")
     if pod in (status.get("disruptedPods") or {}):
         return budget  # an earlier attempt has paid for it
     allowed = int(status.get("disruptionsAllowed") or 0)
     if allowed <= 0:
         needed, healthy = status.get("desiredHealthy", 0), status.get("currentHealthy", 0)
         text = f"The disruption budget {metadata['name']} needs {needed} healthy pods and has {healthy} currently"
-        raise _too_many(metadata["name"], text)
+        raise _budget_violation(metadata["name"], text)
     gone = {**(status.get("disruptedPods") or {}), pod: moment}
     return {**budget, "status": {**status, "disruptionsAllowed": allowed - 1, "disruptedPods": gone}}
 
 
-def _too_many(budget: str, why: str) -> StatusError:
+def _budget_violation(budget: str, reason: str) -> StatusError:
     message = "Cannot evict pod as it would violate the pod's disruption budget."
     error = StatusError(429, Reason.TOO_MANY_REQUESTS, message)
-    error.causes = (Cause(budget, why, "DisruptionBudget"),)
+    error.causes = (Cause(budget, reason, "DisruptionBudget"),)
     return error

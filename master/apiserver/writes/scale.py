@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import errors, selectors
+import msgspec
+
+from kybern.api import errors, offload, selectors
 from kybern.api.errors import Cause, CauseType
 from kybern.api.metadata import copy_json, encode, splice_resource_version
 from kybern.api.patch import apply_patch
 from kybern.api.resources import Resource
 from kybern.api.schema import load_kind
 from kybern.client.interface import PatchType
+from kybern.document import Document
+from master.admission.attributes import AdmissionRequest, Operation
 from master.admission.chain import Chain
-from master.admission.request import Admission, Verb
-from master.apiserver import versions
-from master.apiserver.writes import bodies
-from master.apiserver.writes.committing import Committed, Committer, Next
-from master.apiserver.writes.updating import Updater, check_preconditions
+from master.apiserver import bodies
+from master.apiserver.registry import conversion
+from master.apiserver.writes.commit import Committed, Committer, NextState
+from master.apiserver.writes.update import Updater, check_preconditions
 from master.interface import Body, Target, User, WriteOptions, Written
-from master.storage.entry import Entry
-
-Document = dict[str, Any]
 
 SCALE = Resource("autoscaling", "v1", "Scale", "scales")
 _KEPT = ("name", "namespace", "uid", "creationTimestamp", "resourceVersion")
@@ -29,13 +29,13 @@ _KEPT = ("name", "namespace", "uid", "creationTimestamp", "resourceVersion")
 
 def scale_of(resource: Resource, document: Mapping[str, Any]) -> Document:
     """The Scale of a workload."""
-    wanted, actual, selector = resource.definition.scale
+    spec_path, status_path, selector = resource.definition.scale
     scale: Document = {
         "apiVersion": SCALE.api_version,
         "kind": SCALE.kind,
         "metadata": {k: v for k, v in document["metadata"].items() if k in _KEPT},
-        "spec": {"replicas": _at(document, wanted, 1 if selector is None else 0)},
-        "status": {"replicas": _at(document, actual, 0)},
+        "spec": {"replicas": _at(document, spec_path, 1 if selector is None else 0)},
+        "status": {"replicas": _at(document, status_path, 0)},
     }
     text = _selector(document.get("spec") or {}) if selector is None else _at(document, selector, "")
     if text:
@@ -81,7 +81,7 @@ class Scaler:
         warnings = _conform(scale, options, complaints)
         bodies.check_name(target, scale)
 
-        async def transform(old: Document) -> Next:
+        async def transform(old: Document) -> NextState:
             return await self._next(user, target, scale, old, options)
 
         committed = await self._committer.change(target, transform, options)
@@ -94,35 +94,39 @@ class Scaler:
         schema = load_kind(SCALE.group, SCALE.version, SCALE.kind)
         warnings: tuple[str, ...] = ()
 
-        async def transform(old: Document) -> Next:
+        async def transform(old: Document) -> NextState:
             nonlocal warnings
-            scale = apply_patch(schema, scale_of(target.resource, old), patch, kind)
-            warnings = _conform(scale, options, complaints)
+            with offload.weighing(bodies.weight_of(data)):
+                scale = await offload.run(lambda: apply_patch(schema, scale_of(target.resource, old), patch, kind))
+                warnings = await offload.run(lambda: _conform(scale, options, complaints))
             bodies.check_name(target, scale)
             return await self._next(user, target, scale, old, options)
 
         committed = await self._committer.change(target, transform, options)
         return await _written(target, committed, (*warnings, *options.warnings))
 
-    async def _next(self, user: User, target: Target, scale: Document, old: Document, options: WriteOptions) -> Next:
+    async def _next(
+        self, user: User, target: Target, scale: Document, old: Document, options: WriteOptions
+    ) -> NextState:
         check_preconditions(target, scale.get("metadata") or {}, old["metadata"])
         before = scale_of(target.resource, old)
         scale = copy_json({**before, "spec": {"replicas": 0, **(scale.get("spec") or {})}})
-        request = Admission(
-            user, Verb.UPDATE, target.resource, target.namespace, target.name, "scale", document=scale, old=before,
+        request = AdmissionRequest(
+            user, Operation.UPDATE, target.resource, target.namespace, target.name, "scale", document=scale, old=before,
             dry_run=options.dry_run, warnings=options.warnings,
         )  # fmt: skip
         await self._admission.consult(request)
         replicas = (scale.get("spec") or {}).get("replicas", 0)
-        if replicas < 0:
+        # A custom resource has its own rule, which names its own field.
+        if replicas < 0 and not target.resource.defined_by:
             text = f"Invalid value: {replicas}: must be greater than or equal to 0"
             raise errors.invalid(
                 SCALE.kind, SCALE.group, target.name, [Cause("spec.replicas", text, CauseType.INVALID)]
             )
         new: Document = copy_json(old)
-        *way, last = target.resource.definition.scale[0].split(".")
+        *parents, last = target.resource.definition.scale[0].split(".")
         holder = new
-        for key in way:
+        for key in parents:
             holder = holder.setdefault(key, {})
         holder[last] = replicas
         main = Target(target.resource, target.namespace, target.name)
@@ -138,8 +142,7 @@ def _conform(scale: Document, options: WriteOptions, complaints: list[str]) -> t
 
 
 async def _written(target: Target, committed: Committed, warnings: tuple[str, ...]) -> Written:
-    entry = Entry(b"", "", "", await versions.shown_one(target.resource, committed.document), 0)
-    document = entry.document()
+    document = msgspec.json.decode(await conversion.one_to_version(target.resource, committed.document))
     return Written(
         scale_bytes(target.resource, document, int(document["metadata"]["resourceVersion"])), warnings=warnings
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -13,16 +13,19 @@ from kybern.api.metadata import encode
 from kybern.api.resources import Resource
 from kybern.api.schema import load_kind
 from kybern.clock import rfc3339
-from master.apiserver.machinery import Machinery
-from master.apiserver.writes import bodies
-from master.auth.tokens import Bound, Subject
+from kybern.document import Document
+from master.apiserver import bodies
+from master.apiserver.registry.context import ServerContext
+from master.auth.attributes import AccessRequest
+from master.auth.node_authorizer import token_audiences
+from master.auth.service_account_tokens import BoundObject, TokenSubject
 from master.auth.users import node_name
 from master.interface import Body, Target, User, WriteOptions, Written
 
-Document = dict[str, Any]
-
 TOKEN_REQUEST = Resource("authentication.k8s.io", "v1", "TokenRequest", "tokenrequests")
-_SHORTEST, _LONGEST = 600, 1 << 32
+_MIN_EXPIRATION_SECONDS, _MAX_EXPIRATION_SECONDS = 600, 1 << 32
+# The verb by which a role grants nodes further audiences; the audience is the resource.
+_ANY_AUDIENCE = "request-serviceaccounts-token-audience"
 _BINDABLE: Mapping[str, Resource] = {
     "Pod": resources.PODS,
     "Secret": resources.SECRETS,
@@ -33,8 +36,8 @@ _BINDABLE: Mapping[str, Resource] = {
 class TokenIssuer:
     """Answers TokenRequests."""
 
-    def __init__(self, machinery: Machinery) -> None:
-        self._machinery = machinery
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
 
     async def issue(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
         """A token of the service account that `target` names, bound to the object that the request names."""
@@ -49,12 +52,31 @@ class TokenIssuer:
         seconds = int(spec["expirationSeconds"])
         _check_seconds(seconds)
         subject = await self._subject(user, target, spec.get("boundObjectRef"))
-        spec["audiences"] = spec.get("audiences") or [self._machinery.signer.issuer]
-        token, lifetime = self._machinery.signer.sign(subject, spec["audiences"], seconds)
+        if node_name(user):
+            await self._check_audiences(user, target, spec["boundObjectRef"], spec.get("audiences") or [""])
+        spec["audiences"] = spec.get("audiences") or [self._context.signer.issuer]
+        token, lifetime = self._context.signer.sign(subject, spec["audiences"], seconds)
         return Written(self._answer(target, request, token, lifetime), created=True, warnings=warnings)
 
+    async def _check_audiences(
+        self, user: User, target: Target, reference: Mapping[str, Any], audiences: Sequence[str]
+    ) -> None:
+        """A node gets the tokens that the pod's volumes ask for, not one for any service that trusts the cluster."""
+        lookup = self._context.lookup
+        pod = await lookup.fresh(resources.PODS, target.namespace, reference["name"])
+        if pod is None:
+            raise errors.not_found("pods", "", reference["name"])
+        if not set(audiences) <= token_audiences(lookup, pod):
+            # A claim may have been bound a moment ago.
+            await lookup.catch_up()
+        for audience in sorted(set(audiences) - token_audiences(lookup, pod)):
+            access = AccessRequest(user, _ANY_AUDIENCE, Resource("", "v1", "", audience), target.namespace, target.name)
+            if not (await self._context.authorizer.decide(access)).allowed:
+                text = f'audience "{audience}" not found in pod spec volume, {user.name} may not request tokens for it'
+                raise errors.forbidden("serviceaccounts", "", target.name, text)
+
     def _answer(self, target: Target, request: Document, token: str, lifetime: timedelta) -> bytes:
-        now = self._machinery.clock.now()
+        now = self._context.clock.now()
         metadata = {"name": target.name, "namespace": target.namespace, "creationTimestamp": rfc3339(now)}
         return encode(
             {
@@ -66,25 +88,25 @@ class TokenIssuer:
             }
         )
 
-    async def _subject(self, user: User, target: Target, reference: Mapping[str, Any] | None) -> Subject:
-        account = await self._machinery.lookup.fresh(resources.SERVICE_ACCOUNTS, target.namespace, target.name)
+    async def _subject(self, user: User, target: Target, reference: Mapping[str, Any] | None) -> TokenSubject:
+        account = await self._context.lookup.fresh(resources.SERVICE_ACCOUNTS, target.namespace, target.name)
         if account is None:
             raise errors.not_found("serviceaccounts", "", target.name)
-        bound = Bound(target.name, account.document()["metadata"]["uid"])
+        bound = BoundObject(target.name, account.document()["metadata"]["uid"])
         node = node_name(user)
         if node and (reference or {}).get("kind") != "Pod":
             raise errors.forbidden("serviceaccounts", "", target.name, "node requested token not bound to a pod")
         if not reference:
-            return Subject(target.namespace, bound)
+            return TokenSubject(target.namespace, bound)
         kind, name = str(reference.get("kind") or ""), str(reference.get("name") or "")
         resource = _BINDABLE.get(kind)
         if resource is None:
             text = f"cannot bind token for serviceaccount {target.name!r} to object of type {kind!r}"
             raise errors.bad_request(text)
-        found = await self._machinery.lookup.fresh(resource, target.namespace if resource.namespaced else "", name)
-        if found is None:
+        entry = await self._context.lookup.fresh(resource, target.namespace if resource.namespaced else "", name)
+        if entry is None:
             raise errors.not_found(resource.plural, resource.group, name)
-        document = found.document()
+        document = entry.document()
         uid = document["metadata"]["uid"]
         if reference.get("uid") and reference["uid"] != uid:
             text = (
@@ -92,31 +114,35 @@ class TokenIssuer:
             )
             raise errors.conflict(resource.plural, resource.group, name, text)
         if resource == resources.PODS:
-            return await self._of_pod(target, bound, document, node)
-        other = Bound(name, uid)
+            subject = await self._of_pod(target, bound, document, node)
+            if node and not reference.get("uid"):
+                text = "node requested token with a pod binding without a uid"
+                raise errors.forbidden("serviceaccounts", "", target.name, text)
+            return subject
+        other = BoundObject(name, uid)
         if resource == resources.NODES:
-            return Subject(target.namespace, bound, node=other)
-        return Subject(target.namespace, bound, secret=other)
+            return TokenSubject(target.namespace, bound, node=other)
+        return TokenSubject(target.namespace, bound, secret=other)
 
-    async def _of_pod(self, target: Target, account: Bound, pod: Document, node: str) -> Subject:
+    async def _of_pod(self, target: Target, account: BoundObject, pod: Document, node: str) -> TokenSubject:
         name, spec = pod["metadata"]["name"], pod.get("spec") or {}
         if spec.get("serviceAccountName") != target.name:
             text = f"cannot bind token for serviceaccount {target.name!r} to pod running with a different one"
             raise errors.bad_request(text)
-        where = spec.get("nodeName") or ""
-        if node and where != node:
+        pod_node = spec.get("nodeName") or ""
+        if node and pod_node != node:
             text = "node requested token bound to a pod scheduled on a different node"
             raise errors.forbidden("serviceaccounts", "", target.name, text)
-        found = await self._machinery.lookup.get(resources.NODES, "", where) if where else None
-        bound_node = Bound(where, found.document()["metadata"]["uid"]) if found is not None else None
-        return Subject(target.namespace, account, Bound(name, pod["metadata"]["uid"]), bound_node)
+        entry = await self._context.lookup.get(resources.NODES, "", pod_node) if pod_node else None
+        bound_node = BoundObject(pod_node, entry.document()["metadata"]["uid"]) if entry is not None else None
+        return TokenSubject(target.namespace, account, BoundObject(name, pod["metadata"]["uid"]), bound_node)
 
 
 def _check_seconds(seconds: int) -> None:
     text = ""
-    if seconds < _SHORTEST:
+    if seconds < _MIN_EXPIRATION_SECONDS:
         text = "may not specify a duration less than 10 minutes"
-    elif seconds > _LONGEST:
+    elif seconds > _MAX_EXPIRATION_SECONDS:
         text = "may not specify a duration larger than 2^32 seconds"
     if text:
         cause = Cause("spec.expirationSeconds", f"Invalid value: {seconds}: {text}", CauseType.INVALID)

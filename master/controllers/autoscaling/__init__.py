@@ -1,0 +1,1 @@
+"""The HorizontalPodAutoscaler controller. The counterpart is `pkg/controller/podautoscaler`."""

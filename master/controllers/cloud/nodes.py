@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from kybern.api import resources
+from kybern.api import resources, wellknown
 from kybern.api.types import Node
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.client import kinds
@@ -29,9 +29,9 @@ SWEEP_INTERVAL = 60.0
 # The queue key for reconciling all routes.
 _ROUTES = Key("", "")
 _LABELS = {
-    "topology.kubernetes.io/zone": "zone",
-    "topology.kubernetes.io/region": "region",
-    "node.kubernetes.io/instance-type": "instance_type",
+    wellknown.LABEL_ZONE: "zone",
+    wellknown.LABEL_REGION: "region",
+    wellknown.LABEL_INSTANCE_TYPE: "instance_type",
 }
 
 
@@ -91,19 +91,19 @@ class CloudNodeController(Controller):
         addresses = {(a.type, a.address) for a in machine.addresses}
         if not addresses <= {(a.type, a.address) for a in node.status.addresses}:
             own = [{"type": a.type, "address": a.address} for a in node.status.addresses if a.type in _AGENTS]
-            further = [{"type": kind, "address": address} for kind, address in sorted(addresses)]
-            patch: dict[str, Any] = {"metadata": {"uid": node.uid}, "status": {"addresses": [*own, *further]}}
+            extra_addresses = [{"type": kind, "address": address} for kind, address in sorted(addresses)]
+            patch: dict[str, Any] = {"metadata": {"uid": node.uid}, "status": {"addresses": [*own, *extra_addresses]}}
             await self.client.patch(resources.NODES, node.name, patch, subresource="status")
         labels = {label: value for label, field in _LABELS.items() if (value := getattr(machine, field))}
         kept = [t for t in node.spec.taints if t.key not in (CLOUD_UNINITIALIZED, SHUTDOWN)]
-        wanted = [taints.document(taint) for taint in kept]
+        desired = [taints.document(taint) for taint in kept]
         if machine.stopped and not node.ready:
-            wanted.append({"key": SHUTDOWN, "effect": "NoSchedule"})
-        spec: dict[str, Any] = {"taints": wanted or None}
+            desired.append({"key": SHUTDOWN, "effect": "NoSchedule"})
+        spec: dict[str, Any] = {"taints": desired or None}
         if not node.spec.provider_id:
             spec["providerID"] = machine.provider_id
         same = labels.items() <= node.metadata.labels.items() and "providerID" not in spec
-        if same and {t["key"] for t in wanted} == {t.key for t in node.spec.taints}:
+        if same and {t["key"] for t in desired} == {t.key for t in node.spec.taints}:
             return
         exactly = {"uid": node.uid, "resourceVersion": node.metadata.resource_version}
         if not addresses <= {(a.type, a.address) for a in node.status.addresses}:
@@ -113,14 +113,14 @@ class CloudNodeController(Controller):
 
     async def _route(self, cloud: CloudProvider, node: Node) -> None:
         ranges = node.spec.pod_cidrs or ((node.spec.pod_cidr,) if node.spec.pod_cidr else ())
-        wanted = (node.uid, ranges, node.internal_ip, node.spec.provider_id)
-        if not ranges or not node.internal_ip or self._routed.get(node.name) == wanted:
+        desired = (node.uid, ranges, node.internal_ip, node.spec.provider_id)
+        if not ranges or not node.internal_ip or self._routed.get(node.name) == desired:
             return
         request = pb.EnsureRouteRequest(
             node=node.name, provider_id=node.spec.provider_id, address=node.internal_ip, ranges=ranges
         )
         await cloud.ensure_route(node, request)
-        self._routed[node.name] = wanted
+        self._routed[node.name] = desired
 
     async def _compare_routes(self, cloud: CloudProvider) -> float:
         """Catch up on changes missed without a leader: nodes with no route, and routes with no node."""

@@ -48,13 +48,13 @@ class CloudProvider:
             StatusError: when it does not answer.
         """
         request = pb.GetMachineRequest(node=node.name, provider_id=provider_id)
-        found: pb.GetMachineResponse = await self._call("GetMachine", request, node, "CloudMachineUnknown")
-        return found
+        response: pb.GetMachineResponse = await self._call("GetMachine", request, node, "CloudMachineUnknown")
+        return response
 
     async def routes(self) -> list[str]:
         """The nodes that have routes."""
-        found: pb.ListRoutesResponse = await self._call("ListRoutes", pb.ListRoutesRequest())
-        return list(found.nodes)
+        response: pb.ListRoutesResponse = await self._call("ListRoutes", pb.ListRoutesRequest())
+        return list(response.nodes)
 
     async def ensure_route(self, node: Object, request: pb.EnsureRouteRequest) -> None:
         """Make a route."""
@@ -66,19 +66,19 @@ class CloudProvider:
 
     async def balance(self, service: Object, request: pb.EnsureLoadBalancerRequest) -> list[dict[str, str]]:
         """Create or update a load balancer; returns the entries of `status.loadBalancer.ingress`."""
-        found: pb.EnsureLoadBalancerResponse = await self._call(
+        response: pb.EnsureLoadBalancerResponse = await self._call(
             "EnsureLoadBalancer", request, service, "SyncLoadBalancerFailed"
         )
         # Packets may arrive with another destination: nodes must not answer for the address themselves.
-        addresses = [{"ip": address, "ipMode": "Proxy"} for address in found.addresses]
-        return [*addresses, *({"hostname": name} for name in found.hostnames)]
+        addresses = [{"ip": address, "ipMode": "Proxy"} for address in response.addresses]
+        return [*addresses, *({"hostname": name} for name in response.hostnames)]
 
     async def unbalance(self, service: Object) -> None:
         """Delete a load balancer."""
         request = pb.DeleteLoadBalancerRequest(uid=service.uid)
         await self._call("DeleteLoadBalancer", request, service, "DeleteLoadBalancerFailed")
 
-    async def _call(self, method: str, request: Any, about: Object | None = None, reason: str = "") -> Any:
+    async def _call(self, method: str, request: Any, involved: Object | None = None, reason: str = "") -> Any:
         # Calls are rare, and a new connection each time copes with provider restarts.
         async with grpc.aio.insecure_channel(self._target) as channel:
             stub = cloud_pb2_grpc.CloudProviderStub(channel)
@@ -89,8 +89,8 @@ class CloudProvider:
                 if error.code() is grpc.StatusCode.NOT_FOUND and method == "GetMachine":
                     raise MachineGoneError from error
                 text = f"the cloud provider at {self._target}: {method}: {error.details() or error.code().name}"
-                if about is not None:
-                    self._events.record(about, reason, text, type=WARNING)
+                if involved is not None:
+                    self._events.record(involved, reason, text, type=WARNING)
                 raise errors.unavailable(text) from error
 
 

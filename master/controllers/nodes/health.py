@@ -6,23 +6,26 @@ gives every node a full grace period.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
+from kybern.clock import Clock
+
 # Nodes of a zone that are lost one after the other are given up at this rate (per second): a fault that spreads is
 # slowed down.
-RATE = 0.1
+EVICTION_RATE = 0.1
 # The same while so large a part of a large zone is lost that the fault is likely to be on our side.
-SLOW_RATE = 0.01
+SECONDARY_EVICTION_RATE = 0.01
 # No node is waited for longer, whatever its Lease says.
-_LONGEST_LEASE = 300.0
-_MANY = 0.55
-_LARGE = 50
-_FEW = 2
+_MAX_LEASE_DURATION = 300.0
+_UNHEALTHY_ZONE_THRESHOLD = 0.55
+_LARGE_CLUSTER_SIZE = 50
+_MIN_UNHEALTHY_NODES = 2
 
 
 @dataclass
-class Vitals:
+class NodeHealthTracker:
     """Signs of life. `grace` is the silence after which a node counts as lost, `interval` that of its renewals.
 
     A node whose Lease is for longer gets that long: it has other settings, as in the middle of an upgrade.
@@ -34,25 +37,83 @@ class Vitals:
     _seen: dict[str, float] = field(default_factory=dict)
     # By node, where it is longer than `grace`.
     _leases: dict[str, float] = field(default_factory=dict)
-    # When anybody gave a sign last.
+    # When anybody gave a sign last, and when every node's next one is overdue.
     _latest: float = 0.0
+    _overdue: float = 0.0
+    # By node: when it gave its last sign, and the time between the last two. `_seen` is also moved by outages.
+    _rhythm: dict[str, tuple[float, float]] = field(default_factory=dict)
+    # When the leader's own Lease was seen renewed last, and how often that should happen.
+    _echo: tuple[float, float] | None = None
+    _wake: Callable[[str], None] = lambda _: None
+    # By node: the value of `_seen` for which it was last reported as late.
+    _late: dict[str, float] = field(default_factory=dict)
 
     def sign(self, node: str, sign: Hashable, now: float, lease: float = 0.0) -> bool:
         """The node's Lease (for `lease` seconds) and status say `sign`: if that is new (the result), it lives."""
         if node in self._seen and self._signs.get(node) == sign:
             return False
         self._signs[node] = sign
+        self._alive(node, now, lease)
+        return True
+
+    def heard(self, node: str, now: float) -> None:
+        """A heartbeat has come from a node. How long it may then be silent is still for its Lease to say."""
+        if node not in self._seen:
+            return
+        news = self.lost(node, now) or self.all_silent(now)
+        self._alive(node, now, self._leases.get(node, 0.0))
+        if news:
+            self._wake(node)
+
+    def _alive(self, node: str, now: float, lease: float) -> None:
+        # Judged here and not by a timer, which does not run while this process is stopped or busy.
+        if now - self._latest >= self._max_gap(node):
+            self.restart(now)
+        first = node not in self._rhythm
+        self._rhythm[node] = now, now - self._rhythm.get(node, (now, 0.0))[0]
         self._seen[node] = self._latest = now
         if lease > self.grace:
-            self._leases[node] = max(self.grace, min(lease, _LONGEST_LEASE))
+            self._leases[node] = max(self.grace, min(lease, _MAX_LEASE_DURATION))
         else:
             self._leases.pop(node, None)
-        return True
+        # How often a node with a longer Lease renews shows only with its second sign.
+        gap = self._leases[node] / 2 if first and node in self._leases else self._max_gap(node)
+        self._overdue = max(self._overdue, now + gap)
+
+    def _max_gap(self, node: str) -> float:
+        """The silence after which a sign of this node is overdue.
+
+        A longer Lease alone says nothing: a stopping or starting agent has one too. It must also renew more rarely.
+        """
+        usual = min(2 * self.interval, self.grace)
+        if node not in self._leases:
+            return usual
+        return max(usual, min(1.5 * self._rhythm.get(node, (0.0, 0.0))[1], self._leases[node] / 2))
+
+    def echo(self, now: float, period: float) -> None:
+        """The leader's own renewal, due every `period`, has come back through the store and the watch.
+
+        Nodes' renewals take the same way, so the time by which it is late does not count as their silence.
+        """
+        if self._echo is not None and (gap := now - self._echo[0]) > 1.5 * period:
+            for node, seen in self._seen.items():
+                self._seen[node] = min(now, seen + gap - period)
+        self._echo = now, period
+
+    def can_judge(self, now: float) -> bool:
+        """Whether the leader's own renewals arrive on time, so that a node's silence is the node's."""
+        return self._echo is None or now - self._echo[0] <= 1.5 * self._echo[1]
+
+    def witnessed(self, now: float) -> bool:
+        """Whether some node has just given a sign, which shows that nodes reach the masters."""
+        return now - self._latest < min(2 * self.interval, self.grace)
 
     def forget(self, node: str) -> None:
         """The node is no more."""
         self._signs.pop(node, None)
         self._seen.pop(node, None)
+        self._rhythm.pop(node, None)
+        self._late.pop(node, None)
         self._leases.pop(node, None)
 
     def patience(self, node: str) -> float:
@@ -69,17 +130,33 @@ class Vitals:
 
     def left(self, node: str, now: float) -> float | None:
         """Seconds until it would be lost; None when it need not be looked at again before somebody says so."""
-        return max(self.patience(node) - self.silence(node, now), 0.0)
+        left = max(self.patience(node) - self.silence(node, now), 0.0)
+        return left if left <= self._notice else None
+
+    @property
+    def _notice(self) -> float:
+        """How long before its loss a node is looked at. One that is on time never gets that close."""
+        return max(self.grace - 1.5 * self.interval, (self.grace - self.interval) / 2)
+
+    async def sweep(self, clock: Clock) -> None:
+        """Wake the controller for nodes that are late, until cancelled. A timer for each node would cost far more."""
+        while True:
+            await asyncio.sleep(self._notice / 4)
+            now = clock.monotonic()
+            late = now - self.grace + self._notice
+            for node in [node for node, seen in self._seen.items() if seen <= late]:
+                # Once: from then on the controller has a timer for it.
+                if self.left(node, now) is not None and self._late.get(node) != self._seen[node]:
+                    self._late[node] = self._seen[node]
+                    self._wake(node)
 
     def attend(self, wake: Callable[[str], None]) -> None:
-        """Whom to tell of a node that falls silent. Real ones tell nobody: the controller looks by itself."""
+        """Whom to tell of a node that falls silent, or is heard again."""
+        self._wake = wake
 
     def all_silent(self, now: float) -> bool:
         """Whether no node gave a sign lately although each should have: it is us who are cut off, or everything is."""
-        # With leases for longer come renewals that are rarer.
-        longer = max(self._leases.values(), default=self.grace) / self.grace
-        patience = min(2 * self.interval, self.grace) * longer
-        return bool(self._seen) and now - self._latest >= patience
+        return bool(self._seen) and now >= self._overdue
 
     def restart(self, now: float) -> None:
         """Everybody gets a full grace period: after all were silent, nobody's silence so far means anything."""
@@ -94,14 +171,14 @@ def eviction_rate(total: int, lost: int, *, elsewhere: bool) -> float:
     any such node evicting would help nobody.
     """
     if lost >= total:
-        return RATE if elsewhere else 0.0
-    if lost > _FEW and lost >= _MANY * total:
-        return SLOW_RATE if total > _LARGE else 0.0
-    return RATE
+        return EVICTION_RATE if elsewhere else 0.0
+    if lost > _MIN_UNHEALTHY_NODES and lost >= _UNHEALTHY_ZONE_THRESHOLD * total:
+        return SECONDARY_EVICTION_RATE if total > _LARGE_CLUSTER_SIZE else 0.0
+    return EVICTION_RATE
 
 
 @dataclass
-class Bucket:
+class EvictionRateLimiter:
     """Lets one through, then one per `1 / rate` seconds."""
 
     _next: float = 0.0

@@ -1,4 +1,4 @@
-"""Derives node conditions, taints and pod readiness from Leases and node status.
+"""Derives node conditions, taints and pod readiness from heartbeats, Leases and node status.
 
 Writes Nodes (status.conditions of a silent node; spec.taints of the keys that are its own) and, for a lost node, the
 Ready condition of its pods. The taints trigger eviction; see eviction.py.
@@ -6,24 +6,36 @@ Ready condition of its pods. The taints trigger eviction; see eviction.py.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import logging
 from typing import Any
 
-from kybern.api import resources
+from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
-from kybern.api.types import Condition, Lease, Node, Pod
+from kybern.api.helpers import conditions, node_leases
+from kybern.api.types import Condition, Lease, Node, Pod, decode
 from kybern.client import kinds
-from kybern.client.acting import LeadershipLost
 from kybern.client.controller import Controller, ControllerContext
+from kybern.client.fenced import LeadershipLostError
 from kybern.key import Key
-from master.controllers import batches, conditions, indices
 from master.controllers.nodes import taints
-from master.controllers.nodes.health import Bucket, Vitals, eviction_rate
+from master.controllers.nodes.health import EvictionRateLimiter, NodeHealthTracker, eviction_rate
+from master.controllers.util import batches, indices
 
-REGION, ZONE = "topology.kubernetes.io/region", "topology.kubernetes.io/zone"
+log = logging.getLogger(__name__)
+
+REGION, ZONE = wellknown.LABEL_REGION, wellknown.LABEL_ZONE
 # Node indices. Zone names contain a slash, so none collides with `_ANY_ZONE`.
 _IN_ZONE, _READY_IN_ZONE, _ANY_ZONE = "zone", "ready-in-zone", "*"
 
 LEASE_NAMESPACE = "kube-node-lease"
+# How often a leader renews its Lease within the Lease's duration (kybern/client/leader.py).
+_RENEWALS_PER_LEASE = 5
+# Seconds between two looks at a silent node while it is unclear whether the fault is on the masters' side.
+_UNDECIDED_INTERVAL = 0.25
+# Seconds for which a lost node's taint waits until its pods are marked not ready, and until a conflict is retried.
+_UNREADY_TIMEOUT = 0.5
 
 # Conditions set to Unknown on a silent node. NetworkUnavailable is not the agent's, so it is kept.
 _JUDGED = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
@@ -36,14 +48,21 @@ class NodeLifecycleController(Controller):
 
     name = "node-controller"
 
-    def __init__(self, context: ControllerContext, vitals: Vitals | None = None) -> None:
+    def __init__(self, context: ControllerContext, vitals: NodeHealthTracker | None = None) -> None:
         super().__init__(context)
-        self._vitals = vitals or Vitals(context.cluster.node_grace_period, context.cluster.node_lease_interval)
+        self._vitals = vitals or NodeHealthTracker(
+            context.cluster.node_grace_period, context.cluster.node_lease_interval
+        )
         self._vitals.attend(lambda name: self.queue.add(Key("", name)))
-        self._buckets: dict[str, Bucket] = {}
+        self._eviction_limiters: dict[str, EvictionRateLimiter] = {}
         self._disrupted = False
         # Nodes cleared for eviction, until they are ready again.
         self._given_up: set[str] = set()
+        self._leader_lease: Key | None = None
+        if context.fence is not None:
+            with contextlib.suppress(LeadershipLostError):
+                fence = context.fence()
+                self._leader_lease = Key(fence.namespace, fence.name)
         self._nodes = self.watch(kinds.NODES)
         self._leases = self.read(kinds.LEASES)
         self._pods = self.read(kinds.PODS)
@@ -53,43 +72,63 @@ class NodeLifecycleController(Controller):
         self._endings.append(self._nodes.on_change(lambda _, new: self._note(new.name) if new is not None else None))
         self._endings.append(self._leases.on_change(lambda _, new: self._renewed(new) if new is not None else None))
 
+    async def run(self) -> None:
+        """Reconcile, and look out for silent nodes, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._vitals.sweep(self.clock), name=f"{self.name}-sweep")
+            await super().run()
+
     def _renewed(self, lease: Lease) -> None:
         # Thousands of renewals per second are normal, so only queue those that change a node's state.
         if lease.namespace == LEASE_NAMESPACE and self._nodes.get(Key("", lease.name)) is not None:
             self._note(lease.name)
+        elif lease.key == self._leader_lease:
+            self._vitals.echo(self.clock.monotonic(), self.context.cluster.leader_lease / _RENEWALS_PER_LEASE)
 
-    def _note(self, name: str) -> None:
+    def _note(self, name: str, lease: Lease | None = None) -> None:
         node = self._nodes.get(Key("", name))
         if node is None:
             return
         now = self.clock.monotonic()
         was_lost = self._vitals.lost(name, now)
-        lease = self._leases.get(Key(LEASE_NAMESPACE, name))
-        seconds = float(lease.spec.lease_duration_seconds or 0) if lease is not None else 0.0
+        lease = lease or self._leases.get(Key(LEASE_NAMESPACE, name))
+        seconds = node_leases.grace_period(lease) if lease is not None else 0.0
         if self._vitals.sign(name, self._sign(node, lease), now, seconds) and (was_lost or self._disrupted):
             self.queue.add(node.key)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Assess one node, and requeue it for the end of its grace period."""
+        """Assess one node, and requeue it for the end of its grace period if that is near."""
         node = self._nodes.get(key)
         if node is None:
             self._vitals.forget(key.name)
             self._given_up.discard(key.name)
             return None
+        if self._vitals.lost(node.name, self.clock.monotonic()) and not _evicts(node):
+            await self._read_lease(node)
         now = self.clock.monotonic()
         self._notice_disruption(now)
         lost = self._vitals.lost(node.name, now)
-        if lost and await self._say_unknown(node):
+        if lost and not (self._vitals.can_judge(now) and (self._disrupted or self._vitals.witnessed(now))):
+            return _UNDECIDED_INTERVAL
+        if lost and await self._mark_unknown(node):
             return 0.0  # the rest from the cache that has seen it
-        if lost and not self._disrupted:
-            await self._unready_pods(node)
-        wait = await self._taint(node, lost=lost)
+        wait = await (self._give_up(node) if lost and not self._disrupted else self._taint(node, lost=lost))
         left = self._vitals.left(node.name, now)
         if left is None and not taints.problem(node):
             return None
         if lost:
             return wait  # a sign of life wakes it earlier
         return min(wait, self._vitals.interval if left is None else left)
+
+    async def _read_lease(self, node: Node) -> None:
+        """Look at the store itself before a node counts as lost: the cache may lag, and without quorum this fails."""
+        try:
+            lease = decode(await self.client.get(resources.LEASES, node.name, LEASE_NAMESPACE), Lease)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+        else:
+            self._note(node.name, lease)
 
     def _sign(self, node: Node, lease: Lease | None) -> tuple[object, ...]:
         ready = conditions.find(node.status.conditions, "Ready")
@@ -108,7 +147,7 @@ class NodeLifecycleController(Controller):
         for node in self._nodes.all():
             self.queue.add(node.key)
 
-    async def _say_unknown(self, node: Node) -> bool:
+    async def _mark_unknown(self, node: Node) -> bool:
         """Set a silent node's conditions to Unknown; returns whether anything changed."""
         now = self.clock.now()
         result = node.status.conditions
@@ -124,31 +163,46 @@ class NodeLifecycleController(Controller):
             return False
         patch = {
             "metadata": {"uid": node.uid, "resourceVersion": node.metadata.resource_version},
-            "status": {"conditions": [conditions.document(c) for c in result]},
+            "status": {"conditions": [conditions.to_document(c) for c in result]},
         }
         await self.client.patch(resources.NODES, node.name, patch, subresource="status")
         self.events.record(node, "NodeNotReady", f"Node {node.name} status is now: NodeNotReady")
         return True
 
-    async def _unready_pods(self, node: Node) -> None:
-        """Mark a lost node's pods not ready, so that they get no traffic."""
-        ready = [p for p in indices.on_node(self._pods, node.name) if p.ready]
-        refused = await batches.together(self._unready(pod) for pod in ready)
-        if refused:
-            raise refused[0]
+    async def _give_up(self, node: Node) -> float:
+        """Mark a lost node's pods not ready and taint it. A pod whose write hangs or fails does not delay the taint."""
+        unready = asyncio.ensure_future(self._mark_pods_not_ready(node))
+        try:
+            # Pods first if possible: the writes that the taint triggers would conflict with these.
+            await asyncio.wait([unready], timeout=_UNREADY_TIMEOUT)
+            wait = await self._taint(node, lost=True)
+            # After a conflict the cache catches up soon. Other rejections wait for the next regular look.
+            conflicts = any(error.reason == Reason.CONFLICT for error in await unready)
+            return min(wait, _UNREADY_TIMEOUT) if conflicts else wait
+        finally:
+            unready.cancel()
+            await asyncio.gather(unready, return_exceptions=True)
 
-    async def _unready(self, pod: Pod) -> None:
+    async def _mark_pods_not_ready(self, node: Node) -> list[StatusError]:
+        """Mark a lost node's pods not ready, so that they get no traffic; returns the rejections."""
+        ready = [p for p in indices.on_node(self._pods, node.name) if p.ready]
+        refused = await batches.gather_bounded(self._mark_pod_not_ready(pod) for pod in ready)
+        for error in refused[:1]:
+            log.info("%s: %d pods could not be marked not ready: %s", node.name, len(refused), error)
+        return refused
+
+    async def _mark_pod_not_ready(self, pod: Pod) -> None:
         old = pod.condition("Ready")
         new = Condition("Ready", "False", "NodeNotReady", "", old.observed_generation if old is not None else 0)
-        stated = conditions.with_condition(pod.status.conditions, new, self.clock.now())
+        new_conditions = conditions.with_condition(pod.status.conditions, new, self.clock.now())
         patch = {
             "metadata": {"uid": pod.uid, "resourceVersion": pod.metadata.resource_version},
-            "status": {"conditions": [conditions.document(c) for c in stated]},
+            "status": {"conditions": [conditions.to_document(c) for c in new_conditions]},
         }
         try:
             await self.client.patch(resources.PODS, pod.name, patch, pod.namespace, subresource="status")
         except StatusError as error:
-            if isinstance(error, LeadershipLost) or error.reason != Reason.NOT_FOUND:
+            if isinstance(error, LeadershipLostError) or error.reason != Reason.NOT_FOUND:
                 raise
         else:
             self.events.record(pod, "NodeNotReady", "Node is not ready", type="Warning")
@@ -157,14 +211,14 @@ class NodeLifecycleController(Controller):
         """Sync the node's taints with its state; returns the maximum delay until the next check."""
         wait = float(self.context.cluster.node_grace_period)
         evict = False
-        trouble = taints.problem(node)
-        if not trouble:
+        problem = taints.problem(node)
+        if not problem:
             self._given_up.discard(node.name)
         elif not self._disrupted:
             # Already marked unreachable, though our own grace period has not passed: leave it.
-            settled = trouble == taints.NOT_READY or lost
+            settled = problem == taints.NOT_READY or lost
             evict, wait = self._may_evict(node, wait) if settled else (_evicts(node), wait)
-        new = taints.merged(node, taints.wanted(node, evict=evict), self.clock.now())
+        new = taints.merged(node, taints.desired_taints(node, evict=evict), self.clock.now())
         if new is not None:
             meta = {"uid": node.uid, "resourceVersion": node.metadata.resource_version}
             patch: dict[str, Any] = {"spec": {"taints": [taints.document(t) for t in new] or None}, "metadata": meta}
@@ -180,7 +234,7 @@ class NodeLifecycleController(Controller):
         total, ready = len(self._nodes.indexed(_IN_ZONE, zone)), len(self._nodes.indexed(_READY_IN_ZONE, zone))
         elsewhere = len(self._nodes.indexed(_READY_IN_ZONE, _ANY_ZONE)) > ready
         rate = eviction_rate(total, total - ready, elsewhere=elsewhere)
-        wait = self._buckets.setdefault(zone, Bucket()).take(rate, self.clock.monotonic())
+        wait = self._eviction_limiters.setdefault(zone, EvictionRateLimiter()).take(rate, self.clock.monotonic())
         if wait > 0:
             return False, wait
         self._given_up.add(node.name)

@@ -12,21 +12,22 @@ import contextlib
 import os
 import signal
 import tempfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from kybern.api import resources
-from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.types import Node, Pod, Taint, decode
+from kybern.api.types.workloads import Job, StatefulSet
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.events import WARNING
 from kybern.clock import rfc3339_micro
 from kybern.config.models import PowerOffHook
 from kybern.key import Key
-from master.controllers import indices
-from master.controllers.attachments import claims_of
 from master.controllers.nodes import taints
+from master.controllers.nodes.failover import FailoverPolicy
+from master.controllers.util import indices
+from master.controllers.util.volumes import claims_of
 
 # When the hook was last started for a node.
 REQUESTED = "kybern.io/power-off-requested"
@@ -34,24 +35,37 @@ REQUESTED = "kybern.io/power-off-requested"
 POWERED_OFF = "powered-off"
 # Seconds between two runs of the hook for one node.
 RETRY = 30.0
+# Seconds between two looks at the pods of a lost node.
+_RECHECK_INTERVAL = 1.0
 # Bytes of a failed hook's output that go into the event.
 _OUTPUT = 400
 
 
-def blocks_replacement(pod: Pod) -> bool:
-    """Whether an evicted pod holds something that its replacement needs: its name or a volume."""
-    stateful = pod.controller is not None and pod.controller.kind == STATEFUL_SETS.kind
-    return pod.deleting and (stateful or any(claims_of(pod)))
+def blocks_replacement(pod: Pod, policy: FailoverPolicy) -> bool:
+    """Whether a pod of a lost node is not replaced until it is known to have ended, and the time for that has come.
+
+    That is when it is evicted. If its tolerations are the defaults, the hook's own delay takes their place, provided
+    that the pod can run elsewhere.
+    """
+    workload = policy.workload(pod)
+    waits_for_end = isinstance(workload, Job) and workload.spec.pod_replacement_policy == "Failed"
+    if pod.finished and not pod.deleting:
+        return False
+    if pod.deleting:
+        return isinstance(workload, StatefulSet) or waits_for_end or any(claims_of(pod))
+    if not isinstance(workload, StatefulSet) and not (pod.controller and policy.has_single_writer_volume(pod)):
+        return False
+    unreachable = Taint(taints.UNREACHABLE, "", taints.NO_EXECUTE)
+    return policy.failover_seconds(pod, unreachable) is not None and not policy.why_pinned(pod)
 
 
-def needs_fencing(node: Node, pods: Iterable[Pod]) -> bool:
-    """Whether a node has been given up, is not known to be off, and has pods that block their replacements."""
+def awaits_fencing(node: Node) -> bool:
+    """Whether a node has been given up and is not known to be off."""
     present = {(t.key, t.effect) for t in node.spec.taints}
     return (
         taints.problem(node) == taints.UNREACHABLE
         and (taints.UNREACHABLE, taints.NO_EXECUTE) in present
         and not any(key == taints.OUT_OF_SERVICE for key, _ in present)
-        and any(map(blocks_replacement, pods))
     )
 
 
@@ -93,7 +107,8 @@ class PowerOffController(Controller):
         # When the hook is due for each node that needs it, on the monotonic clock.
         self._due: dict[Key, float] = {}
         self._nodes = self.watch(kinds.NODES, facts=lambda n: (n.uid, n.spec.taints, taints.problem(n)))
-        self._pods = self.watch(kinds.PODS, _blocked_node) if hook is not None else self.read(kinds.PODS)
+        self._pods = self.read(kinds.PODS)
+        self._policy = FailoverPolicy(self)
         indices.by_node(self._pods)
 
     async def reconcile(self, key: Key) -> float | None:
@@ -101,9 +116,12 @@ class PowerOffController(Controller):
         node = self._nodes.get(key)
         if node is not None and node.ready and any(map(_is_ours, node.spec.taints)):
             await self._set_taints(node, [t for t in node.spec.taints if not _is_ours(t)])
-        if self._hook is None or node is None or not needs_fencing(node, indices.on_node(self._pods, node.name)):
+        if self._hook is None or node is None or not awaits_fencing(node):
             self._due.pop(key, None)
             return None
+        if not any(blocks_replacement(pod, self._policy) for pod in indices.on_node(self._pods, node.name)):
+            self._due.pop(key, None)
+            return _RECHECK_INTERVAL
         now = self.clock.monotonic()
         left = self._due.setdefault(key, now + self._hook.after) - now
         if left > 0:
@@ -126,17 +144,13 @@ class PowerOffController(Controller):
             off = Taint(taints.OUT_OF_SERVICE, POWERED_OFF, taints.NO_EXECUTE, self.clock.now())
             await self._set_taints(latest, [*latest.spec.taints, off])
 
-    async def _set_taints(self, node: Node, wanted: Sequence[Taint]) -> None:
-        patch = {"metadata": _unchanged(node), "spec": {"taints": [taints.document(t) for t in wanted] or None}}
+    async def _set_taints(self, node: Node, desired: Sequence[Taint]) -> None:
+        patch = {"metadata": _unchanged(node), "spec": {"taints": [taints.document(t) for t in desired] or None}}
         await self.client.patch(resources.NODES, node.name, patch)
 
 
 def _unchanged(node: Node) -> dict[str, Any]:
     return {"uid": node.uid, "resourceVersion": node.metadata.resource_version}
-
-
-def _blocked_node(pod: Pod) -> Iterable[Key]:
-    return (Key("", pod.spec.node_name),) if blocks_replacement(pod) else ()
 
 
 def _is_ours(taint: Taint) -> bool:

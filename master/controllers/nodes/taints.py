@@ -6,14 +6,15 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any
 
-from kybern.api.tolerations import tolerates
+from kybern.api import wellknown
+from kybern.api.helpers import conditions, tolerations
+from kybern.api.helpers.tolerations import tolerates
 from kybern.api.types import Node, Taint, Toleration
 from kybern.clock import rfc3339
-from master.controllers import conditions
 
-NOT_READY = "node.kubernetes.io/not-ready"
-UNREACHABLE = "node.kubernetes.io/unreachable"
-UNSCHEDULABLE = "node.kubernetes.io/unschedulable"
+NOT_READY = tolerations.NOT_READY
+UNREACHABLE = tolerations.UNREACHABLE
+UNSCHEDULABLE = wellknown.TAINT_UNSCHEDULABLE
 OUT_OF_SERVICE = "node.kubernetes.io/out-of-service"
 
 NO_SCHEDULE = "NoSchedule"
@@ -21,12 +22,12 @@ NO_EXECUTE = "NoExecute"
 
 # Conditions other than Ready, and the taint that applies while each is True.
 _PRESSURES = {
-    "MemoryPressure": "node.kubernetes.io/memory-pressure",
-    "DiskPressure": "node.kubernetes.io/disk-pressure",
-    "PIDPressure": "node.kubernetes.io/pid-pressure",
-    "NetworkUnavailable": "node.kubernetes.io/network-unavailable",
+    "MemoryPressure": wellknown.TAINT_MEMORY_PRESSURE,
+    "DiskPressure": wellknown.TAINT_DISK_PRESSURE,
+    "PIDPressure": wellknown.TAINT_PID_PRESSURE,
+    "NetworkUnavailable": wellknown.TAINT_NETWORK_UNAVAILABLE,
 }
-_OURS = {
+_MANAGED_KEYS = {
     NO_SCHEDULE: frozenset((NOT_READY, UNREACHABLE, UNSCHEDULABLE, *_PRESSURES.values())),
     NO_EXECUTE: frozenset((NOT_READY, UNREACHABLE)),
 }
@@ -40,15 +41,15 @@ def problem(node: Node) -> str:
     return UNREACHABLE if ready.status == "Unknown" else ""
 
 
-def wanted(node: Node, *, evict: bool) -> frozenset[tuple[str, str]]:
+def desired_taints(node: Node, *, evict: bool) -> frozenset[tuple[str, str]]:
     """Keys and effects of the taints that its state calls for; those that evict only when `evict`."""
     keys = {(taint, NO_SCHEDULE) for kind, taint in _PRESSURES.items() if _holds(node, kind)}
     if node.spec.unschedulable:
         keys.add((UNSCHEDULABLE, NO_SCHEDULE))
-    if trouble := problem(node):
-        keys.add((trouble, NO_SCHEDULE))
+    if problem_key := problem(node):
+        keys.add((problem_key, NO_SCHEDULE))
         if evict:
-            keys.add((trouble, NO_EXECUTE))
+            keys.add((problem_key, NO_EXECUTE))
     return frozenset(keys)
 
 
@@ -60,14 +61,14 @@ def _holds(node: Node, kind: str) -> bool:
 def merged(node: Node, keys: Iterable[tuple[str, str]], now: datetime) -> tuple[Taint, ...] | None:
     """The node's taints with ours set to `keys` and others untouched; None if unchanged."""
     target = set(keys)
-    kept = tuple(t for t in node.spec.taints if not _is_ours(t) or (t.key, t.effect) in target)
-    have = {(t.key, t.effect) for t in kept}
-    added = tuple(Taint(key, "", effect, now) for key, effect in sorted(target - have))
+    kept = tuple(t for t in node.spec.taints if not _is_managed(t) or (t.key, t.effect) in target)
+    kept_keys = {(t.key, t.effect) for t in kept}
+    added = tuple(Taint(key, "", effect, now) for key, effect in sorted(target - kept_keys))
     return None if not added and len(kept) == len(node.spec.taints) else (*kept, *added)
 
 
-def _is_ours(taint: Taint) -> bool:
-    return taint.key in _OURS.get(taint.effect, frozenset())
+def _is_managed(taint: Taint) -> bool:
+    return taint.key in _MANAGED_KEYS.get(taint.effect, frozenset())
 
 
 # Identifies a toleration timer: a taint's key and value.
@@ -76,7 +77,7 @@ Trouble = tuple[str, str]
 
 def trouble(taint: Taint) -> Trouble:
     """The timer for a taint. The not-ready and unreachable taints share one."""
-    return (NOT_READY, "") if taint.key in _OURS[NO_EXECUTE] else (taint.key, taint.value)
+    return (NOT_READY, "") if taint.key in _MANAGED_KEYS[NO_EXECUTE] else (taint.key, taint.value)
 
 
 def document(taint: Taint) -> dict[str, Any]:
@@ -89,7 +90,7 @@ def document(taint: Taint) -> dict[str, Any]:
     return result
 
 
-def patience(tolerations: Sequence[Toleration], taints: Sequence[Taint]) -> float | None:
+def toleration_seconds(tolerations: Sequence[Toleration], taints: Sequence[Taint]) -> float | None:
     """Seconds a pod tolerates the NoExecute taints: 0 if one is not tolerated, None for no limit."""
     limits: list[int] = []
     for taint in taints:

@@ -1,1 +1,1 @@
-"""API aggregation: proxies requests to the extension servers that APIServices register."""
+"""API aggregation: proxies requests to the extension servers that APIServices register. Kubernetes: kube-aggregator."""

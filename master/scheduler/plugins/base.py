@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import Any, Protocol, runtime_checkable
 
 from kybern.api.types import Node
-from kybern.client.acting import ActingClient
+from kybern.client.fenced import FencedClient
 from kybern.clock import Clock, SystemClock
 from master.scheduler.pods import PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
@@ -48,13 +48,13 @@ class Change:
 class Handle:
     """What a plugin may need. `client` is None where nothing is written: in simulations."""
 
-    client: ActingClient | None = None
+    client: FencedClient | None = None
     clock: Clock = field(default_factory=SystemClock)
     rng: random.Random = field(default_factory=random.Random)
     arguments: Mapping[str, Any] = field(default_factory=dict)
 
 
-class Unfit(Exception):  # noqa: N818 - a plugin's word on a node, not a fault
+class UnfitError(Exception):
     """A plugin rejects the chosen node; the pod is tried again."""
 
 
@@ -158,7 +158,7 @@ class ReservePlugin(Protocol):
         """Reserve what the pod needs on the chosen node.
 
         Raises:
-            Unfit: the node does not fit after all.
+            UnfitError: the node does not fit after all.
         """
         ...
 
@@ -175,7 +175,7 @@ class PermitPlugin(Protocol):
         """Returns when the pod may be bound.
 
         Raises:
-            Unfit: it may not.
+            UnfitError: it may not.
         """
         ...
 
@@ -188,7 +188,7 @@ class PreBindPlugin(Protocol):
         """Returns when everything is ready.
 
         Raises:
-            Unfit: it cannot be provided on this node.
+            UnfitError: it cannot be provided on this node.
             StatusError: the API refused or failed.
         """
         ...
@@ -205,3 +205,7 @@ class BindPlugin(Protocol):
             StatusError: the API refused or failed.
         """
         ...
+
+
+# The name that version 0.1.0 released.
+Unfit = UnfitError

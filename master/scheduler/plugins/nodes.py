@@ -8,13 +8,14 @@ from functools import partial
 import numpy as np
 from typing_extensions import override
 
-from kybern.api.tolerations import tolerated
+from kybern.api import wellknown
+from kybern.api.helpers.tolerations import tolerated
 from kybern.api.types import Node, Taint
 from master.scheduler.plugins.base import NODES, Change, FilterPlugin, Handle, HintPlugin, ScorePlugin
 from master.scheduler.pods import NodeTerm, PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
 
-UNSCHEDULABLE = "node.kubernetes.io/unschedulable"
+UNSCHEDULABLE = wellknown.TAINT_UNSCHEDULABLE
 _FORBIDDING = ("NoSchedule", "NoExecute")
 
 
@@ -87,8 +88,8 @@ class TaintToleration(FilterPlugin, HintPlugin, ScorePlugin):
             return np.array(bad, np.float64)[snapshot.taints]
 
         bad = snapshot.static(("preferred taints", pod.tolerations), compute)[rows]
-        most = bad.max()
-        return 100.0 * (1.0 - bad / most) if most > 0 else None
+        highest = bad.max()
+        return 100.0 * (1.0 - bad / highest) if highest > 0 else None
 
 
 def tolerable(pod: PodInfo, snapshot: Snapshot) -> Mask | None:
@@ -138,8 +139,8 @@ class NodeAffinity(FilterPlugin, HintPlugin, ScorePlugin):
         total = np.zeros(len(rows), np.float64)
         for term in pod.preferred_nodes:
             total += term.weight * snapshot.where(term, partial(_meets, term))[rows]
-        most = total.max()
-        return 100.0 * total / most if most > 0 else None
+        highest = total.max()
+        return 100.0 * total / highest if highest > 0 else None
 
 
 def allowed(pod: PodInfo, snapshot: Snapshot) -> Mask | None:
@@ -168,8 +169,8 @@ class ImageLocality(ScorePlugin):
     local_score = True
     weight = 1.0
 
-    _LEAST = 23 * 2**20
-    _MOST = 1000 * 2**20
+    _MIN_IMAGE_BYTES = 23 * 2**20
+    _MAX_IMAGE_BYTES = 1000 * 2**20
 
     def __init__(self, handle: Handle) -> None:
         pass
@@ -184,8 +185,12 @@ class ImageLocality(ScorePlugin):
             # So that one node that happens to have an image does not draw all of its pods.
             spread = len(snapshot.images[name]) / max(len(snapshot.rows), 1)
             total += spread * snapshot.image_sizes(name)[rows]
-        most = self._MOST * len(pod.images)
-        points: Floats = 100.0 * (np.clip(total, self._LEAST, most) - self._LEAST) / (most - self._LEAST)
+        highest = self._MAX_IMAGE_BYTES * len(pod.images)
+        points: Floats = (
+            100.0
+            * (np.clip(total, self._MIN_IMAGE_BYTES, highest) - self._MIN_IMAGE_BYTES)
+            / (highest - self._MIN_IMAGE_BYTES)
+        )
         return points
 
 

@@ -20,7 +20,7 @@ from master.scheduler.plugins.base import FilterPlugin, Handle, PostFilterPlugin
 from master.scheduler.plugins.resources import NodeResourcesFit
 from master.scheduler.pods import Matcher, PodInfo
 from master.scheduler.snapshot import Ints, Mask, Snapshot
-from master.scheduler.volumes import Document
+from master.scheduler.volumes import JsonObject
 
 # Nodes whose victims are worked out for one decision: those that lack the least.
 _TRIED = 8
@@ -53,7 +53,7 @@ class Budgets:
     def __init__(self) -> None:
         self._budgets: dict[str, Budget] = {}
 
-    def follow(self, old: Document | None, new: Document | None) -> None:
+    def follow(self, old: JsonObject | None, new: JsonObject | None) -> None:
         """Record a created, changed or deleted budget.
 
         Raises:
@@ -131,9 +131,9 @@ class DefaultPreemption(PostFilterPlugin):
             simple = rows & easy if not pod.affinity and (rows & easy).any() else np.zeros_like(rows)
             exact = not simple.any()
             for tried, row in enumerate(self._candidates(pod, snapshot, np.flatnonzero(rows if exact else simple)), 1):
-                found = self._victims(pod, snapshot, row, filters if exact else None)
-                if found is not None and (best is None or found[0] < best[0]):
-                    best = found
+                victims = self._victims(pod, snapshot, row, filters if exact else None)
+                if victims is not None and (best is None or victims[0] < best[0]):
+                    best = victims
                 if tried >= _TRIED and best is not None and not best[0][0]:
                     break
             if best is not None and not best[0][0]:
@@ -157,9 +157,9 @@ class DefaultPreemption(PostFilterPlugin):
         result: Mask = np.ones(len(snapshot.valid), np.bool_)
         for name, amount in pod.requests.items():
             column = snapshot.columns.get(name)
-            if column is None:
-                return np.zeros_like(result)
             if amount:
+                if column is None:
+                    return np.zeros_like(result)
                 left = snapshot.allocatable[:, column] - snapshot.requested[:, column] + below[:, column]
                 result &= left >= amount
         return result
@@ -190,7 +190,7 @@ class DefaultPreemption(PostFilterPlugin):
             return None
         lesser = [p for p in snapshot.on(node.name) if p.priority < pod.priority]
         going = [p for p in lesser if p.leaving]
-        lesser = sorted((p for p in lesser if not p.leaving), key=_worth, reverse=True)
+        lesser = sorted((p for p in lesser if not p.leaving), key=_importance, reverse=True)
         broken = self.budgets.broken_by(lesser)
         # Pods protected by a budget are reprieved first.
         order = (
@@ -208,18 +208,18 @@ class DefaultPreemption(PostFilterPlugin):
             max((v.priority for v in victims), default=-(2**31)),
             sum(v.priority + 2**31 for v in victims),
             len(victims),
-            -min((_began(v).timestamp() for v in victims if v.pod.status.start_time), default=0.0),
+            -min((_start_time(v).timestamp() for v in victims if v.pod.status.start_time), default=0.0),
             row,
         )
         return badness, Preemption(node.name, tuple(victims))
 
 
-def _worth(pod: PodInfo) -> tuple[int, float]:
+def _importance(pod: PodInfo) -> tuple[int, float]:
     """Pods with a higher priority, and among equals the older ones, are reprieved first."""
-    return pod.priority, -_began(pod).timestamp() if pod.pod.status.start_time else -float("inf")
+    return pod.priority, -_start_time(pod).timestamp() if pod.pod.status.start_time else -float("inf")
 
 
-def _began(pod: PodInfo) -> datetime:
+def _start_time(pod: PodInfo) -> datetime:
     return pod.pod.status.start_time or _LONG_AGO
 
 
@@ -233,12 +233,12 @@ def _short_of_room(pod: PodInfo, snapshot: Snapshot, row: int, order: Sequence[P
             left = snapshot.allocatable[row, column] - snapshot.requested[row, column] + below[row, column]
             free.append((name, int(left) - amount))
     victims = []
-    for each in order:
-        after = [(name, left - each.requests.get(name, 0)) for name, left in free]
+    for candidate in order:
+        after = [(name, left - candidate.requests.get(name, 0)) for name, left in free]
         if all(left >= 0 for _, left in after):
             free = after
         else:
-            victims.append(each)
+            victims.append(candidate)
     return victims
 
 
@@ -253,16 +253,16 @@ def _in_the_way(
     """The victims according to all filters; None if even preempting every lower-priority pod is not enough."""
     trial = _Whole(pod, snapshot, row, filters)
     try:
-        for each in (*going, *order):
-            trial.take_out(each)
+        for candidate in (*going, *order):
+            trial.take_out(candidate)
         if not trial.fits():
             return None
         victims = []
-        for each in order:
-            trial.put_back(each)
+        for candidate in order:
+            trial.put_back(candidate)
             if not trial.fits():
-                trial.take_out(each)
-                victims.append(each)
+                trial.take_out(candidate)
+                victims.append(candidate)
         return victims
     finally:
         trial.restore()

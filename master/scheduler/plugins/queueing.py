@@ -6,7 +6,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from kybern.api import resources
+from kybern.api import resources, wellknown
 from master.scheduler.plugins.base import BindPlugin, Handle, PreEnqueuePlugin, QueueSortPlugin
 from master.scheduler.pods import PodInfo
 
@@ -34,10 +34,7 @@ class SchedulingGates(PreEnqueuePlugin):
 
     @override
     def hold(self, pod: PodInfo) -> tuple[str, str] | None:
-        gates = pod.pod.spec.scheduling_gates
-        if not gates:
-            return None
-        return "SchedulingGated", f"Scheduling is blocked due to non-empty scheduling gates: {[g.name for g in gates]}"
+        return wellknown.SCHEDULING_GATED if pod.pod.spec.scheduling_gates else None
 
 
 class DynamicResources(PreEnqueuePlugin):

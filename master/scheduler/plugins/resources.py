@@ -7,10 +7,13 @@ from collections import Counter
 import numpy as np
 from typing_extensions import override
 
-from kybern.api.pod_requests import PODS
+from kybern.api.helpers.pod_requests import PODS
 from master.scheduler.plugins.base import Change, FilterPlugin, Handle, HintPlugin, ScorePlugin, What
 from master.scheduler.pods import PodInfo
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
+
+# How many resources that no node offers a refusal names.
+_MAX_UNKNOWN_SHOWN = 10
 
 
 class Shares:
@@ -64,8 +67,8 @@ class NodeResourcesFit(FilterPlugin, HintPlugin, ScorePlugin):
             return self._fits(pod, snapshot, rows)
         # As in `Shares`.
         for name, amount in pod.requests.items():
-            at = rows.item(), snapshot.column(name)
-            if amount and snapshot.requested.item(at) + amount > snapshot.allocatable.item(at):
+            at = rows.item(), snapshot.columns.get(name, -1)
+            if amount and (at[1] < 0 or snapshot.requested.item(at) + amount > snapshot.allocatable.item(at)):
                 return np.array([False])
         return np.array([True])
 
@@ -74,19 +77,22 @@ class NodeResourcesFit(FilterPlugin, HintPlugin, ScorePlugin):
         for name, amount in pod.requests.items():
             # Only what is asked for counts: a node that is over in something else may still take the pod.
             if amount:
-                column = snapshot.column(name)
+                column = snapshot.columns.get(name)
+                if column is None:
+                    return np.zeros(len(snapshot.valid), np.bool_)[rows]
                 fits = snapshot.requested[:, column][rows] + amount <= snapshot.allocatable[:, column][rows]
                 result = fits if result is None else result & fits
         return result if result is not None else np.ones(len(snapshot.valid), np.bool_)[rows]
 
     @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
-        wanted = snapshot.row_of_requests(pod.requests)
-        reasons: Counter[str] = Counter()
+        requests = snapshot.row_of_requests({n: a for n, a in pod.requests.items() if n in snapshot.columns})
+        unknown = sorted(name for name, amount in pod.requests.items() if amount and name not in snapshot.columns)
+        reasons = Counter({f"Insufficient {name}": len(rows) for name in unknown[:_MAX_UNKNOWN_SHOWN]})
         for name, column in snapshot.columns.items():
-            if not wanted[column]:
+            if not requests[column]:
                 continue
-            short = snapshot.requested[rows, column] + wanted[column] > snapshot.allocatable[rows, column]
+            short = snapshot.requested[rows, column] + requests[column] > snapshot.allocatable[rows, column]
             if nodes := int(np.count_nonzero(short)):
                 reasons["Too many pods" if name == PODS else f"Insufficient {name}"] += nodes
         return reasons

@@ -9,13 +9,12 @@ from collections.abc import Iterable
 import numpy as np
 from typing_extensions import override
 
-from master.scheduler.counts import Counts
+from kybern.api import wellknown
 from master.scheduler.plugins.base import Change, FilterPlugin, Handle, HintPlugin, ScorePlugin, What
 from master.scheduler.plugins.nodes import allowed, tolerable
 from master.scheduler.pods import Matcher, PodInfo, Spread, Term
 from master.scheduler.snapshot import Floats, Ints, Mask, Snapshot
-
-_ZONE = "topology.kubernetes.io/zone"
+from master.scheduler.topology_counts import Counts
 
 
 class PodTopologySpread(FilterPlugin, HintPlugin, ScorePlugin):
@@ -54,16 +53,16 @@ class PodTopologySpread(FilterPlugin, HintPlugin, ScorePlugin):
             return eligible
         if everywhere == len(snapshot.rows) == int(np.count_nonzero(eligible)):
             sums = counts.sums(spread.topology, topology)
-            least, domains = int(sums[:-1].min()), topology.size
+            lowest, domains = int(sums[:-1].min()), topology.size
         else:
             weights = np.where(eligible, counts.array(len(snapshot.nodes)), 0)
             sums = np.bincount(topology.ids, weights=weights, minlength=topology.size + 1).astype(np.int64)
             present = np.unique(topology.ids[eligible])
-            least, domains = int(sums[present].min()), len(present)
+            lowest, domains = int(sums[present].min()), len(present)
         if domains < spread.least_domains:
-            least = 0
+            lowest = 0
         itself = int(spread.matcher.matches(pod.namespace, pod.labels))
-        result: Mask = (sums + itself - least <= spread.most)[topology.ids]
+        result: Mask = (sums + itself - lowest <= spread.most)[topology.ids]
         return result
 
     @override
@@ -93,24 +92,26 @@ class PodTopologySpread(FilterPlugin, HintPlugin, ScorePlugin):
         labelled = _labelled(wished, snapshot)[rows]
         # Nodes outside every domain come last; nothing is counted there, so they would attract all the pods.
         crowd[~labelled] = crowd.max() + 1
-        return _fewest(crowd)
+        return _prefer_fewest(crowd)
 
     def _apart(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Floats | None:
         """Nodes with fewer pods of the same owner are better; among these, zones with fewer."""
         siblings = snapshot.siblings(pod.owner) if pod.owner else None
         if siblings is None:
             return None
-        zones, on_node = snapshot.topology(_ZONE), siblings.array(len(snapshot.nodes))[rows]
+        zones, on_node = snapshot.topology(wellknown.LABEL_ZONE), siblings.array(len(snapshot.nodes))[rows]
         if zones.size < 2:
-            return _fewest(on_node)
-        return _fewest(on_node + (siblings.sums(_ZONE, zones) / (len(snapshot.rows) + 1))[zones.ids[rows]])
+            return _prefer_fewest(on_node)
+        return _prefer_fewest(
+            on_node + (siblings.sums(wellknown.LABEL_ZONE, zones) / (len(snapshot.rows) + 1))[zones.ids[rows]]
+        )
 
 
-def _fewest(crowd: Ints | Floats) -> Floats | None:
+def _prefer_fewest(crowd: Ints | Floats) -> Floats | None:
     """Scores that favour the lowest counts; None if all are equal."""
-    most = crowd.max()
-    least = crowd.min() if most else most
-    return (most - crowd) * (100.0 / (most - least)) if most > least else None
+    highest = crowd.max()
+    lowest = crowd.min() if highest else highest
+    return (highest - crowd) * (100.0 / (highest - lowest)) if highest > lowest else None
 
 
 def _labelled(spreads: list[Spread], snapshot: Snapshot) -> Mask:
@@ -138,10 +139,10 @@ class InterPodAffinity(FilterPlugin, HintPlugin, ScorePlugin):
 
     @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
-        far = [(term, snapshot.count(term.matcher)) for term in pod.anti_affinity]
-        apart = self._without(snapshot, (*far, *snapshot.repelling(pod).items()))
-        near = self._near(pod, snapshot)
-        return apart if near is None else near if apart is None else near & apart
+        anti_affine = [(term, snapshot.count(term.matcher)) for term in pod.anti_affinity]
+        apart = self._without(snapshot, (*anti_affine, *snapshot.repelling(pod).items()))
+        affine = self._near(pod, snapshot)
+        return apart if affine is None else affine if apart is None else affine & apart
 
     def _near(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
         if not pod.affinity:
@@ -208,5 +209,5 @@ class InterPodAffinity(FilterPlugin, HintPlugin, ScorePlugin):
         for terms, sign in ((pod.preferred, 1), (pod.avoided, -1)):
             for term in terms:
                 points += sign * term.weight * snapshot.around(term.topology, snapshot.count(term.matcher))[rows]
-        most, least = points.max(), points.min()
-        return 100.0 * (points - least) / (most - least) if most > least else None
+        highest, lowest = points.max(), points.min()
+        return 100.0 * (points - lowest) / (highest - lowest) if highest > lowest else None

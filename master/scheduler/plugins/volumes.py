@@ -8,13 +8,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Sequence
 
 import numpy as np
 from typing_extensions import override
 
 from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import volume_binding
+from kybern.api.helpers.volume_binding import BOUND_BY_CONTROLLER
+from kybern.api.kinds.core.volumes import SELECTED_NODE
 from kybern.api.resources import Resource
 from kybern.api.types import Node
+from kybern.client.interface import Client
 from master.scheduler.plugins.base import (
     Change,
     FilterPlugin,
@@ -23,19 +29,19 @@ from master.scheduler.plugins.base import (
     PreBindPlugin,
     PreFilterPlugin,
     ReservePlugin,
-    Unfit,
+    UnfitError,
     What,
 )
-from master.scheduler.pods import PodInfo
+from master.scheduler.pods import NodeChoice, PodInfo
 from master.scheduler.snapshot import Ints, Mask, Snapshot
-from master.scheduler.volumes import NOTHING, SELECTED_NODE, ClaimKey, Document, Need, Needs, assign
+from master.scheduler.volumes import NOTHING, ClaimKey, JsonObject, Need, Needs, assign, reachable
 
 # Seconds that a pod waits for its volumes before it is rescheduled.
 BIND_TIMEOUT = 600.0
-_LOOK = 1.0
+_POLL_INTERVAL = 1.0
 
 
-class _Known:
+class _NeedsCache:
     """What a pod's claims require, computed once per decision."""
 
     def __init__(self) -> None:
@@ -45,9 +51,9 @@ class _Known:
     def of(self, pod: PodInfo, snapshot: Snapshot) -> Needs:
         if not pod.claims:
             return NOTHING
-        asked = pod, snapshot.volumes.version
-        if self._asked is None or self._asked[0] is not pod or self._asked[1] != asked[1]:
-            self._asked, self._answer = asked, snapshot.volumes.needs(pod)
+        cache_key = pod, snapshot.volumes.version
+        if self._asked is None or self._asked[0] is not pod or self._asked[1] != cache_key[1]:
+            self._asked, self._answer = cache_key, snapshot.volumes.needs(pod)
         return self._answer
 
 
@@ -55,15 +61,13 @@ class VolumeBinding(PreFilterPlugin, FilterPlugin, HintPlugin, ReservePlugin, Pr
     """Rules out nodes where a volume cannot be used or provisioned, and binds waiting claims."""
 
     name = "VolumeBinding"
-    concerns = frozenset((What.NODE, What.VOLUME))
+    concerns = frozenset((What.NODE, What.GONE, What.VOLUME))
     final = True
 
     def __init__(self, handle: Handle) -> None:
         self._client = handle.client
         self._clock = handle.clock
-        self._known = _Known()
-        # The choices for pods being bound: a volume, or None if one must be provisioned.
-        self._chosen: dict[str, dict[ClaimKey, Document | None]] = {}
+        self._known = _NeedsCache()
 
     @override
     def pre_filter(self, pod: PodInfo, snapshot: Snapshot) -> str:
@@ -73,25 +77,33 @@ class VolumeBinding(PreFilterPlugin, FilterPlugin, HintPlugin, ReservePlugin, Pr
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
         needs = self._known.of(pod, snapshot)
         masks = [self._bound(needs, snapshot), self._waiting(needs, snapshot)]
-        found = [m for m in masks if m is not None]
-        if not found:
+        present_masks = [m for m in masks if m is not None]
+        if not present_masks:
             return None
-        result: Mask = np.logical_and.reduce(found)
+        result: Mask = np.logical_and.reduce(present_masks)
         return result
 
     def _bound(self, needs: Needs, snapshot: Snapshot) -> Mask | None:
         result: Mask | None = None
         for _, choice in needs.bound:
             if not choice.any:
-                mask = snapshot.where(choice, lambda n, c=choice: c.matches(n.metadata.labels, n.name))  # type: ignore[misc]
+                mask = _where(choice, snapshot)
                 result = mask if result is None else result & mask
         return result
 
     def _waiting(self, needs: Needs, snapshot: Snapshot) -> Mask | None:
-        if not needs.waiting or all(n.made_at is not None and n.made_at.any for n in needs.waiting):
+        if all(n.made_at is not None and n.made_at.any and not n.selected for n in needs.waiting):
             return None
-        key = "claims", snapshot.volumes.version, tuple((n.claim.namespace, n.claim.name) for n in needs.waiting)
-        return snapshot.where(key, lambda node: assign(needs.waiting, node) is not None)
+        # Only the last answer is kept, until the nodes change.
+        last: list[tuple[Needs, Mask]] = snapshot.static("waiting claims", list)
+        if not last or last[0][0] is not needs:
+            local_volumes = _near(needs.waiting, snapshot)
+            fits = [
+                node is not None and assign(needs.waiting, node, local_volumes.get(row, ())) is not None
+                for row, node in enumerate(snapshot.nodes)
+            ]
+            last[:] = [(needs, np.array(fits, np.bool_))]
+        return last[0][1]
 
     @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:
@@ -106,70 +118,129 @@ class VolumeBinding(PreFilterPlugin, FilterPlugin, HintPlugin, ReservePlugin, Pr
 
     @override
     def wakes(self, pod: PodInfo, change: Change) -> bool:
-        return True
+        # A pod that goes before it is bound gives up the choices for its claims.
+        return change.what is not What.GONE or change.pod is None or bool(change.pod.claims)
 
     @override
     def reserve(self, pod: PodInfo, node: Node, snapshot: Snapshot) -> None:
         waiting: tuple[Need, ...] = self._known.of(pod, snapshot).waiting
         if not waiting:
             return
-        chosen = assign(waiting, node)
+        chosen = assign(waiting, node, _near(waiting, snapshot).get(snapshot.rows[node.name], ()))
         if chosen is None:
-            raise Unfit(f"the volumes of {pod.key} are not to be had on {node.name}")
-        self._chosen[pod.uid] = chosen
-        for key, volume in chosen.items():
-            if volume is not None:
-                snapshot.volumes.promised[volume.name] = key
-        snapshot.volumes.version += 1
+            raise UnfitError(f"the volumes of {pod.key} are not to be had on {node.name}")
+        snapshot.volumes.assume(pod.uid, node.name, chosen)
 
     @override
     def unreserve(self, pod: PodInfo, snapshot: Snapshot) -> None:
-        chosen = self._chosen.pop(pod.uid, None)
-        if chosen:
-            for volume in chosen.values():
-                if volume is not None:
-                    snapshot.volumes.promised.pop(volume.name, None)
-            snapshot.volumes.version += 1
+        snapshot.volumes.forget(pod.uid)
 
     @override
     async def pre_bind(self, pod: PodInfo, node: str, snapshot: Snapshot) -> None:
-        chosen = self._chosen.get(pod.uid)
+        chosen = snapshot.volumes.chosen.get(pod.uid)
         if not chosen or self._client is None:
             return
-        for (namespace, name), volume in chosen.items():
-            claim = snapshot.volumes.claims.get((namespace, name))
-            if claim is None:
-                raise Unfit(f'persistentvolumeclaim "{name}" is gone')
-            if volume is None:
-                patch = {"metadata": {"uid": claim.uid, "annotations": {SELECTED_NODE: node}}}
-                await self._client.patch(_resource("PersistentVolumeClaim"), name, patch, namespace)
-            elif not volume.spec.get("claimRef"):
-                reference = {"kind": "PersistentVolumeClaim", "apiVersion": "v1", "namespace": namespace, "name": name}
-                version = {"uid": volume.uid, "resourceVersion": volume.metadata.resource_version}
-                bound = {"metadata": version, "spec": {"claimRef": {**reference, "uid": claim.uid}}}
-                await self._client.patch(_resource("PersistentVolume"), volume.name, bound)
-        await self._until_bound(chosen, node, snapshot)
+        bindings = [_Binding(self._client, snapshot, key, volume, node) for key, volume in chosen.items()]
+        began = self._clock.monotonic()
+        while bindings := [binding for binding in bindings if not await binding.advance()]:
+            if self._clock.monotonic() - began > BIND_TIMEOUT:
+                raise UnfitError(f"its volumes were not ready on {node} in {BIND_TIMEOUT:.0f} s")
+            await asyncio.sleep(_POLL_INTERVAL)
+            if snapshot.node_of(pod.uid) != node:
+                raise UnfitError("the pod is gone")
         self.unreserve(pod, snapshot)
 
-    async def _until_bound(self, chosen: dict[ClaimKey, Document | None], node: str, snapshot: Snapshot) -> None:
-        began = self._clock.monotonic()
-        while True:
-            claims = {key: snapshot.volumes.claims.get(key) for key in chosen}
-            if all(c is not None and c.status.get("phase") == "Bound" for c in claims.values()):
-                return
-            for (_, name), claim in claims.items():
-                if claim is None:
-                    raise Unfit(f'persistentvolumeclaim "{name}" is gone')
-            if self._clock.monotonic() - began > BIND_TIMEOUT:
-                raise Unfit(f"its volumes were not ready on {node} in {BIND_TIMEOUT:.0f} s")
-            await asyncio.sleep(_LOOK)
+
+def _near(waiting: Sequence[Need], snapshot: Snapshot) -> dict[int, set[str]]:
+    """By row, the names of the claims' candidate volumes that the node can use."""
+    by_choice: dict[NodeChoice, set[str]] = {}
+    for name, volume in {volume.name: volume for need in waiting for volume in need.volumes}.items():
+        by_choice.setdefault(reachable(volume), set()).add(name)
+    local_volumes: dict[int, set[str]] = {}
+    for choice, names in by_choice.items():
+        for row in np.flatnonzero(_where(choice, snapshot)).tolist():
+            local_volumes.setdefault(row, set()).update(names)
+    return local_volumes
+
+
+def _where(choice: NodeChoice, snapshot: Snapshot) -> Mask:
+    return snapshot.where(choice, lambda node: choice.matches(node.metadata.labels, node.name))
+
+
+class _Binding:
+    """Gets one claim bound for a pod on a node.
+
+    Another scheduler or an earlier leader may have chosen otherwise. So every write is conditional on the version that
+    was read, and what counts in the end is where the claim's volume is.
+    """
+
+    def __init__(self, client: Client, snapshot: Snapshot, key: ClaimKey, volume: JsonObject | None, node: str) -> None:
+        self._client = client
+        self._snapshot = snapshot
+        self._key = key
+        self._volume = volume
+        self._node = node
+        # The resourceVersion that the choice was written over, once it is known to have been written.
+        self._written_over: str | None = None
+
+    async def advance(self) -> bool:
+        """Write the choice if that is still to do; returns whether the claim is bound.
+
+        Raises:
+            UnfitError: when the pod cannot get the claim on this node.
+        """
+        name, row = self._key[1], self._snapshot.rows.get(self._node)
+        claim = self._snapshot.volumes.claims.get(self._key)
+        node = self._snapshot.nodes[row] if row is not None else None
+        if claim is None or claim.deleting:
+            raise UnfitError(f'persistentvolumeclaim "{name}" is gone')
+        if node is None:
+            raise UnfitError("the node is gone")
+        if named := claim.spec.get("volumeName"):
+            volume = self._snapshot.volumes.volumes.get(named)
+            if volume is not None and not reachable(volume).matches(node.metadata.labels, node.name):
+                raise UnfitError(f'the volume of persistentvolumeclaim "{name}" is on another node')
+            return volume is not None and volume_binding.is_bound(claim)
+        try:
+            await (self._select(claim) if self._volume is None else self._reserve(claim, self._volume))
+        except StatusError as error:
+            # The cache is about to show who was first.
+            if error.reason != Reason.CONFLICT:
+                raise
+        return False
+
+    async def _select(self, claim: JsonObject) -> None:
+        selected, version = claim.metadata.annotations.get(SELECTED_NODE), claim.metadata.resource_version
+        if selected == self._node:
+            self._written_over = ""
+        elif selected:
+            raise UnfitError(f'the volume of persistentvolumeclaim "{claim.name}" is being provisioned on {selected}')
+        elif self._written_over is None:
+            metadata = {"uid": claim.uid, "resourceVersion": version, "annotations": {SELECTED_NODE: self._node}}
+            resource = _resource("PersistentVolumeClaim")
+            await self._client.patch(resource, claim.name, {"metadata": metadata}, claim.namespace)
+            self._written_over = version
+        elif self._written_over != version:
+            # A provisioner removes the annotation to ask for another node.
+            raise UnfitError(f'provisioning failed for persistentvolumeclaim "{claim.name}"')
+
+    async def _reserve(self, claim: JsonObject, chosen: JsonObject) -> None:
+        volume = self._snapshot.volumes.volumes.get(chosen.name)
+        if volume is None or volume.uid != chosen.uid or not volume_binding.candidates(claim, [volume]):
+            raise UnfitError(f'persistentvolume "{chosen.name}" is not available any more')
+        version = volume.metadata.resource_version
+        if not volume.spec.get("claimRef") and self._written_over != version:
+            metadata = {"uid": volume.uid, "resourceVersion": version, "annotations": {BOUND_BY_CONTROLLER: "yes"}}
+            patch = {"metadata": metadata, "spec": {"claimRef": volume_binding.reference(claim)}}
+            await self._client.patch(_resource("PersistentVolume"), volume.name, patch)
+            self._written_over = version
 
 
 def _resource(kind: str) -> Resource:
-    found = resources.built_in().by_kind("v1", kind)
-    if found is None:
-        raise Unfit(f"the API serves no {kind}")
-    return found
+    resource = resources.built_in().by_kind("v1", kind)
+    if resource is None:
+        raise UnfitError(f"the API serves no {kind}")
+    return resource
 
 
 class VolumeRestrictions(FilterPlugin, HintPlugin):
@@ -179,7 +250,7 @@ class VolumeRestrictions(FilterPlugin, HintPlugin):
     concerns = frozenset((What.GONE, What.VOLUME))
 
     def __init__(self, handle: Handle) -> None:
-        self._known = _Known()
+        self._known = _NeedsCache()
 
     @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
@@ -207,7 +278,7 @@ class NodeVolumeLimits(FilterPlugin, HintPlugin):
     concerns = frozenset((What.NODE, What.GONE, What.VOLUME))
 
     def __init__(self, handle: Handle) -> None:
-        self._known = _Known()
+        self._known = _NeedsCache()
 
     @override
     def filter(self, pod: PodInfo, snapshot: Snapshot) -> Mask | None:
@@ -222,11 +293,11 @@ class NodeVolumeLimits(FilterPlugin, HintPlugin):
         return result
 
     def _room(self, pod: PodInfo, snapshot: Snapshot, node: str, row: int, driver: str, names: frozenset[str]) -> bool:
-        most = snapshot.volumes.attachable(node, driver)
-        if most is None:
+        limit = snapshot.volumes.attachable(node, driver)
+        if limit is None:
             return True
-        there = {key for key in snapshot.claims.get(row, ()) if snapshot.volumes.driver(key) == driver}
-        return len(there | {(pod.namespace, name) for name in names}) <= most
+        attached = {key for key in snapshot.claims.get(row, ()) if snapshot.volumes.driver(key) == driver}
+        return len(attached | {(pod.namespace, name) for name in names}) <= limit
 
     @override
     def explain(self, pod: PodInfo, snapshot: Snapshot, rows: Ints) -> Counter[str]:

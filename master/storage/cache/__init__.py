@@ -1,1 +1,4 @@
-"""The watch cache of an API server: the objects of every resource, fed by one watch on the store."""
+"""The watch cache: the objects of every resource, fed by one watch on the store.
+
+Kubernetes: k8s.io/apiserver/pkg/storage/cacher.
+"""

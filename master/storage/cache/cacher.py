@@ -6,15 +6,16 @@ import asyncio
 import heapq
 import itertools
 import logging
+import math
 from collections.abc import Iterable
 
 from kybern.api import errors
 from kybern.api.errors import Cause, StatusError
 from kybern.api.resources import EVENTS, Registry, Resource
 from kybern.backoff import Backoff
-from kybern.client.store import Change, Compacted, StoreUnavailable, prefix_end
+from kybern.client.store import Change, CompactedError, StoreUnavailableError, prefix_end
 from kybern.clock import Clock, SystemClock
-from master.storage import keys
+from master.storage import keys, paging
 from master.storage.cache import history
 from master.storage.cache.packed import PackedEntry
 from master.storage.cache.resource import Listener, ResourceCache
@@ -28,8 +29,10 @@ BOOKMARK_INTERVAL = 5.0
 # Longest wait for a revision that a read asks for, and how often the store is asked for its progress meanwhile.
 FRESH_TIMEOUT = 5.0
 PROGRESS_INTERVAL = 0.1
-# The page size when filling the cache.
-_PAGE = 2000
+# Admission uses the cache without asking the store if it was known to be complete this many seconds ago.
+MAX_ADMISSION_LAG = 0.5
+# The cache is compared with the store this often, and is stale when that has failed for longer than an election takes.
+_SYNC_CHECK_INTERVAL, STALE_AFTER = 2.0, 10.0
 # Changes between two checks of the memory that all histories take together.
 _TRIM_EVERY = 100
 
@@ -44,12 +47,17 @@ class Cacher:
         self._caches: dict[bytes, ResourceCache] = {}
         self._synced = asyncio.Event()
         self.revision = 0
+        # The cache holds everything that was stored before this loop time.
+        self._fresh_at = -math.inf
+        # Whether it has been behind the store, or cut off from it, for `STALE_AFTER`.
+        self.stale = False
         self._waiters: list[tuple[int, int, asyncio.Future[None]]] = []
         self._numbers = itertools.count()
         self._nudge = asyncio.Event()
         self._changes = itertools.count(1)
         # How often the cache was filled, and what happens to resources while they are added.
         self._fills = 0
+        self._filling = False
         self._missed: dict[bytes, list[Change]] = {}
         for resource in registry.stored():
             self.add(resource)
@@ -68,12 +76,14 @@ class Cacher:
         prefix = keys.resource_prefix(resource)
         while prefix not in self._caches:
             cache, fills = ResourceCache(resource), self._fills
+            if self._filling:
+                raise errors.not_synced("the watch cache is being filled")
             missed = self._missed[prefix] = []
             try:
                 entries, revision = await self._stored(cache)
             finally:
                 del self._missed[prefix]
-            if fills != self._fills:
+            if fills != self._fills or self._filling:
                 # The watch has been interrupted: nobody knows what else was missed.
                 continue
             cache.reset(entries, revision)
@@ -82,16 +92,17 @@ class Cacher:
 
     async def _stored(self, cache: ResourceCache) -> tuple[list[Entry], int]:
         """The stored objects of a resource, and the revision at which they were read."""
-        found: list[Entry] = []
-        start, revision = cache.prefix, 0
+        loaded: list[Entry] = []
+        # At the watch's revision: from a later one, the changes that are still on their way would turn objects back.
+        start, revision, limit = cache.prefix, self.revision, paging.MIN_KEYS
         while True:
-            page = await self._storage.range(start, prefix_end(cache.prefix), limit=_PAGE, revision=revision)
+            page = await self._storage.range(start, prefix_end(cache.prefix), limit=limit, revision=revision)
             revision = revision or page.revision
             entries = (_entry(cache, pair.key, Change(pair, None)) for pair in page.items)
-            found += [entry for entry in entries if entry is not None]
+            loaded += [entry for entry in entries if entry is not None]
             if not page.more:
-                return found, revision
-            start = page.items[-1].key + b"\0"
+                return loaded, revision
+            start, limit = page.items[-1].key + b"\0", paging.limit_after(page)
 
     def shrink(self, resource: Resource) -> None:
         """Forget the objects of a resource that is no longer served; its watches end."""
@@ -106,7 +117,7 @@ class Cacher:
             StatusError: 503 when the cache has not been filled yet.
         """
         if not self._synced.is_set():
-            raise errors.unavailable("the watch cache is being filled")
+            raise errors.not_synced("the watch cache is being filled")
         cache = self._caches.get(keys.resource_prefix(resource))
         if cache is None:
             # A custom resource whose definition went while the request was on its way.
@@ -135,16 +146,59 @@ class Cacher:
         Raises:
             StatusError: 503 when the store does not answer, or its watch does not follow.
         """
-        revision = await self._storage.revision()
+        began = asyncio.get_running_loop().time()
+        try:
+            revision = await self._storage.revision()
+        except StatusError as error:
+            raise errors.not_synced(error.message) from error
         if not await self._wait_for(revision):
-            raise errors.unavailable(f"the watch cache is at revision {self.revision}, behind the store's {revision}")
+            raise errors.not_synced(f"the watch cache is at revision {self.revision}, behind the store's {revision}")
+        self._fresh_at, self.stale = max(self._fresh_at, began), False
+
+    def fresh_within(self, seconds: float) -> bool:
+        """Whether the cache is known to hold everything that was stored more than `seconds` ago."""
+        return asyncio.get_running_loop().time() - self._fresh_at <= seconds
+
+    def check_current(self) -> None:
+        """Refuse to answer from a cache that is unfilled or stale; another master may know better.
+
+        Raises:
+            StatusError: 503.
+        """
+        if not self.ready:
+            raise errors.not_synced("the watch cache is being filled")
+        if self.stale:
+            raise _stale()
+
+    async def _check_sync(self) -> None:
+        """Notice a lost store or a stuck watch. Watches end then: their bookmarks would say that nothing changes."""
+        await self._synced.wait()
+        loop = asyncio.get_running_loop()
+        failing_since = -math.inf
+        while True:
+            await asyncio.sleep(_SYNC_CHECK_INTERVAL)
+            if self.fresh_within(_SYNC_CHECK_INTERVAL / 2):
+                continue
+            began = loop.time()
+            try:
+                await self.fresh()
+            except StatusError as error:
+                # Counted from the first failure, not the last success: this process may have been paused.
+                if failing_since <= self._fresh_at:
+                    failing_since = began
+                elif not self.stale and loop.time() - failing_since >= STALE_AFTER:
+                    log.warning("%s; answering 503 until it has caught up", error)
+                    self.stale = True
+                    for watcher in [w for cache in self._caches.values() for w in cache.watchers()]:
+                        watcher.end(_stale())
 
     async def reached(self, revision: int) -> None:
         """Wait until the cache has seen every change up to a revision.
 
         Raises:
-            StatusError: 504 when that takes too long; the client may have made the revision up.
+            StatusError: 504 when that takes too long; the client may have made the revision up. 503 when stale.
         """
+        self.check_current()
         if not await self._wait_for(revision):
             raise _too_large(revision, self.revision)
 
@@ -176,6 +230,7 @@ class Cacher:
             tasks.create_task(self._follow(), name="watch-cache")
             tasks.create_task(self._bookmarks(), name="watch-bookmarks")
             tasks.create_task(self._ask_for_progress(), name="watch-progress")
+            tasks.create_task(self._check_sync(), name="watch-sync-check")
 
     async def _follow(self) -> None:
         backoff = Backoff(base=0.1, cap=2.0)
@@ -186,38 +241,42 @@ class Cacher:
                     await self._fill()
                     filled = True
                 await self._watch(backoff)
-            except Compacted as error:
+            except CompactedError as error:
                 log.warning("the watch cache has missed changes (%s), reloading it", error)
                 filled = False
-            except (StoreUnavailable, StatusError) as error:
+            except (StoreUnavailableError, StatusError) as error:
                 wait = backoff.next()
                 log.warning("the watch cache has lost the store (%s), trying again in %.1f s", error, wait)
                 await asyncio.sleep(wait)
 
     async def _fill(self) -> None:
-        found: dict[bytes, list[Entry]] = {prefix: [] for prefix in self._caches}
-        for known in self._caches.values():
-            known.unreadable.clear()
-        start, revision = keys.REGISTRY, 0
+        self._filling = True
+        by_prefix: dict[bytes, list[Entry]] = {prefix: [] for prefix in self._caches}
+        for resource_cache in self._caches.values():
+            resource_cache.unreadable.clear()
+        start, revision, limit = keys.REGISTRY, 0, paging.MIN_KEYS
         while True:
-            page = await self._storage.store.range(start, prefix_end(keys.REGISTRY), limit=_PAGE, revision=revision)
+            page = await self._storage.store.range(start, prefix_end(keys.REGISTRY), limit=limit, revision=revision)
             revision = revision or page.revision
             for pair in page.items:
                 cache = self._cache_of(pair.key)
                 entry = _entry(cache, pair.key, Change(pair, None)) if cache else None
                 if cache is not None and entry is not None:
-                    found[cache.prefix].append(entry)
+                    by_prefix[cache.prefix].append(entry)
             if not page.more:
                 break
-            start = page.items[-1].key + b"\0"
-        for prefix, entries in found.items():
-            self._caches[prefix].reset(entries, revision)
+            start, limit = page.items[-1].key + b"\0", paging.limit_after(page)
+        for prefix, entries in by_prefix.items():
+            # A custom resource may have gone meanwhile.
+            if prefix in self._caches:
+                self._caches[prefix].reset(entries, revision)
         self._fills += 1
-        # A store that was restored from a copy may be behind what we knew.
+        self._filling = False
+        # A store that was restored from a backup may be behind what we knew.
         self.revision = 0
         self._advance(revision)
         self._synced.set()
-        log.info("watch cache filled with %d objects at revision %d", sum(map(len, found.values())), revision)
+        log.info("watch cache filled with %d objects at revision %d", sum(map(len, by_prefix.values())), revision)
 
     async def _watch(self, backoff: Backoff) -> None:
         since = self.revision
@@ -242,7 +301,7 @@ class Cacher:
                 continue
             cache.apply(change.value.key, entry, change.value.mod_revision, now)
             if next(self._changes) % _TRIM_EVERY == 0:
-                history.trim([each.recent for each in self._caches.values()])
+                history.trim([resource_cache.recent for resource_cache in self._caches.values()])
 
     def _cache_of(self, key: bytes) -> ResourceCache | None:
         parts = key.split(b"/", 4)
@@ -269,7 +328,7 @@ class Cacher:
                 continue
             try:
                 await self._storage.store.request_progress()
-            except StoreUnavailable as error:
+            except StoreUnavailableError as error:
                 log.debug("no progress from the store: %s", error)
             await asyncio.sleep(PROGRESS_INTERVAL)
 
@@ -295,8 +354,12 @@ def _entry(cache: ResourceCache, key: bytes, change: Change) -> Entry | None:
     return PackedEntry(entry) if entry is not None and cache.resource == EVENTS else entry
 
 
-def _too_large(wanted: int, known: int) -> StatusError:
-    error = errors.timeout(f"Too large resource version: {wanted}, current: {known}")
+def _stale() -> StatusError:
+    return errors.not_synced(f"the watch cache has not caught up with the store for {STALE_AFTER:g} s")
+
+
+def _too_large(requested: int, current: int) -> StatusError:
+    error = errors.timeout(f"Too large resource version: {requested}, current: {current}")
     error.causes = (Cause("", "Too large resource version", "ResourceVersionTooLarge"),)
     error.retry_after = 1
     return error

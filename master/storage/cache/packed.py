@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from kybern.api.fields import selectable, supported
+from kybern.api.field_selectors import selectable, supported
 from kybern.api.resources import Resource
 from master.storage.entry import Entry
 

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import heapq
+import logging
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from operator import attrgetter
 
 import msgspec
 from sortedcontainers import SortedDict
 
 from kybern.api import errors
-from kybern.api.resources import Resource
+from kybern.api.resources import EVENTS, Resource
 from kybern.client.store import prefix_end
 from master.storage import keys
 from master.storage.cache.history import History
+from master.storage.cache.label_index import LabelIndex
 from master.storage.cache.selection import Selection
 from master.storage.cache.watcher import CacheEvent, Watcher
 from master.storage.entry import Entry, UnreadableError
+
+log = logging.getLogger(__name__)
 
 
 class _NodeSpec(msgspec.Struct, rename="camel"):
@@ -29,7 +36,10 @@ _decode_on_node = msgspec.json.Decoder(_OnNode).decode
 
 
 def _node_name(entry: Entry) -> str:
-    return _decode_on_node(entry.raw).spec.node_name
+    try:
+        return _decode_on_node(entry.raw).spec.node_name
+    except msgspec.ValidationError:
+        return ""
 
 
 # The field that many watchers select a part of the resource by, with a quick way to read it. Without it each of 5,000
@@ -38,9 +48,21 @@ _INDEXED: dict[tuple[str, str], tuple[str, Callable[[Entry], str]]] = {
     ("", "Pod"): ("spec.nodeName", _node_name),
 }
 
+# No node's name begins so. Each kubelet watches its own Node by name.
+_NAMED = "/"
+
 
 # Gets an object before and after a change; None: it did not exist, or is gone.
 Listener = Callable[[Entry | None, Entry | None], None]
+
+
+def _notify(listener: Listener, old: Entry | None, new: Entry | None) -> None:
+    try:
+        listener(old, new)
+    except Exception:
+        # All kinds share one watch, which must outlive an object that a listener cannot handle.
+        changed = new or old
+        log.exception("a listener of the watch cache failed for %r", changed and changed.key)
 
 
 class ResourceCache:
@@ -54,9 +76,14 @@ class ResourceCache:
         self.unreadable: dict[bytes, UnreadableError] = {}
         self.recent = History()
         self._watchers: set[Watcher] = set()
+        # Those of Nodes that skip heartbeats.
+        self._quiet_watchers: set[Watcher] = set()
         self.listeners: list[Listener] = []
         self._indexed = _INDEXED.get((resource.group, resource.kind))
+        # By the value of the indexed field, or by `_NAMED` and the name, that they select.
         self._watchers_at: dict[str, set[Watcher]] = {}
+        # Events are kept compressed, and hardly ever have labels.
+        self._labels = LabelIndex() if resource != EVENTS else None
         self._entries_at: dict[str, dict[bytes, Entry]] = {}
 
     # --- reading
@@ -65,18 +92,19 @@ class ResourceCache:
         """The object of that name."""
         return self.entries.get(keys.object_key(self.resource, namespace, name))
 
-    def check(self) -> None:
-        """Make sure that lists are complete, since clients treat a missing object as deleted.
+    def check(self, namespace: str = "") -> None:
+        """Make sure that a list is complete, since clients treat a missing object as deleted.
 
         Raises:
-            UnreadableError: when some object cannot be decrypted.
+            UnreadableError: when one of their objects cannot be decrypted or decoded.
         """
-        for error in self.unreadable.values():
-            raise UnreadableError(error.message)
+        for key, error in self.unreadable.items():
+            if key.startswith(keys.namespace_prefix(self.resource, namespace)):
+                raise UnreadableError(error.message)
 
     def select(self, selection: Selection, after: bytes = b"") -> Iterator[Entry]:
         """The selected objects after the key `after`, in key order."""
-        for entry in self._candidates(selection, after):
+        for entry in self.candidates(selection, after):
             if selection.everything or selection.matches(entry):
                 yield entry
 
@@ -89,20 +117,41 @@ class ResourceCache:
         """The objects whose indexed field (pods: spec.nodeName) has a value."""
         return self._entries_at.get(value, {}).values()
 
-    def _candidates(self, selection: Selection, after: bytes) -> Iterator[Entry]:
-        if self._indexed is not None:
-            value = selection.exact(self._indexed[0])
-            if value:
-                found = sorted(self.at_index(value), key=lambda e: e.key)
-                yield from (e for e in found if e.key > after)
-                return
+    def candidates(self, selection: Selection, after: bytes = b"") -> Iterator[Entry]:
+        """The objects after the key `after` that may be selected, in key order. No document is read."""
         prefix = keys.namespace_prefix(self.resource, selection.namespace)
-        for key in self.entries.irange(max(prefix, after), prefix_end(prefix), (after < prefix, False)):
-            yield self.entries[key]
+        found = None if selection.everything else self._from_index(selection)
+        if found is None:
+            ordered = self.entries.irange(max(prefix, after), prefix_end(prefix), (after < prefix, False))
+        else:
+            ordered = iter(sorted(key for key in found if key > after and key.startswith(prefix)))
+        return map(self.entries.__getitem__, ordered)
+
+    def as_of(self, revision: int) -> Snapshot | None:
+        """The objects as they were at a revision that has been applied; None if the history does not tell."""
+        if revision < self.recent.floor or self.unreadable:
+            return None
+        earlier: dict[bytes, Entry | None] = {}
+        for event in self.recent.since(revision):
+            earlier.setdefault((event.old or event.new).key, event.old)  # type: ignore[union-attr]
+        return Snapshot(self, earlier)
+
+    def _from_index(self, selection: Selection) -> Iterable[bytes] | None:
+        """The keys that may be selected, in any order and namespace; None if no index narrows them down."""
+        if (name := selection.exact("metadata.name")) and (selection.namespace or not self.resource.namespaced):
+            key = keys.object_key(self.resource, selection.namespace, name)
+            return [key] if key in self.entries else []
+        if self._indexed is not None and (value := selection.exact(self._indexed[0])):
+            return self._entries_at.get(value, ())
+        if self._labels is None:
+            return None
+        prefix = keys.namespace_prefix(self.resource, selection.namespace)
+        # Sorting a large share of them would take longer than reading all in order.
+        return self._labels.candidates(selection.labels, self.count(selection, prefix) // 4)
 
     # --- watching
 
-    def watch(self, selection: Selection, since: int, revision: int) -> Watcher:
+    def watch(self, selection: Selection, since: int, revision: int, *, skip_heartbeats: bool = False) -> Watcher:
         """Start a watch, replaying the known changes after `since`.
 
         Raises:
@@ -112,9 +161,12 @@ class ResourceCache:
             raise errors.expired(f"too old resource version: {since} ({self.recent.floor})")
         watcher = Watcher(selection, since, revision)
         for event in self.recent.since(since):
-            watcher.offer(event)
+            if not (skip_heartbeats and event.only_heartbeat()):
+                watcher.offer(event)
         watched = self._watched_value(selection)
-        if watched:
+        if skip_heartbeats:
+            self._quiet_watchers.add(watcher)
+        elif watched:
             self._watchers_at.setdefault(watched, set()).add(watcher)
         else:
             self._watchers.add(watcher)
@@ -123,20 +175,24 @@ class ResourceCache:
     def unwatch(self, watcher: Watcher) -> None:
         """End a watch."""
         self._watchers.discard(watcher)
+        self._quiet_watchers.discard(watcher)
         watched = self._watched_value(watcher.selection)
-        if watched and (there := self._watchers_at.get(watched)) is not None:
-            there.discard(watcher)
-            if not there:
+        if watched and (bucket := self._watchers_at.get(watched)) is not None:
+            bucket.discard(watcher)
+            if not bucket:
                 del self._watchers_at[watched]
 
     def watchers(self) -> Iterator[Watcher]:
         """All active watchers."""
         yield from self._watchers
-        for there in self._watchers_at.values():
-            yield from there
+        yield from self._quiet_watchers
+        for bucket in self._watchers_at.values():
+            yield from bucket
 
     def _watched_value(self, selection: Selection) -> str:
-        return (selection.exact(self._indexed[0]) or "") if self._indexed is not None else ""
+        if self._indexed is not None and (value := selection.exact(self._indexed[0])):
+            return value
+        return _NAMED + name if (name := selection.exact("metadata.name")) else ""
 
     def history(self, selection: Selection) -> Iterator[CacheEvent]:
         """The changes that are still kept of objects that are selected, or were."""
@@ -159,24 +215,32 @@ class ResourceCache:
             self.entries[key] = new
         event = CacheEvent(revision, old, new, seen)
         self.recent.append(event)
-        for listener in self.listeners:
-            listener(old, new)
         touched = self._reindex(key, old, new)
+        for listener in self.listeners:
+            _notify(listener, old, new)
         shared = event.unfiltered() if self._watchers else None
         for watcher in self._watchers:
             watcher.offer(event, shared)
+        if self._quiet_watchers and not event.only_heartbeat():
+            shared = event.unfiltered()
+            for watcher in self._quiet_watchers:
+                watcher.offer(event, shared)
+        if self._watchers_at:
+            touched.add(_NAMED + (new or old).name)  # type: ignore[union-attr]
         for value in touched:
             for watcher in self._watchers_at.get(value, ()):
                 watcher.offer(event)
 
     def _reindex(self, key: bytes, old: Entry | None, new: Entry | None) -> set[str]:
+        if self._labels is not None:
+            self._labels.update(key, old.labels if old else {}, new.labels if new else {})
         if self._indexed is None:
             return set()
         read = self._indexed[1]
         before, after = read(old) if old else "", read(new) if new else ""
-        if before and before != after and (there := self._entries_at.get(before)) is not None:
-            there.pop(key, None)
-            if not there:
+        if before and before != after and (bucket := self._entries_at.get(before)) is not None:
+            bucket.pop(key, None)
+            if not bucket:
                 del self._entries_at[before]
         if after and new is not None:
             self._entries_at.setdefault(after, {})[key] = new
@@ -187,13 +251,37 @@ class ResourceCache:
         for watcher in list(self.watchers()):
             watcher.end(errors.expired("the watch cache was reloaded; list again"))
         before, self.entries = self.entries, SortedDict((e.key, e) for e in entries)
+        self._entries_at.clear()
+        self._labels = self._labels and LabelIndex()
+        for entry in self.entries.values():
+            self._reindex(entry.key, None, entry)
         for listener in self.listeners:
             for entry in before.values():
-                listener(entry, None)
+                _notify(listener, entry, None)
             for entry in self.entries.values():
-                listener(None, entry)
-        self._entries_at.clear()
+                _notify(listener, None, entry)
         self.recent = History(revision)
-        if self._indexed is not None:
-            for entry in self.entries.values():
-                self._reindex(entry.key, None, entry)
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A cache with its latest changes undone; valid until its next change. `earlier` has what they replaced."""
+
+    cache: ResourceCache
+    earlier: dict[bytes, Entry | None]
+
+    def _changed(self, selection: Selection, after: bytes) -> list[bytes]:
+        prefix = keys.namespace_prefix(self.cache.resource, selection.namespace)
+        return sorted(key for key in self.earlier if key > after and key.startswith(prefix))
+
+    def candidates(self, selection: Selection, after: bytes) -> Iterator[Entry]:
+        """Like the cache's."""
+        unchanged = (entry for entry in self.cache.candidates(selection, after) if entry.key not in self.earlier)
+        restored = filter(None, map(self.earlier.get, self._changed(selection, after)))
+        return heapq.merge(unchanged, restored, key=attrgetter("key"))
+
+    def count(self, selection: Selection, after: bytes) -> int:
+        """Like the cache's."""
+        changed = self._changed(selection, after)
+        now = self.cache.count(selection, after)
+        return now + sum((self.earlier[key] is not None) - (key in self.cache.entries) for key in changed)

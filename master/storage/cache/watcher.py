@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from kybern.api import offload
 from kybern.api.errors import StatusError, expired
 from kybern.client.interface import EventType, WatchEvent
+from kybern.document import Document
 from master.storage.cache.selection import Selection
 from master.storage.entry import Entry
 
 # The maximum backlog per client. A slower one has to list again, which bounds memory.
-MOST_WAITING = 20_000
+MAX_BACKLOG_EVENTS = 20_000
+# Likewise in bytes of replaced versions. More than a resource's history holds, so that a watch can resume from it.
+MAX_BACKLOG_BYTES = 32 << 20
+# What a client gets at once: it is out of the backlog, and stays in memory for as long as the client does not read.
+MAX_BATCH_BYTES = 1 << 20
+# A client that reads nothing for this many bookmarks (a minute) loses a backlog of more than one batch.
+MAX_UNREAD_BOOKMARKS = 12
 # About the bytes of the Python objects around a change's document.
 _OVERHEAD = 600
+# What it costs to send a batch, however short (see `kybern.api.offload`).
+_SEND_WEIGHT = 300
 
 
 @dataclass(slots=True)
@@ -27,13 +38,16 @@ class CacheEvent:
     # When this master saw it: seconds since the epoch.
     seen: float = 0.0
     _gone: bytes = b""
+    _heartbeat: bool | None = None
+    # Bytes that only this change keeps in memory: the replaced version, and for a deletion its copy in `gone`.
+    size: int = field(init=False)
+    # Bytes of the object that a watcher gets.
+    length: int = field(init=False)
 
-    @property
-    def size(self) -> int:
-        """Bytes that only this change keeps in memory: the replaced version, and for a deletion its copy in `gone`."""
-        if self.old is None:
-            return _OVERHEAD
-        return _OVERHEAD + len(self.old.raw) * (2 if self.new is None else 1)
+    def __post_init__(self) -> None:
+        replaced = self.old.length if self.old is not None else 0
+        self.size = _OVERHEAD + replaced * (2 if self.new is None else 1)
+        self.length = self.new.length if self.new is not None else replaced
 
     def gone(self) -> bytes:
         """The object as it last was, with this change's revision."""
@@ -41,11 +55,26 @@ class CacheEvent:
             self._gone = self.old.at(self.revision)
         return self._gone
 
+    def only_heartbeat(self) -> bool:
+        """Whether a Node has changed in nothing but the times of its conditions' heartbeats."""
+        if self._heartbeat is None:
+            old, new = self.old, self.new
+            self._heartbeat = old is not None and new is not None and _timeless(old) == _timeless(new)
+        return self._heartbeat
+
     def unfiltered(self) -> WatchEvent:
         """The change as a watcher without selectors sees it."""
         if self.new is None:
             return WatchEvent(EventType.DELETED, self.gone(), self.revision)
         return WatchEvent(EventType.ADDED if self.old is None else EventType.MODIFIED, self.new.raw, self.revision)
+
+
+def _timeless(node: Entry) -> Document:
+    document = node.document()
+    document["metadata"] |= {"resourceVersion": None, "managedFields": None}
+    for condition in document.get("status", {}).get("conditions", ()):
+        condition["lastHeartbeatTime"] = None
+    return document
 
 
 class Watcher:
@@ -57,8 +86,13 @@ class Watcher:
         self._since = since
         # Everything up to here has been offered.
         self._revision = revision
-        self._waiting: list[CacheEvent | WatchEvent] = []
+        self._backlog: deque[tuple[CacheEvent, WatchEvent | None]] = deque()
+        self._backlog_bytes = 0
+        self._unread_bookmarks = 0
         self._bookmark_due = False
+        # The client gets one of this many bookmarks.
+        self.bookmark_every = 1
+        self._skipped_bookmarks = 0
         self._wake = asyncio.Event()
         self._ended: StatusError | None = None
 
@@ -71,23 +105,35 @@ class Watcher:
         namespace = self.selection.namespace
         if namespace and (event.new or event.old).namespace != namespace:  # type: ignore[union-attr]
             return
-        waiting = self._waiting
-        waiting.append(shared if shared is not None and self._unfiltered else event)
+        waiting = self._backlog
+        waiting.append((event, shared if self._unfiltered else None))
+        self._backlog_bytes += event.size
         if len(waiting) == 1:
             self._wake.set()
-        elif len(waiting) > MOST_WAITING:
-            self.end(expired(f"the watch is too slow: more than {MOST_WAITING} changes are pending; list again"))
+        elif len(waiting) > MAX_BACKLOG_EVENTS:
+            self.end(expired(f"the watch is too slow: more than {MAX_BACKLOG_EVENTS} changes are pending; list again"))
+        elif self._backlog_bytes > MAX_BACKLOG_BYTES:
+            self.end(expired(f"the watch is too slow: more than {MAX_BACKLOG_BYTES >> 20} MiB are pending; list again"))
 
     def bookmark(self, revision: int) -> None:
         """Schedule a bookmark: every change up to `revision` has been offered."""
         self._revision = revision
-        self._bookmark_due = True
-        self._wake.set()
+        self._skipped_bookmarks += 1
+        if self._skipped_bookmarks >= self.bookmark_every:
+            self._skipped_bookmarks = 0
+            self._bookmark_due = True
+            self._wake.set()
+        if not self._wake.is_set():
+            return
+        self._unread_bookmarks += 1
+        if self._unread_bookmarks > MAX_UNREAD_BOOKMARKS and self._backlog_bytes > MAX_BATCH_BYTES:
+            self.end(expired("the watch is too slow: its client has stopped reading; list again"))
 
     def end(self, error: StatusError) -> None:
         """The watch cannot go on."""
         self._ended = error
-        self._waiting.clear()
+        self._backlog.clear()
+        self._backlog_bytes = 0
         self._wake.set()
 
     # --- the client's side
@@ -100,19 +146,34 @@ class Watcher:
         """
         while True:
             await self._wake.wait()
-            self._wake.clear()
+            self._unread_bookmarks = 0
+            # One change, or a bookmark, wakes every watcher of its resource in the same iteration of the loop.
+            length = min(self._backlog[0][0].length * len(self._backlog), MAX_BATCH_BYTES) if self._backlog else 0
+            await offload.pace(_SEND_WEIGHT + length // 256)
             if self._ended is not None:
                 raise self._ended
-            waiting, self._waiting = self._waiting, []
-            events = [seen for it in waiting if (seen := it if isinstance(it, WatchEvent) else self._seen(it))]
-            if self._bookmark_due:
-                self._bookmark_due = False
-                if self._revision >= self._since:
-                    events.append(WatchEvent(EventType.BOOKMARK, b"", self._revision))
+            events = self._take()
+            if not self._backlog:
+                self._wake.clear()
+                if self._bookmark_due:
+                    self._bookmark_due = False
+                    if self._revision >= self._since:
+                        events.append(WatchEvent(EventType.BOOKMARK, b"", self._revision))
             if events:
                 return events
 
-    def _seen(self, event: CacheEvent) -> WatchEvent | None:
+    def _take(self) -> list[WatchEvent]:
+        """The next batch of the backlog, as the client sees it."""
+        waiting, events, taken = self._backlog, [], 0
+        while waiting and taken < MAX_BATCH_BYTES:
+            event, shared = waiting.popleft()
+            self._backlog_bytes -= event.size
+            taken += event.length
+            if (visible := shared or self._filter(event)) is not None:
+                events.append(visible)
+        return events
+
+    def _filter(self, event: CacheEvent) -> WatchEvent | None:
         if self._unfiltered:
             return event.unfiltered()
         was = event.old is not None and self.selection.matches(event.old)

@@ -2,6 +2,9 @@
 // Tones: "good", "busy" (on its way), "bad", "idle" (nothing is expected of it).
 // `working`: busy as it should be, for however long, like a Job whose pods run.
 
+/** The tone of each state that `kybern why` knows. */
+export const TONES = { Fine: "good", Waiting: "busy", Broken: "bad" };
+
 const PASSING = /^(Pending|ContainerCreating|PodInitializing|Terminating|Init:\d|SchedulingGated|NotReady)/;
 const ENDED = /^(Completed|Succeeded)$/;
 
@@ -11,6 +14,13 @@ export function judgePod(ready, status) {
   if (ENDED.test(status)) return { tone: "idle", word: status };
   if (status === "Running") return up === of ? { tone: "good", word: status } : { tone: "busy", word: "Not ready" };
   return { tone: PASSING.test(status) ? "busy" : "bad", word: status };
+}
+
+/** A row's `judged` by the server's answer; the row's own only lends its word. */
+export function byVerdict(judged, { state }) {
+  if (state === "Broken") return { tone: "bad", word: judged.tone === "bad" ? judged.word : "Unhealthy" };
+  if (judged.tone === "idle" || judged.working) return judged;
+  return { tone: TONES[state], word: judged.tone === TONES[state] ? judged.word : state };
 }
 
 export function condition(object, type) {

@@ -58,3 +58,11 @@ export function pathOf(kind, namespace = "", name = "", subresource = "") {
   if (subresource) parts.push(subresource);
   return `/${parts.map(encodeURIComponent).join("/")}`;
 }
+
+/** "Deployments": the kind's name in the plural, with its capitals. */
+export function title(kind) {
+  const { kind: one, plural } = kind;
+  const start = one.toLowerCase();
+  if (plural.startsWith(start)) return one + plural.slice(start.length);
+  return plural.startsWith(start.slice(0, -1)) ? one.slice(0, -1) + plural.slice(start.length - 1) : plural;
+}

@@ -1,10 +1,11 @@
 // What the server tells of single objects: why one is as it is, how long its last change took. Asked for a few at a time.
-import { useEffect, useRef, useState } from "../vendor/preact.js";
+import { useEffect, useState } from "../vendor/preact.js";
 import { call } from "./api.js";
 import { paths } from "./kinds.js";
 
+export const WHY = "/kybern/v1/why";
 // An answer may take seconds, and browsers open six connections to a server.
-const MOST = 3;
+const MAX_CONCURRENT = 3;
 // An object that changes quickly is asked about once it rests.
 const REST = 700;
 
@@ -12,7 +13,7 @@ let busy = 0;
 const line = [];
 
 async function inTurn(act) {
-  if (busy < MOST) busy += 1;
+  if (busy < MAX_CONCURRENT) busy += 1;
   else await new Promise((go) => line.push(go));
   try {
     return await act();
@@ -21,6 +22,11 @@ async function inTurn(act) {
     if (next) next();
     else busy -= 1;
   }
+}
+
+/** The answer of a path about an object, when it is this question's turn. */
+export function ask(path, { kind, namespace = "", name }, abort) {
+  return inTurn(() => abort.aborted || call(path, { query: { kind, namespace, name }, abort }));
 }
 
 /**
@@ -36,31 +42,18 @@ export function useStory(path, { kind, namespace = "", name, version }, { wanted
     if (!served || !wanted) return undefined;
     const abort = new AbortController();
     let timer;
-    const ask = async () => {
-      const query = { kind, namespace, name };
-      const found = await inTurn(() => abort.signal.aborted || call(path, { query, abort: abort.signal })).then((told) => ({ told }), (error) => ({ error }));
+    const update = async () => {
+      const found = await ask(path, { kind, namespace, name }, abort.signal).then((told) => ({ told }), (error) => ({ error }));
       if (abort.signal.aborted) return;
       setAnswer({ about, ...found });
       const wait = found.told ? again(found.told) : 0;
-      if (wait) timer = setTimeout(ask, wait);
+      if (wait) timer = setTimeout(update, wait);
     };
-    timer = setTimeout(ask, known.told ? REST : 0);
+    timer = setTimeout(update, known.told ? REST : 0);
     return () => {
       clearTimeout(timer);
       abort.abort();
     };
   }, [served, wanted, about, version]);
   return known;
-}
-
-/** [ref, whether the element is on the screen]. */
-export function useVisible() {
-  const ref = useRef(null);
-  const [visible, setVisible] = useState(false);
-  useEffect(() => {
-    const watching = new IntersectionObserver((seen) => setVisible(seen.at(-1).isIntersecting));
-    watching.observe(ref.current);
-    return () => watching.disconnect();
-  }, []);
-  return [ref, visible];
 }

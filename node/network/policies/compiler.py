@@ -1,4 +1,4 @@
-"""NetworkPolicies as rules of nftables. Pure.
+"""The NetworkPolicies of one namespace as rules of nftables. Pure.
 
 A pod of this node that a policy selects is an element of the map `ingress` or `egress`, which sends its packets to a
 chain. The chain returns what one of the pod's policies allows, and drops the rest. Pods with the same policies share a
@@ -6,48 +6,72 @@ chain; pods that a rule admits are elements of a set, so that a pod that comes o
 
 Every packet in a connection's original direction is checked, so a new policy also cuts open connections. Replies pass.
 Traffic between a pod and its own node is not forwarded, so it always passes, as Kubernetes requires.
+
+A policy that cannot be read, or exceeds its namespace's limits, still isolates its pods and allows nothing.
 """
 
 from __future__ import annotations
 
 import hashlib
-import json
-import logging
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from ipaddress import IPv4Network, IPv6Network, ip_network
-from typing import Any
+from functools import cached_property
+from ipaddress import IPv4Address, IPv6Address, summarize_address_range
+from typing import Generic, TypeVar
 
-from kybern.api import selectors
-from kybern.api.selectors import Selector
-from kybern.api.types.policies import IPBlock, NetworkPolicy, PolicyPeer, PolicyPort
+from kybern.api.selectors import Operator, Selector
+from kybern.api.types.policies import NetworkPolicy
+from kybern.config.dualstack import Ipv6Ranges
 from kybern.key import Key
-from node.network.addresses import Address, Network, collapsed
-from node.network.nft import Element, Share
+from node.network.ipam import Address
+from node.network.linux.nft import Element, RulesetFragment
+from node.network.policies.parser import (
+    EGRESS,
+    INGRESS,
+    MAX_PORT,
+    PROTOCOLS,
+    Interval,
+    ParsedPolicy,
+    PolicyError,
+    Rule,
+    merged,
+)
 
-log = logging.getLogger(__name__)
-
-INGRESS, EGRESS = "ingress", "egress"
+T = TypeVar("T")
 
 # Of the family `inet`.
 POLICY_TABLE = "kybern-policies"
 HOOKS = {"forward": "{ type filter hook forward priority filter - 10; policy accept; }"}
 
-_FRAME_SETS = {
-    INGRESS: "{ type ipv4_addr : verdict; }",
-    EGRESS: "{ type ipv4_addr : verdict; }",
-    "itself": "{ type ipv4_addr . ipv4_addr; }",
-}
-_FRAME = (
-    "ct direction reply accept",
-    "ct state related accept",
-    # A pod that reaches itself through a Service.
-    "ip saddr . ip daddr @itself accept",
-    f"ip saddr vmap @{EGRESS}",
-    f"ip daddr vmap @{INGRESS}",
+# Limits of one namespace on one node: rules, addresses and ports in them, and steps to compute them (a step is one
+# requirement of a selector compared with one pod). They bound how long a namespace can delay the others.
+MAX_RULES = 5_000
+MAX_ELEMENTS = 50_000
+MAX_STEPS = 2_000_000
+# Reading one item of a policy takes as long as this many steps.
+_STEPS_PER_ITEM = 10
+# Longer lists of ranges go into a set, which rules share.
+_MAX_INLINE_RANGES = 4
+
+BASE_RULES = RulesetFragment(
+    {
+        INGRESS: "{ type ipv4_addr : verdict; }",
+        EGRESS: "{ type ipv4_addr : verdict; }",
+        "itself": "{ type ipv4_addr . ipv4_addr; }",
+    },
+    {
+        "forward": (
+            "ct direction reply accept",
+            "ct state related accept",
+            # A pod that reaches itself through a Service.
+            "ip saddr . ip daddr @itself accept",
+            f"ip saddr vmap @{EGRESS}",
+            f"ip daddr vmap @{INGRESS}",
+        )
+    },
 )
-_PROTOCOLS = ("TCP", "UDP", "SCTP")
 
 
 @dataclass(frozen=True)
@@ -56,9 +80,14 @@ class PolicyPod:
 
     key: Key
     labels: Mapping[str, str]
-    address: Address
+    address: IPv4Address
     # Named ports: name, protocol, number.
     ports: tuple[tuple[str, str, int], ...] = ()
+
+    @cached_property
+    def port_numbers(self) -> Mapping[tuple[str, str], int]:
+        """By name and protocol; of two ports with one name the first counts, as it does for Services."""
+        return {(name, protocol): n for name, protocol, n in reversed(self.ports) if 0 < n <= MAX_PORT}
 
 
 @dataclass
@@ -67,214 +96,290 @@ class Cluster:
 
     pods: Mapping[str, Collection[PolicyPod]]
     namespaces: Mapping[str, Mapping[str, str]]
-    # The IP version, 4 or 6. Rules always use IPv4 keywords; node.network.words translates them.
-    version: int = 4
+    # With it, the rules are for the pods' IPv6 addresses. They always use IPv4 keywords; node.network.linux.nft_ipv6
+    # translates.
+    ipv6: Ipv6Ranges | None = None
+    # Each node's address, and the one that it connects to other nodes' pods from.
+    gateways: Mapping[IPv4Address, IPv4Address] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class CompiledPolicies(RulesetFragment):
+    """A namespace's rules, and why some of its policies allow nothing."""
+
+    problems: Mapping[Key, str] = field(default_factory=dict)
+    # Whether the rules depend on other namespaces and their pods.
+    reads_cluster: bool = False
+
+
+def compile_policies(
+    policies: Iterable[NetworkPolicy | ParsedPolicy],
+    local: Iterable[PolicyPod],
+    cluster: Cluster,
+    refused: Mapping[Key, str] | None = None,
+) -> CompiledPolicies:
+    """The rules for one namespace's pods on this node; they need `BASE_RULES`.
+
+    Args:
+        policies: those of the namespace.
+        local: its pods on this node that have an address of their own.
+        cluster: whom the rules may admit.
+        refused: policies that must allow nothing, with the reason.
+    """
+    parsed = [policy if isinstance(policy, ParsedPolicy) else ParsedPolicy(policy) for policy in policies]
+    # Small policies first, so that the large ones are those that meet a limit.
+    return _Compiler(cluster, refused or {}).compile(sorted(parsed, key=lambda p: (p.size, p.key)), list(local))
+
+
+class _Budget:
+    """What is left of `MAX_STEPS`."""
+
+    def __init__(self) -> None:
+        self._left = MAX_STEPS
+
+    def spend(self, steps: int) -> None:
+        if steps > self._left:
+            raise PolicyError(f"the policies of its namespace take more than {MAX_STEPS:,} steps to compute")
+        self._left -= steps
+
+
+class _LabelIndex(Generic[T]):
+    """Finds things by their labels without looking at all of them for every selector."""
+
+    def __init__(self, items: Iterable[tuple[T, Mapping[str, str]]], budget: _Budget) -> None:
+        self._items = list(items)
+        self._budget = budget
+        self._by_key: dict[str, dict[str | None, list[tuple[T, Mapping[str, str]]]]] = {}
+
+    def select(self, selector: Selector) -> list[T]:
+        candidates = self._items
+        narrowing = next((r for r in selector.requirements if r.operator is Operator.IN), None)
+        if narrowing is not None:
+            by_value = self._values_of(narrowing.key)
+            self._budget.spend(min(len(by_value), len(narrowing.values)))
+            values = narrowing.values if len(narrowing.values) < len(by_value) else by_value.keys()
+            candidates = [item for value in values if value in narrowing.values for item in by_value.get(value, ())]
+        self._budget.spend(1 + len(candidates) * (1 + len(selector.requirements)))
+        return [item for item, labels in candidates if selector.matches(labels)]
+
+    def _values_of(self, key: str) -> Mapping[str | None, list[tuple[T, Mapping[str, str]]]]:
+        if key not in self._by_key:
+            self._budget.spend(len(self._items))
+            self._by_key[key] = defaultdict(list)
+            for item in self._items:
+                self._by_key[key][item[1].get(key)].append(item)
+        return self._by_key[key]
 
 
 @dataclass
 class _Output:
-    sets: dict[str, str] = field(default_factory=dict)
-    chains: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    elements: set[Element] = field(default_factory=set)
+    """Chains and sets; `size` counts the sets' members and what rules list in braces."""
+
+    rules: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+    sets: dict[str, tuple[str, Collection[str]]] = field(default_factory=dict)
+    rule_count: int = 0
+    size: int = 0
 
 
-def directions(policy: NetworkPolicy) -> Collection[str]:
-    """The directions in which a policy isolates its pods. Without types: ingress, and egress if it has such rules."""
-    types = policy.spec.policy_types
-    if types:
-        return {t.lower() for t in types}
-    return {INGRESS, EGRESS} if policy.spec.egress else {INGRESS}
+class _Compiler:
+    def __init__(self, cluster: Cluster, refused: Mapping[Key, str]) -> None:
+        self._cluster = cluster
+        self._version = 4 if cluster.ipv6 is None else 6
+        self._problems = dict(refused)
+        self._budget = _Budget()
+        self._namespaces = _LabelIndex(cluster.namespaces.items(), self._budget)
+        self._pods: dict[str, _LabelIndex[PolicyPod]] = {}
+        self._reads_cluster = False
+        # What is accepted, and what the current policy adds to it.
+        self._output = _Output()
+        self._draft = _Output()
 
-
-def compile_policies(policies: Iterable[NetworkPolicy], local: Iterable[PolicyPod], cluster: Cluster) -> Share:
-    """The rules for the pods of this node.
-
-    Args:
-        policies: all of the cluster.
-        local: this node's pods that have an address of their own.
-        cluster: whom the rules may admit.
-    """
-    by_namespace: dict[str, list[tuple[NetworkPolicy, Selector]]] = defaultdict(list)
-    for policy in sorted(policies, key=lambda p: p.key):
-        selector = selectors.from_label_selector(policy.spec.pod_selector) or selectors.EVERYTHING
-        by_namespace[policy.metadata.namespace].append((policy, selector))
-    output = _Output(dict(_FRAME_SETS), {"forward": _FRAME})
-    for pod in local:
-        chosen = [policy for policy, selector in by_namespace[pod.key.namespace] if selector.matches(pod.labels)]
-        for direction in (INGRESS, EGRESS):
-            isolating = [policy for policy in chosen if direction in directions(policy)]
-            if isolating:
-                chain = _isolate(direction, pod, isolating, cluster, output)
-                output.elements.add(Element(direction, str(pod.address), f"jump {chain}"))
-                output.elements.add(Element("itself", f"{pod.address} . {pod.address}"))
-    return Share(output.sets, output.chains, frozenset(output.elements))
-
-
-def _isolate(
-    direction: str, pod: PolicyPod, policies: Sequence[NetworkPolicy], cluster: Cluster, output: _Output
-) -> str:
-    """The chain that says what these policies allow, made when no other pod has it."""
-    # Names of ports mean the pod's own ports when it is asked, so pods that differ in them have chains of their own.
-    names = pod.ports if direction == INGRESS else ()
-    chain = _name(direction, [str(policy.key) for policy in policies], names)
-    if chain not in output.chains:
-        rules: list[str] = []
+    def compile(self, policies: Sequence[ParsedPolicy], local: Sequence[PolicyPod]) -> CompiledPolicies:
+        elements: set[Element] = set()
+        # For each policy, the chains that it is part of: their direction, and one of their pods.
+        members: dict[Key, dict[str, tuple[str, PolicyPod]]] = defaultdict(dict)
+        for (direction, _), (pod, isolating) in self._isolated(policies, local).items():
+            # Names of ports mean the pod's own ports when it is asked, so pods that differ in them get two chains.
+            names = pod.ports if direction == INGRESS else ()
+            chain = _name(direction, [str(key) for key in isolating], names)
+            self._output.rules.setdefault(chain, [])
+            for key in isolating:
+                members[key][chain] = (direction, pod)
+            address = self._address(pod)
+            elements |= {Element(direction, str(address), f"jump {chain}"), Element("itself", f"{address} . {address}")}
         for policy in policies:
+            if policy.key in members and policy.key not in self._problems:
+                try:
+                    self._add(policy, members[policy.key])
+                except ValueError as error:
+                    self._problems[policy.key] = str(error)
+        sets = self._output.sets
+        elements.update(Element(name, member) for name, (_, listed) in sets.items() for member in listed)
+        return CompiledPolicies(
+            {name: declaration for name, (declaration, _) in sets.items()},
+            {chain: (*dict.fromkeys(rules), "drop") for chain, rules in self._output.rules.items()},
+            frozenset(elements),
+            self._problems,
+            self._reads_cluster,
+        )
+
+    def _isolated(
+        self, policies: Sequence[ParsedPolicy], local: Sequence[PolicyPod]
+    ) -> dict[tuple[str, IPv4Address], tuple[PolicyPod, list[Key]]]:
+        """By direction and address: the pod, and the policies that select it."""
+        pods = [pod for pod in local if self._address(pod) is not None]
+        index = _LabelIndex(((pod, pod.labels) for pod in pods), self._budget)
+        isolated: dict[tuple[str, IPv4Address], tuple[PolicyPod, list[Key]]] = {}
+        for policy in policies if pods else ():
             try:
-                rules += list(_allowed(direction, pod, policy, cluster, output))
+                selected = index.select(policy.selector)
             except ValueError as error:
-                log.warning("network policy %s allows nothing, for it cannot be read: %s", policy.key, error)
-        output.chains[chain] = (*dict.fromkeys(rules), "drop")
-    return chain
+                self._problems[policy.key] = f"podSelector is taken to select all pods: {error}"
+                selected = pods
+            for direction in policy.directions:
+                for pod in selected:
+                    isolated.setdefault((direction, pod.address), (pod, []))[1].append(policy.key)
+        return isolated
+
+    def _add(self, policy: ParsedPolicy, chains: Mapping[str, tuple[str, PolicyPod]]) -> None:
+        """Add all that a policy allows, or nothing of it."""
+        self._budget.spend(policy.size * _STEPS_PER_ITEM)
+        self._draft = _Output(rule_count=self._output.rule_count, size=self._output.size)
+        namespace = policy.key.namespace
+        for direction, rules in policy.rules.items():
+            own = {chain: pod for chain, (its_direction, pod) in chains.items() if its_direction == direction}
+            for rule in rules:
+                peers = self._peer_matches(namespace, direction, rule)
+                named = [self._named_egress(namespace, rule)] if direction != INGRESS and rule.named_ports else []
+                for chain, pod in own.items():
+                    ports = self._port_matches(rule, pod.port_numbers if direction == INGRESS else {})
+                    texts = [" ".join(filter(None, (peer, port, "return"))) for peer in peers for port in ports]
+                    self._draft.rules[chain] += [*texts, *named]
+                    self._count(len(texts) + len(named), sum(text.count(",") for text in texts))
+        for chain, texts in self._draft.rules.items():
+            self._output.rules[chain] += texts
+        self._output.sets |= self._draft.sets
+        self._output.rule_count, self._output.size = self._draft.rule_count, self._draft.size
+
+    def _count(self, rules: int, elements: int) -> None:
+        self._budget.spend(1 + rules * _STEPS_PER_ITEM + elements)
+        self._draft.rule_count += rules
+        self._draft.size += elements
+        if self._draft.rule_count > MAX_RULES:
+            raise PolicyError(f"the policies of its namespace need more than {MAX_RULES:,} rules on this node")
+        if self._draft.size > MAX_ELEMENTS:
+            raise PolicyError(f"the policies of its namespace list more than {MAX_ELEMENTS:,} addresses and ports")
+
+    def _set(self, name: str, declaration: str, members: Iterable[str]) -> str:
+        """Make a set unless it exists; `members` is read only then."""
+        if name not in self._output.sets and name not in self._draft.sets:
+            listed = set(members)
+            # A set costs the kernel as much as a rule.
+            self._count(1, len(listed))
+            self._draft.sets[name] = (declaration, listed)
+        return f"@{name}"
+
+    # --- peers
+
+    def _peer_matches(self, namespace: str, direction: str, rule: Rule) -> list[str]:
+        """Alternatives that match the rule's peers; an empty text matches everybody."""
+        ranges = rule.ranges[self._version]
+        if rule.any_peer or (ranges and ranges[0] == (0, (1 << (32 if self._version == 4 else 128)) - 1)):
+            return [""]
+        if ranges and direction == INGRESS and self._version == 4:
+            ranges = self._with_gateways(ranges)
+        match = "ip saddr" if direction == INGRESS else "ip daddr"
+        kind = IPv4Address if self._version == 4 else IPv6Address
+        matches = []
+        if len(ranges) > _MAX_INLINE_RANGES:
+            members = (_range_text(kind(first), kind(last)) for first, last in ranges)
+            name = _name("ranges", namespace, ranges)
+            matches.append(f"{match} {self._set(name, '{ type ipv4_addr; flags interval; }', members)}")
+        elif ranges:
+            prefixes = (str(n) for first, last in ranges for n in summarize_address_range(kind(first), kind(last)))
+            matches.append(f"{match} {{ {', '.join(prefixes)} }}")
+        if rule.selectors:
+            members = (str(address) for pod in self._selected(namespace, rule) if (address := self._address(pod)))
+            matches.append(
+                f"{match} {self._set(_name('pods', namespace, rule.digest), '{ type ipv4_addr; }', members)}"
+            )
+        return matches
+
+    def _with_gateways(self, ranges: Sequence[Interval]) -> Sequence[Interval]:
+        """A range that admits a node admits the address that the node has in the pod network."""
+        gateways = self._cluster.gateways
+        self._budget.spend(len(gateways))
+        admitted = [int(gateway) for node, gateway in gateways.items() if _contains(ranges, int(node))]
+        return merged([*ranges, *((gateway, gateway) for gateway in admitted)]) if admitted else ranges
+
+    def _selected(self, namespace: str, rule: Rule) -> Iterator[PolicyPod]:
+        """The pods that the rule's selectors choose; some may come twice."""
+        for namespaces, pods in rule.selectors:
+            self._reads_cluster |= namespaces is not None
+            for name in [namespace] if namespaces is None else self._namespaces.select(namespaces):
+                if name not in self._pods:
+                    labelled = ((pod, pod.labels) for pod in self._cluster.pods.get(name, ()))
+                    self._pods[name] = _LabelIndex(labelled, self._budget)
+                yield from self._pods[name].select(pods)
+
+    def _address(self, pod: PolicyPod) -> Address | None:
+        ipv6 = self._cluster.ipv6
+        return pod.address if ipv6 is None else ipv6.address(pod.address)
+
+    # --- ports
+
+    def _port_matches(self, rule: Rule, numbers: Mapping[tuple[str, str], int]) -> list[str]:
+        """One match per protocol; `numbers` are the ports that names mean. An empty text matches every port."""
+        if rule.any_port:
+            return [""]
+        self._budget.spend(len(rule.named_ports) + sum(len(listed or ()) for listed in rule.ports.values()))
+        named = [(port[1], numbers[port]) for port in rule.named_ports if port in numbers]
+        matches = []
+        for protocol in PROTOCOLS:
+            listed = rule.ports.get(protocol, ())
+            if listed is None:
+                matches.append(f"meta l4proto {protocol.lower()}")
+            elif ranges := merged([*listed, *((n, n) for its_protocol, n in named if its_protocol == protocol)]):
+                texts = (f"{first}-{last}" if last > first else str(first) for first, last in ranges)
+                matches.append(f"meta l4proto {protocol.lower()} th dport {{ {', '.join(texts)} }}")
+        return matches
+
+    def _named_egress(self, namespace: str, rule: Rule) -> str:
+        """Ports by name on the way out are those of the pods that are asked: each has its own number."""
+        name = _name("named", namespace, rule.any_peer, rule.digest, rule.ranges, sorted(rule.named_ports))
+        set_name = self._set(
+            name, "{ type ipv4_addr . inet_proto . inet_service; }", self._named_ports(namespace, rule)
+        )
+        return f"ip daddr . meta l4proto . th dport {set_name} return"
+
+    def _named_ports(self, namespace: str, rule: Rule) -> Iterator[str]:
+        ranges = rule.ranges[self._version]
+        pods = list(self._selected(namespace, rule))
+        if rule.any_peer or ranges:
+            self._reads_cluster = True
+            for others in self._cluster.pods.values():
+                self._budget.spend(1 + len(others))
+                pods += (pod for pod in others if rule.any_peer or _contains(ranges, int(self._address(pod) or 0)))
+        self._budget.spend(len(pods) * len(rule.named_ports))
+        for pod in pods:
+            for port in rule.named_ports:
+                if port in pod.port_numbers and (address := self._address(pod)) is not None:
+                    yield f"{address} . {port[1].lower()} . {pod.port_numbers[port]}"
 
 
-def _allowed(direction: str, pod: PolicyPod, policy: NetworkPolicy, cluster: Cluster, output: _Output) -> Iterator[str]:
-    """The rules for what one policy lets pass."""
-    namespace = policy.metadata.namespace
-    if direction == INGRESS:
-        for coming in policy.spec.ingress:
-            peers = _Peers("saddr", namespace, coming.peers)
-            yield from _allow(peers, _ports(coming.ports, pod.ports), bool(coming.ports), cluster, output)
-        return
-    for leaving in policy.spec.egress:
-        peers = _Peers("daddr", namespace, leaving.peers)
-        yield from _allow(peers, _ports(leaving.ports, ()), bool(leaving.ports), cluster, output)
-        yield from _allow_named(peers, leaving.ports, cluster, output)
+def _contains(ranges: Sequence[Interval], number: int) -> bool:
+    after = bisect_right(ranges, number, key=lambda interval: interval[0])
+    return after > 0 and number <= ranges[after - 1][1]
 
 
-@dataclass(frozen=True)
-class _Peers:
-    """The other side of one rule. `field` is where a packet has its address."""
-
-    field: str
-    namespace: str
-    peers: tuple[PolicyPeer, ...]
-
-    def blocks(self, version: int) -> list[Network]:
-        """The ranges of addresses of that version."""
-        return collapsed(n for peer in self.peers if peer.ip_block for n in _ranges(peer.ip_block, version))
-
-    def has_selectors(self) -> bool:
-        """Whether pods are selected."""
-        return any(peer.ip_block is None for peer in self.peers)
-
-    def pods(self, cluster: Cluster) -> Iterator[PolicyPod]:
-        """The pods that selectors choose; some may come twice."""
-        for peer in self.peers:
-            if peer.ip_block is not None:
-                continue
-            spaces: Iterable[str] = [self.namespace]
-            if peer.namespace_selector is not None:
-                wanted = selectors.from_label_selector(peer.namespace_selector)
-                spaces = [name for name, labels in cluster.namespaces.items() if wanted and wanted.matches(labels)]
-            pods = selectors.from_label_selector(peer.pod_selector)
-            for space in spaces:
-                for pod in cluster.pods.get(space, ()):
-                    if pods is None or pods.matches(pod.labels):
-                        yield pod
-
-
-def _allow(peers: _Peers, ports: list[str], restricted: bool, cluster: Cluster, output: _Output) -> Iterator[str]:
-    """The rules that let pass what is between the peers and those ports."""
-    if restricted and not ports:
-        # Its ports have names that mean nothing here.
-        return
-    for source in _matches(peers, cluster, output):
-        for port in ports if restricted else [""]:
-            yield " ".join(part for part in (source, port, "return") if part)
-
-
-def _matches(peers: _Peers, cluster: Cluster, output: _Output) -> Iterator[str]:
-    blocks = peers.blocks(cluster.version)
-    if not peers.peers or any(block.prefixlen == 0 for block in blocks):
-        yield ""
-        return
-    if blocks:
-        yield f"ip {peers.field} {{ {', '.join(map(str, blocks))} }}"
-    if peers.has_selectors():
-        name = _name("pods", peers.namespace, _text(peers.peers))
-        if name not in output.sets:
-            output.sets[name] = "{ type ipv4_addr; }"
-            output.elements.update(Element(name, str(pod.address)) for pod in peers.pods(cluster))
-        yield f"ip {peers.field} @{name}"
-
-
-def _allow_named(peers: _Peers, ports: Sequence[PolicyPort], cluster: Cluster, output: _Output) -> Iterator[str]:
-    """Ports by name on the way out are those of the pods that are asked: each has its own number."""
-    named = {(port.port, port.protocol) for port in ports if isinstance(port.port, str)}
-    if not named:
-        return
-    blocks = peers.blocks(cluster.version)
-    everybody = (pod for pods in cluster.pods.values() for pod in pods)
-    if not peers.peers:
-        pods: Iterable[PolicyPod] = everybody
-    else:
-        inside = [pod for pod in everybody if any(pod.address in block for block in blocks)] if blocks else []
-        pods = [*inside, *peers.pods(cluster)]
-    name = _name("named", peers.namespace, _text(peers.peers), sorted(map(str, named)))
-    output.sets[name] = "{ type ipv4_addr . inet_proto . inet_service; }"
-    for pod in pods:
-        for port, protocol, number in pod.ports:
-            if (port, protocol) in named:
-                output.elements.add(Element(name, f"{pod.address} . {protocol.lower()} . {number}"))
-    yield f"ip daddr . meta l4proto . th dport @{name} return"
-
-
-def _ports(ports: Sequence[PolicyPort], names: Sequence[tuple[str, str, int]]) -> list[str]:
-    """One match per protocol. `names` are the ports that names mean."""
-    found: dict[str, list[str]] = defaultdict(list)
-    open_to_all = {port.protocol for port in ports if port.port is None}
-    for port in ports:
-        if isinstance(port.port, int):
-            found[port.protocol].append(f"{port.port}-{port.end_port}" if _is_range(port) else str(port.port))
-        elif port.port is not None:
-            found[port.protocol] += [
-                str(n) for name, protocol, n in names if (name, protocol) == (port.port, port.protocol)
-            ]
-    matches = [f"meta l4proto {protocol.lower()}" for protocol in _PROTOCOLS if protocol in open_to_all]
-    for protocol in _PROTOCOLS:
-        if found[protocol] and protocol not in open_to_all:
-            matches.append(f"meta l4proto {protocol.lower()} th dport {{ {', '.join(_merged(found[protocol]))} }}")
-    return matches
-
-
-def _is_range(port: PolicyPort) -> bool:
-    return port.end_port is not None and isinstance(port.port, int) and port.end_port > port.port
-
-
-def _merged(ports: Iterable[str]) -> list[str]:
-    """The ranges without overlaps, which nftables refuses."""
-    ranges: list[list[int]] = []
-    for first, last in sorted((int(a), int(b or a)) for a, _, b in (text.partition("-") for text in ports)):
-        if ranges and first <= ranges[-1][1] + 1:
-            ranges[-1][1] = max(ranges[-1][1], last)
-        else:
-            ranges.append([first, last])
-    return [f"{first}-{last}" if last > first else str(first) for first, last in ranges]
-
-
-def _ranges(block: IPBlock, version: int) -> list[Network]:
-    """The range without its exceptions; nothing when it is one of the other version."""
-    whole = ip_network(block.cidr, strict=False)
-    left = [whole] if whole.version == version else []
-    for text in block.excluded:
-        hole = ip_network(text, strict=False)
-        left = [part for each in left for part in _without(each, hole)]
-    return left
-
-
-def _without(whole: Network, hole: Network) -> Iterable[Network]:
-    if isinstance(whole, IPv4Network) and isinstance(hole, IPv4Network):
-        return [] if whole.subnet_of(hole) else whole.address_exclude(hole) if hole.subnet_of(whole) else [whole]
-    if isinstance(whole, IPv6Network) and isinstance(hole, IPv6Network):
-        return [] if whole.subnet_of(hole) else whole.address_exclude(hole) if hole.subnet_of(whole) else [whole]
-    return [whole]
-
-
-def _text(peers: Sequence[PolicyPeer]) -> str:
-    chosen: list[Any] = [[peer.namespace_selector, peer.pod_selector] for peer in peers if peer.ip_block is None]
-    blocks = [[peer.ip_block.cidr, *peer.ip_block.excluded] for peer in peers if peer.ip_block is not None]
-    return json.dumps([chosen, blocks], sort_keys=True)
+def _range_text(first: Address, last: Address) -> str:
+    """As nft prints it, so that it can be compared."""
+    size = int(last) - int(first) + 1
+    if size == 1:
+        return str(first)
+    if size.bit_count() == 1 and int(first) % size == 0:
+        return f"{first}/{first.max_prefixlen - size.bit_length() + 1}"
+    return f"{first}-{last}"
 
 
 def _name(kind: str, *identity: object) -> str:

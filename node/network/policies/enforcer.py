@@ -1,6 +1,7 @@
 """Keeps the packet filter as the cluster's NetworkPolicies want it. Reads informers, writes a table of nftables.
 
-The pods of other nodes are followed only once there is a policy.
+Each namespace is compiled by itself, and only when something changes that it depends on. The pods of other nodes are
+followed only once there is a policy.
 """
 
 from __future__ import annotations
@@ -8,55 +9,89 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Iterable
-from dataclasses import replace
-from ipaddress import IPv4Address
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from ipaddress import IPv4Address, IPv4Network
+from typing import TypeVar
 
-from kybern.api.types import Namespace
+from kybern.api import ip
+from kybern.api.types import Namespace, Node
 from kybern.api.types.policies import NetworkPolicy
-from kybern.backoff import Backoff
 from kybern.client import kinds
 from kybern.client.informer import Informer, Informers
 from kybern.clock import Clock
-from kybern.config.families import SecondFamily
+from kybern.config.dualstack import Ipv6Ranges
 from kybern.key import Key
+from node.network.ipam import gateway_of, parse_address
+from node.network.linux.commands import RoutingError, offload
+from node.network.linux.nft import NOTHING, RulesetFragment, Table
+from node.network.linux.nft_ipv6 import in_ipv6
 from node.network.local_pods import LocalPods
-from node.network.nft import NOTHING, Share, Table
-from node.network.policies.compiler import HOOKS, POLICY_TABLE, Cluster, PolicyPod, compile_policies
+from node.network.policies.compiler import BASE_RULES, HOOKS, POLICY_TABLE, Cluster, PolicyPod, compile_policies
+from node.network.policies.parser import ParsedPolicy
 from node.network.policies.pods import PEER_PODS, PeerPod, of_local, of_peer
-from node.network.tools import RoutingError
-from node.network.words import in_ipv6
+from node.network.problems import ObjectProblems
+from node.network.rule_sync import BATCH, Quarantine, RuleSyncLoop
 
 log = logging.getLogger(__name__)
 
-# Changes that come together are written together; and computing takes at most this part of the time.
-BATCH = 0.02
-SHARE = 0.2
+T = TypeVar("T")
+
+# Following other nodes' pods takes at most this part of the time, but is never put off for longer than the delay.
+MAX_DUTY_CYCLE = 0.2
+MAX_PEER_DELAY = 10.0
 # How often everything is compared with the packet filter.
 RESYNC_INTERVAL = 60.0
+_ITEMS_PER_POLICY = 200
+
+
+@dataclass
+class _Compiled:
+    """What is known of a namespace from when it was last compiled."""
+
+    reads_cluster: bool = False
+    # When changes of peers are followed next.
+    not_before: float = 0.0
 
 
 class PolicyEnforcer:
-    """Run it in a task. Implements `node.network.admission.Enforcer`."""
+    """Run it in a task. Implements `node.network.pods.policy_gate.Enforcer`."""
 
     def __init__(
-        self, informers: Informers, local: LocalPods, table: Table, clock: Clock, second: SecondFamily | None = None
+        self,
+        informers: Informers,
+        local: LocalPods,
+        table: Table,
+        clock: Clock,
+        ipv6: Ipv6Ranges | None = None,
+        problems: ObjectProblems | None = None,
     ) -> None:
-        """`second` holds the IPv6 ranges of a dual-stack cluster."""
-        self._second = second
-        self._table6 = Table("ip6", POLICY_TABLE, HOOKS)
+        """`ipv6` holds the IPv6 ranges of a dual-stack cluster."""
+        self.loop = RuleSyncLoop("network policies", clock)
+        self._tables: dict[Ipv6Ranges | None, Table] = {None: table}
+        if ipv6 is not None:
+            self._tables[ipv6] = Table("ip6", POLICY_TABLE, HOOKS)
         self._policies: Informer[NetworkPolicy] = informers.of(kinds.NETWORK_POLICIES)
         self._informers = informers
         self._local = local
-        self._table = table
         self._clock = clock
-        self._follows_pods = False
-        self._wake = asyncio.Event()
-        self._seen = 0
-        self._in_force = 0
-        self._progress = asyncio.Condition()
-        self._policies.on_change(lambda old, new: self._changed())
-        local.on_change(lambda pod: self._changed())
+        self._problems = problems or ObjectProblems()
+        self._quarantine = Quarantine(clock)
+        self._subscriptions: list[Callable[[], None]] = []
+        # All by namespace.
+        self._parsed: dict[str, dict[Key, ParsedPolicy]] = {}
+        self._local_pods: dict[str, dict[Key, PolicyPod]] = {}
+        self._peer_pods: dict[str, dict[Key, PolicyPod]] = {}
+        self._compiled: dict[str, _Compiled] = {}
+        self._gateways: dict[str, tuple[IPv4Address, IPv4Address]] = {}
+        # Namespaces whose own policies or pods changed, whose peers changed, and that are compiled but not written.
+        self._changed: set[str] = set()
+        self._stale: set[str] = set()
+        self._unwritten: set[str] = set()
+        self._policies.on_change(self._on_policy)
+        local.on_change(self._on_local)
 
     async def enforced(self, pod: Key) -> None:
         """A pod in a namespace without policies waits only until that is known."""
@@ -65,102 +100,219 @@ class PolicyEnforcer:
             if self._local.get(pod) is None or self._policies.unserved:
                 return
             await self._policies.synced()
-        if any(policy.metadata.namespace == pod.namespace for policy in self._policies.all()):
-            await self.in_force()
+        if pod.namespace in self._parsed:
+            await self.loop.synced()
 
     async def in_force(self) -> None:
         """Wait until the rules reflect the informers' current state."""
-        seen = self._seen
-        async with self._progress:
-            await self._progress.wait_for(lambda: self._in_force >= seen)
+        for namespace in self._stale:
+            self._mark_changed(namespace)
+        await self.loop.synced()
 
     async def run(self) -> None:
         """Write rules until cancelled. Leaves them in force."""
         await self._policies.synced()
         await self._local.synced()
-        backoff = Backoff(base=0.5, cap=30.0)
-        due = self._clock.monotonic()
-        while True:
-            started = self._clock.monotonic()
-            self._wake.clear()
-            try:
-                await self._write(full=started >= due)
-            except RoutingError as error:
-                wait = backoff.next()
-                log.warning("network policies are not up to date: %s; trying again in %.1f s", error, wait)
-                await asyncio.sleep(wait)
-                continue
-            backoff.reset()
-            ended = self._clock.monotonic()
-            if started >= due:
-                due = ended + RESYNC_INTERVAL
-            try:
-                async with asyncio.timeout(max(0.0, due - ended)):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
-            await asyncio.sleep(max(BATCH, (ended - started) / SHARE))
+        for placed in self._local.all():
+            self._on_local(placed.pod.key)
+        self._changed.update(self._parsed, self._compiled)
+        await self.loop.keep_written(self._write, RESYNC_INTERVAL, MAX_DUTY_CYCLE)
 
-    async def _write(self, *, full: bool) -> None:
-        seen = self._seen
-        if not self._policies.all():
-            self._table.put("policies", NOTHING)
-            await self._table.remove()
-            if self._second is not None:
-                self._table6.put("policies", NOTHING)
-                await self._table6.remove()
-        else:
-            pods, namespaces = self._peers()
-            await pods.synced()
-            await namespaces.synced()
-            seen = self._seen
-            local = [of_local(placed) for placed in self._local.all()]
-            cluster = self._cluster(local)
-            self._table.put("policies", compile_policies(self._policies.all(), local, cluster))
-            repaired = await (self._table.resync() if full else self._table.sync())
-            if self._second is not None:
-                share = self._compile_second(self._second, local, cluster)
-                self._table6.put("policies", share)
-                repaired += await (self._table6.resync() if full else self._table6.sync())
-            log.debug("network policies: %d pods of this node, %d changes", len(local), repaired)
-        async with self._progress:
-            self._in_force = seen
-            self._progress.notify_all()
+    # --- writing
 
-    def _compile_second(self, family: SecondFamily, local: list[PolicyPod], cluster: Cluster) -> Share:
-        """The same for the pods' IPv6 addresses."""
+    async def _write(self, full: bool) -> None:
+        await self._follow_peers()
+        if full:
+            self._changed.update(key.namespace for key in self._quarantine.release_expired())
+        await self._compile_due()
+        if not self._parsed:
+            for table in self._tables.values():
+                await table.remove()
+            return
+        try:
+            await self._sync(full=full)
+        except RoutingError:
+            suspects = [key for namespace in self._unwritten for key in self._parsed.get(namespace, ())]
+            refused = await self._quarantine.find(suspects, self._check)
+            if not refused:
+                raise
+            self._changed.update(key.namespace for key in refused)
+            await self._compile_due()
+            await self._sync(full=full)
+        self._unwritten.clear()
 
-        def moved(pods: Iterable[PolicyPod]) -> list[PolicyPod]:
-            with_second = ((pod, family.address(pod.address)) for pod in pods if isinstance(pod.address, IPv4Address))
-            return [replace(pod, address=address) for pod, address in with_second if address is not None]
+    async def _sync(self, *, full: bool) -> None:
+        for ipv6, table in self._tables.items():
+            # No namespace has this name.
+            table.put("(frame)", _in_family(BASE_RULES, ipv6))
+            await table.apply(full=full)
 
-        everybody = {namespace: moved(pods) for namespace, pods in cluster.pods.items()}
-        own = Cluster(everybody, cluster.namespaces, version=6)
-        return in_ipv6(compile_policies(self._policies.all(), moved(local), own))
+    async def _compile_due(self) -> None:
+        now = self._clock.monotonic()
+        due = self._changed | {name for name in self._stale if self._compiled[name].not_before <= now}
+        self._changed, self._stale = set(), self._stale - due
+        for name in self._stale:
+            self.loop.sync_at(self._compiled[name].not_before)
+        cluster = self._cluster() if any(name in self._parsed for name in due) else Cluster({}, {})
+        self._unwritten |= due
+        for name in sorted(due):
+            await self._compile(name, cluster)
 
-    def _peers(self) -> tuple[Informer[PeerPod], Informer[Namespace]]:
-        pods, namespaces = self._informers.of(PEER_PODS), self._informers.of(kinds.NAMESPACES)
-        if not self._follows_pods:
-            self._follows_pods = True
-            pods.on_change(self._on_peer)
-            namespaces.on_change(lambda old, new: self._changed())
-        return pods, namespaces
+    async def _compile(self, namespace: str, cluster: Cluster) -> None:
+        policies = list(self._parsed.get(namespace, {}).values())
+        local = list(self._local_pods.get(namespace, {}).values())
+        if not (policies and local) and namespace not in self._compiled:
+            return
+        refused = {policy.key: reason for policy in policies if (reason := self._quarantine.reason(policy.key))}
+        # A peer that changes while this is compiled must bring the namespace back.
+        state = self._compiled.setdefault(namespace, _Compiled())
+        state.reads_cluster = True
+        started, problems, reads_cluster = self._clock.monotonic(), dict[Key, str](), False
+        size = await _work_of(policies, cluster)
+        for ipv6, table in self._tables.items():
+            compiled = await offload(size, compile_policies, policies, local, replace(cluster, ipv6=ipv6), refused)
+            fragment = await offload(compiled.size, _in_family, compiled, ipv6) if compiled.chains else NOTHING
+            await offload(fragment.size + table.size_of(namespace), table.put, namespace, fragment)
+            problems |= compiled.problems
+            reads_cluster |= compiled.reads_cluster
+        ended = self._clock.monotonic()
+        for policy in policies:
+            if self._policies.get(policy.key) is policy.policy:
+                problem = problems.get(policy.key)
+                self._problems.report("policies", policy.policy, f"it allows nothing: {problem}" if problem else "")
+        state.reads_cluster = reads_cluster
+        state.not_before = ended + min(MAX_PEER_DELAY, (ended - started) / MAX_DUTY_CYCLE * len(self._compiled))
+        if not (policies and local):
+            del self._compiled[namespace]
+            self._stale.discard(namespace)
 
-    def _cluster(self, local: list[PolicyPod]) -> Cluster:
-        pods, namespaces = self._peers()
-        known = {pod.key: pod for pod in map(of_peer, pods.all()) if pod is not None}
-        # What the agent knows of its own pods is newer.
-        known |= {pod.key: pod for pod in local}
-        by_namespace: dict[str, list[PolicyPod]] = defaultdict(list)
-        for pod in known.values():
-            by_namespace[pod.key.namespace].append(pod)
-        return Cluster(by_namespace, {n.name: n.metadata.labels for n in namespaces.all()})
+    async def _check(self, keys: Sequence[Key]) -> None:
+        """Try the rules of these policies without putting them in force."""
+        policies: dict[str, list[ParsedPolicy]] = defaultdict(list)
+        for key in keys:
+            if (policy := self._parsed.get(key.namespace, {}).get(key)) is not None:
+                policies[key.namespace].append(policy)
+        cluster = self._cluster()
+        for ipv6, table in self._tables.items():
+            fragments: list[RulesetFragment] = [BASE_RULES]
+            for namespace, own in policies.items():
+                local = list(self._local_pods.get(namespace, {}).values())
+                size = await _work_of(own, cluster)
+                fragments.append(await offload(size, compile_policies, own, local, replace(cluster, ipv6=ipv6)))
+            await table.check(map(partial(_in_family, ipv6=ipv6), fragments))
+
+    def _cluster(self) -> Cluster:
+        """A snapshot, which a thread may read."""
+        pods: dict[str, Collection[PolicyPod]] = {
+            # What the agent knows of its own pods is newer.
+            name: list((self._peer_pods.get(name, {}) | self._local_pods.get(name, {})).values())
+            for name in self._peer_pods.keys() | self._local_pods.keys()
+        }
+        labels = {namespace.name: namespace.metadata.labels for namespace in self._informers.of(kinds.NAMESPACES).all()}
+        return Cluster(pods, labels, gateways=dict(self._gateways.values()))
+
+    # --- following changes
+
+    async def _follow_peers(self) -> None:
+        """Wait until the pods of other nodes are known, or stop following them when no policy needs them."""
+        while self._parsed:
+            of = self._informers.of
+            pods, namespaces, nodes = of(PEER_PODS), of(kinds.NAMESPACES), of(kinds.NODES)
+            if not self._subscriptions:
+                handlers = (pods.on_change(self._on_peer), namespaces.on_change(self._on_namespace))
+                self._subscriptions = [*handlers, nodes.on_change(self._on_node)]
+            # The API server lets nodes list pods only while there is a policy, and the last one may go meanwhile.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1.0):
+                    await pods.synced()
+                    await namespaces.synced()
+                    await nodes.synced()
+                    return
+        if self._subscriptions:
+            # The watch would be refused from now on, and the next policy would admit pods by a stale cache.
+            for unsubscribe in self._subscriptions:
+                unsubscribe()
+            self._informers.drop(PEER_PODS)
+            self._subscriptions, self._peer_pods, self._gateways = [], {}, {}
+
+    def _on_policy(self, old: NetworkPolicy | None, new: NetworkPolicy | None) -> None:
+        policy = new or old
+        if policy is None:
+            return
+        _store(self._parsed, policy.key, None if new is None else ParsedPolicy(new))
+        self._quarantine.release(policy.key)
+        if new is None:
+            self._problems.forget(policy.kind, policy.key)
+        self._mark_changed(policy.namespace)
+
+    def _on_local(self, key: Key) -> None:
+        placed = self._local.get(key)
+        if _store(self._local_pods, key, None if placed is None else of_local(placed)):
+            if key.namespace in self._parsed:
+                self._mark_changed(key.namespace)
+            # Written before the pod starts, unless a namespace has used up its share of the time.
+            for name, state in self._compiled.items():
+                if state.reads_cluster and state.not_before <= self._clock.monotonic() + BATCH:
+                    self._mark_changed(name)
+            self._peers_changed(key.namespace)
 
     def _on_peer(self, old: PeerPod | None, new: PeerPod | None) -> None:
-        before, after = (None if pod is None else of_peer(pod) for pod in (old, new))
-        if before != after:
-            self._changed()
+        pod = new or old
+        if pod is not None and _store(self._peer_pods, pod.key, None if new is None else of_peer(new)):
+            self._peers_changed(pod.namespace)
 
-    def _changed(self) -> None:
-        self._seen += 1
-        self._wake.set()
+    def _on_namespace(self, old: Namespace | None, new: Namespace | None) -> None:
+        if old is None or new is None or old.metadata.labels != new.metadata.labels:
+            self._peers_changed("")
+
+    def _on_node(self, old: Node | None, new: Node | None) -> None:
+        node = new or old
+        addresses = None if new is None else _addresses_of(new)
+        if node is None or self._gateways.get(node.name) == addresses:
+            return
+        if addresses is None:
+            del self._gateways[node.name]
+        else:
+            self._gateways[node.name] = addresses
+        for name in self._compiled:
+            self._peers_changed(name)
+
+    def _mark_changed(self, namespace: str) -> None:
+        self._changed.add(namespace)
+        self.loop.changed()
+
+    def _peers_changed(self, namespace: str) -> None:
+        soon = self._clock.monotonic() + BATCH
+        for name, state in self._compiled.items():
+            if (state.reads_cluster or name == namespace) and name not in self._stale:
+                self._stale.add(name)
+                self.loop.sync_at(max(soon, state.not_before))
+
+
+async def _work_of(policies: Sequence[ParsedPolicy], cluster: Cluster) -> int:
+    """An upper bound of the items that compiling looks at. Measuring many large policies is work itself."""
+    items = await offload(len(policies) * _ITEMS_PER_POLICY, lambda: sum(policy.size for policy in policies))
+    return items * (1 + len(cluster.namespaces) + sum(map(len, cluster.pods.values())))
+
+
+def _store(by_namespace: dict[str, dict[Key, T]], key: Key, value: T | None) -> bool:
+    """Set or remove an entry; returns whether that changed anything."""
+    entries = by_namespace.setdefault(key.namespace, {})
+    before = entries.pop(key, None)
+    if value is not None:
+        entries[key] = value
+    elif not entries:
+        del by_namespace[key.namespace]
+    return before != value
+
+
+def _addresses_of(node: Node) -> tuple[IPv4Address, IPv4Address] | None:
+    """A node's address, and its address in the pod network."""
+    address, pods = parse_address(node.internal_ip), ip.parse_cidr(node.spec.pod_cidr)
+    if address is None or not isinstance(pods, IPv4Network) or pods.num_addresses < 2:
+        return None
+    return address, gateway_of(pods).ip
+
+
+def _in_family(fragment: RulesetFragment, ipv6: Ipv6Ranges | None) -> RulesetFragment:
+    return fragment if ipv6 is None else in_ipv6(fragment)

@@ -10,7 +10,7 @@ from kybern.api import resources
 from kybern.api.types import Pod
 from kybern.api.types.base import Object, View
 from kybern.client.kinds import Kind
-from node.network.addresses import parse_address
+from node.network.ipam import parse_address
 from node.network.local_pods import PlacedPod
 from node.network.policies.compiler import PolicyPod
 

@@ -1,28 +1,34 @@
-"""Ingresses and Gateways as a configuration of HAProxy. Pure.
+"""Ingresses and Gateways as a configuration of HAProxy 2.4 or newer. Pure.
 
-Text from an Ingress goes only into map files and certificate lists, as single validated tokens, and is never parsed as
-configuration. Exact paths win over the longest prefix. Hosts are tried in this order: exact, wildcard, Gateway routes,
-catch-all.
+Text from an Ingress goes only into map files and lists, as single validated tokens of bounded length; `annotations`
+encodes or quotes what has to be in the configuration itself. Rules are tried in the order that `ownership` describes.
 """
 
 from __future__ import annotations
 
-import hashlib
-import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from kybern.api.types import EndpointSlice, Service
+from kybern.api.helpers.route_claims import created_at
+from kybern.api.types import Service
+from kybern.api.types.acme import AcmeTable, secret_of
 from kybern.api.types.gateways import RoutingTable
-from kybern.api.types.ingresses import Ingress, IngressBackend
+from kybern.api.types.ingresses import Ingress
+from kybern.config.models import Cluster
 from kybern.key import Key
+from node.proxy.ingress import acme
+from node.proxy.ingress.annotations.auth import Authentication, Surroundings
+from node.proxy.ingress.annotations.directives import SECURED
 from node.proxy.ingress.backends import Services, section
-from node.proxy.ingress.gateways import compile_gateways
+from node.proxy.ingress.certificates import compile_certificates
+from node.proxy.ingress.gateways import GatewayLines, Gateways
+from node.proxy.ingress.ingresses import ANY_HOST, GUARDED, Ingresses, IngressMaps
+from node.proxy.ingress.ownership import Budget, Ownership, Problems, Reservations, Source
 
-# The host of rules without one. No host has such a name.
-_EVERYBODY = "_"
-_WORD = re.compile(r"[!-~]+")
-_HOST = re.compile(r"(\*\.)?[a-z0-9.-]+|_")
+CONFIG = "haproxy.cfg"
+# The empty directory that is the workers' root.
+JAIL = "empty"
+_UNLESS_ROUTED = "unless { var(txn.to) -m found }"
 
 
 @dataclass(frozen=True)
@@ -31,14 +37,8 @@ class Files:
 
     texts: Mapping[str, str]
     certificates: Mapping[str, str] = field(default_factory=dict)
-
-
-@dataclass
-class _Routes:
-    exact: dict[str, str] = field(default_factory=dict)
-    prefix: dict[str, str] = field(default_factory=dict)
-    backends: dict[str, list[str]] = field(default_factory=dict)
-    default: str = "nobody"
+    # What is not served as it is written: messages by reason, by object.
+    problems: Mapping[Source, Mapping[str, str]] = field(default_factory=dict, compare=False)
 
 
 def compile_ingresses(
@@ -48,11 +48,16 @@ def compile_ingresses(
     *,
     folder: str,
     ports: tuple[int, int],
-    slices: Callable[[Key], Iterable[EndpointSlice]] = lambda _: (),
     gateways: RoutingTable | None = None,
+    automatic: AcmeTable | None = None,
     ipv6: bool = False,
+    reservations: Reservations | None = None,
+    rejected: Collection[Source] = (),
+    user: tuple[int, int] | None = None,
+    passwords: Mapping[Key, Mapping[str, str]] | None = None,
+    cluster: Cluster | None = None,
 ) -> Files:
-    """The configuration for these Ingresses; of two that want the same, the older one has it.
+    """The configuration for these Ingresses and Gateways, and what it leaves out.
 
     Args:
         ingresses: those to serve.
@@ -60,89 +65,149 @@ def compile_ingresses(
         secrets: certificate and key in PEM, by Secret.
         folder: where the files will be.
         ports: for HTTP and HTTPS.
-        slices: finds a Service's endpoints.
         gateways: the listeners and routes to serve on the same ports.
+        automatic: the hosts that get certificates by ACME.
         ipv6: whether to listen on IPv6 as well.
+        reservations: the namespaces for which hosts are reserved.
+        rejected: objects that HAProxy refuses. Their rules keep their hosts and paths, and answer with an error.
+        user: the uid and gid of the workers; None unless root starts HAProxy.
+        passwords: the data of the Secrets for basic authentication.
+        cluster: its DNS server and domain are used to find authentication servers.
     """
-    ordered = sorted(ingresses, key=lambda i: (str(i.metadata.creation_timestamp or ""), i.key))
-    routes, services, gateways = _Routes(), Services(service, slices), gateways or RoutingTable()
-    for ingress in ordered:
-        _add(ingress, services, routes)
-    named = [(Key(i.namespace, tls.secret_name), tls.hosts) for i in ordered for tls in i.spec.tls]
-    named += [(key, (listener.hostname,)) for listener in gateways.listeners for key in listener.certificates]
-    certificates, lines = _certificates(named, secrets, folder)
-    rules, backends = compile_gateways(gateways, services)
-    backends += [section(name, servers) for name, servers in sorted(routes.backends.items())]
-    lookups = "\n  ".join([*_lookups(folder, "txn.host", "txn.wild"), *rules, *_lookups(folder, "txn.any")])
+    problems, cluster, table = Problems(), cluster or Cluster(), gateways or RoutingTable()
+    budget, services, automatic = Budget(problems), Services(service), automatic or AcmeTable()
+    own = Ingresses(sorted(ingresses, key=lambda i: (created_at(i), i.key)), folder, budget, rejected, problems)
+    routes = Gateways(table, budget, rejected)
+    ownership = Ownership([*own.claims, *routes.claims], reservations or {}, problems)
+    where = Surroundings(folder, ports, JAIL if user else "", f"{cluster.dns_address}:53", cluster.domain.strip("."))
+    auth, servers = Authentication(where, passwords or {}, budget), ownership.servers()
+    maps = own.compile(ownership.admitted, {**servers, "": ownership.tenants.get("", {})}, services, auth)
+    lines = routes.compile(set(ownership.admitted), services)
+    named = [*own.certificates, *routes.certificates]
+    pems, listed, certified = compile_certificates(named, secrets, ownership, problems, automatic.hosts)
+    acme.report(automatic, ownership.admitted, table, certified, problems)
+    challenges, challenged = acme.challenge_rules(automatic, ownership.admitted, folder)
+    guarded = {namespace for name, namespace in maps.owners.items() if name.startswith(GUARDED)}
+    rules = [*challenges, *_Rules(folder, maps, ownership).lines(lines, guarded=bool(guarded)), *lines.weights]
+    backends = [*lines.backends, *(section(name, body) for name, body in sorted(maps.backends.items()))]
+    deep = sorted(ownership.deep_wildcards(), key=lambda host: (-len(host), host))
+    issued = (host for host in automatic.hosts if secret_of(host) in secrets)
+    texts = {
+        CONFIG: "\n".join([_frame(folder, ports, rules, user, ipv6=ipv6), *auth.all_sections(), *backends, ""]),
+        "exact.map": _map(maps.exact),
+        "prefix.map": _map(maps.prefix),
+        "defaults.map": _map(maps.defaults),
+        "hosts.map": _map({host: host for host in servers}),
+        "suffixes.map": _lines(f"{host[1:]} {host}" for host in deep),
+        "owners.map": _map({name: namespace for name, namespace in (maps.owners | lines.owners).items() if namespace}),
+        "servers.list": _lines(sorted(f"{host}/{name}" for host, names in servers.items() for name in names)),
+        "guarded.list": _lines(sorted(guarded)),
+        SECURED: _lines(sorted({*certified, *issued})),
+        "certificates.list": _lines(f"{folder}/{line}" for line in ("default.pem", *listed)),
+    }
+    return Files(texts | maps.lists | challenged | auth.files, pems, problems.by_source)
+
+
+def _frame(
+    folder: str, ports: tuple[int, int], rules: Iterable[str], user: tuple[int, int] | None, *, ipv6: bool
+) -> str:
     http, https = (f":{port},:::{port} v6only" if ipv6 else f":{port}" for port in ports)
-    text = _FRAME.format(folder=folder, http=http, https=https, default=routes.default, lookups=lookups)
-    return Files(
-        {
-            "haproxy.cfg": "\n".join([text, *backends, ""]),
-            "exact.map": _map(routes.exact),
-            "prefix.map": _map(routes.prefix),
-            "certificates.list": "\n".join([f"{folder}/default.pem", *lines, ""]),
-        },
-        certificates,
-    )
+    jail = "" if user is None else f"  uid {user[0]}\n  gid {user[1]}\n  chroot {folder}/{JAIL}\n"
+    return _FRAME.format(folder=folder, http=http, https=https, jail=jail, rules="\n  ".join(rules))
 
 
-def _add(ingress: Ingress, services: Services, routes: _Routes) -> None:
-    if ingress.spec.default_backend is not None and routes.default == "nobody":
-        routes.default = _backend(ingress, ingress.spec.default_backend, services, routes)
-    for rule in ingress.spec.rules:
-        host = rule.host.lower() or _EVERYBODY
-        for path in rule.http.paths if rule.http is not None else ():
-            where = path.path or "/"
-            if not _HOST.fullmatch(host) or not _WORD.fullmatch(where):
-                continue
-            backend = _backend(ingress, path.backend, services, routes)
-            if path.path_type == "Exact":
-                routes.exact.setdefault(host + where, backend)
-            else:
-                routes.prefix.setdefault(f"{host}{where.rstrip('/')}/", backend)
-
-
-def _backend(ingress: Ingress, backend: IngressBackend, services: Services, routes: _Routes) -> str:
-    if backend.service is None:
-        return "unavailable"
-    wanted = backend.service
-    servers = services.servers(Key(ingress.namespace, wanted.name), wanted.port.name or wanted.port.number)
-    if not servers:
-        return "unavailable"
-    name = f"service-{hashlib.sha256(repr(servers).encode()).hexdigest()[:16]}"
-    routes.backends[name] = servers
-    return name
-
-
-def _certificates(
-    named: Iterable[tuple[Key, Sequence[str]]], secrets: Mapping[Key, str], folder: str
-) -> tuple[dict[str, str], list[str]]:
-    found: dict[str, str] = {}
-    lines = []
-    for key, hosts in named:
-        if pem := secrets.get(key):
-            name = f"{hashlib.sha256(str(key).encode()).hexdigest()[:16]}.pem"
-            found[name] = pem
-            lines.append(" ".join([f"{folder}/{name}", *filter(_HOST.fullmatch, map(str.lower, hosts))]))
-    return found, list(dict.fromkeys(lines))
+def _lines(lines: Iterable[str]) -> str:
+    return "".join(f"{line}\n" for line in lines)
 
 
 def _map(entries: Mapping[str, str]) -> str:
-    return "".join(f"{key} {value}\n" for key, value in sorted(entries.items()))
+    return _lines(f"{key} {value}" for key, value in sorted(entries.items()))
 
 
+class _Rules:
+    """The frontend's lines that choose a backend. Every request pays for each, so none is written without need."""
+
+    def __init__(self, folder: str, maps: IngressMaps, ownership: Ownership) -> None:
+        self._folder = folder
+        self._maps = maps
+        # The kinds of hosts that rules have, in the order in which they are tried.
+        used = {_kind(host) for host in ownership.tenants}
+        self._kinds = [kind for kind in ("host", "wild", "any") if kind in used]
+
+    def lines(self, routes: GatewayLines, *, guarded: bool) -> Iterator[str]:
+        folder, wide = self._folder, self._kinds not in ([], ["host"])
+        if wide:
+            yield "http-request set-var(txn.wild) var(txn.host),regsub(^[^.]+,*)"
+            yield f"http-request set-var(txn.any) str({ANY_HOST})"
+        yield from routes.listeners
+        for kind in self._kinds:
+            yield from self._lookups("to", kind, "path")
+            yield from {"host": routes.exact, "wild": routes.wildcard, "any": routes.anywhere}[kind]
+            if self._maps.defaults:
+                yield f"http-request set-var(txn.to) var(txn.{kind}),map_str({folder}/defaults.map) {_UNLESS_ROUTED}"
+        if wide or guarded:
+            yield f"http-request set-var(txn.owner) var(txn.to),map_str({folder}/owners.map)"
+        if wide:
+            yield from self._against_wider_rules()
+        if guarded:
+            yield from self._against_disguised_paths()
+
+    def _lookups(self, result: str, kind: str, path: str) -> Iterator[str]:
+        start, unless = (
+            f"http-request set-var(txn.{result}) var(txn.{kind})",
+            f"unless {{ var(txn.{result}) -m found }}",
+        )
+        if self._maps.exact:
+            yield f"{start},concat(,txn.{path},),map_str({self._folder}/exact.map) {unless}"
+        for rule in (rule for rule in self._maps.regexes if _kind(rule.host) == kind):
+            yield from rule.lines(result, kind, path)
+        yield f"{start},concat(,txn.{path},/),map_beg({self._folder}/prefix.map) {unless}"
+
+    def _against_wider_rules(self) -> Iterator[str]:
+        """A host that a namespace has named does not fall through to just anybody's wider rule."""
+        for host, lookup in (("host", "str({}/hosts"), ("wild", "str({}/hosts"), ("host", "end({}/suffixes")):
+            sample = f"var(txn.{host}),map_{lookup.format(self._folder)}.map)"
+            yield f"http-request set-var(txn.named) {sample} unless {{ var(txn.named) -m found }}"
+        has_owner = "{ var(txn.named) -m found } { var(txn.owner) -m found }"
+        allowed = f"{{ var(txn.named),concat(/,txn.owner) -m str -f {self._folder}/servers.list }}"
+        yield f"http-request set-var(txn.to) str(nobody) if {has_owner} !{allowed}"
+
+    def _against_disguised_paths(self) -> Iterator[str]:
+        """A backend takes `//admin`, `/%61dmin` and `/x/../admin` for `/admin`: they must not get around its guard."""
+        yield f"acl guarding var(txn.owner) -m str -f {self._folder}/guarded.list"
+        yield "http-request set-var(txn.clean) path,url_dec,regsub(/+,/,g) if guarding"
+        yield "http-request deny deny_status 400 if guarding !{ var(txn.clean) -m found }"
+        yield "http-request deny deny_status 400 if guarding { var(txn.clean),concat(/) -m sub /./ /../ }"
+        for kind in self._kinds:
+            yield from self._lookups("meant", kind, "clean")
+        tests = (
+            "!{ var(txn.clean),strcmp(txn.path) eq 0 }",
+            f"{{ var(txn.meant) -m beg {GUARDED} }}",
+            f"{{ var(txn.meant),map_str({self._folder}/owners.map),strcmp(txn.owner) eq 0 }}",
+            "!{ var(txn.meant),strcmp(txn.to) eq 0 }",
+        )
+        yield f"http-request deny deny_status 400 if guarding {' '.join(tests)}"
+
+
+def _kind(host: str) -> str:
+    """The variable that a request's host is compared in."""
+    return "any" if host in ("", ANY_HOST) else "wild" if host.startswith("*") else "host"
+
+
+# Only failed connections are retried: `retry-on` would copy a whole buffer for each request.
+# The buffer takes 32 KiB of headers, as nginx does. `host_only` would need HAProxy 2.6.5. Keys of the maps are a host
+# and a path, so a host with a slash would choose its own rule.
 _FRAME = """global
-  hard-stop-after 1h
+{jail}  hard-stop-after 1h
   ssl-default-bind-options ssl-min-ver TLSv1.2
   tune.ssl.default-dh-param 2048
+  tune.bufsize 40960
+  tune.maxrewrite 6144
 
 defaults
   mode http
   balance roundrobin
-  option forwardfor
-  option http-server-close
-  option redispatch
+  option redispatch 1
   retries 3
   timeout connect 5s
   timeout client 60s
@@ -153,30 +218,21 @@ defaults
 frontend web
   bind {http}
   bind {https} ssl crt-list {folder}/certificates.list alpn h2,http/1.1
-  http-request set-header X-Forwarded-Proto https if {{ ssl_fc }}
-  http-request set-header X-Forwarded-Proto http unless {{ ssl_fc }}
-  http-request set-header X-Forwarded-Host %[req.hdr(host)]
+  http-request deny deny_status 400 if {{ req.fhdr(host) -m sub / * }}
+  http-request del-header Forwarded
+  http-request set-header X-Forwarded-For %[src]
+  http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
+  http-request set-header X-Forwarded-Host %[req.fhdr(host)]
   http-request set-header X-Real-IP %[src]
-  http-request set-var(txn.host) req.hdr(host),host_only,lower
-  http-request set-var(txn.wild) var(txn.host),regsub(^[^.]+,*)
-  http-request set-var(txn.any) str(_)
+  http-request set-var(txn.host) req.fhdr(host),lower,field(1,:),rtrim(.)
   http-request set-var(txn.path) path
-  {lookups}
+  {rules}
   use_backend %[var(txn.to)] if {{ var(txn.to) -m found }}
-  default_backend {default}
+  default_backend nobody
 
 backend nobody
   http-request return status 404 content-type text/plain string "no Ingress or HTTPRoute has this host and path\\n"
 
 backend unavailable
-  http-request return status 503 content-type text/plain string "the Service of this Ingress does not exist\\n"
+  http-request return status 503 content-type text/plain string "this Ingress has no usable Service: see kybern why\\n"
 """
-
-
-def _lookups(folder: str, *hosts: str) -> list[str]:
-    lines = []
-    for host in hosts:
-        for ending, converter in (("", f"map_str({folder}/exact.map)"), ("/", f"map_beg({folder}/prefix.map)")):
-            unless = "unless { var(txn.to) -m found }"
-            lines.append(f"http-request set-var(txn.to) var({host}),concat(,txn.path,{ending}),{converter} {unless}")
-    return lines

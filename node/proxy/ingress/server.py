@@ -1,6 +1,7 @@
-"""Serves Ingresses and Gateways with HAProxy. Reads informers and Secrets, writes HAProxy's files, and runs it.
+"""Serves Ingresses and Gateways with HAProxy. Reads informers and Secrets, writes HAProxy's files and events, runs it.
 
-Changes trigger a reload; open connections finish on the old configuration.
+Changes other than of endpoints trigger a reload; open connections finish on the old configuration.
+Compiling and writing happen in a thread.
 """
 
 from __future__ import annotations
@@ -8,33 +9,77 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from ipaddress import ip_network
 from pathlib import Path
-from typing import Any
 
-import msgspec
-
-from kybern import pki
-from kybern.api.types import Secret
-from kybern.api.types.gateways import ENTRY, TABLE, RoutingTable
-from kybern.api.types.ingresses import Ingress, is_ours
+from kybern.api.helpers.ingress_annotations import auth_secret
+from kybern.api.helpers.route_claims import created_at
+from kybern.api.types import Service, acme
+from kybern.api.types.acme import AcmeTable
+from kybern.api.types.base import Object, ObjectMeta
+from kybern.api.types.gateways import ENTRY, GROUP, TABLE, RoutingTable
+from kybern.api.types.ingresses import REPORT_INTERVAL, RESERVED_HOSTS, STARTING, Ingress, is_ours
+from kybern.backoff import Backoff
 from kybern.client import kinds
+from kybern.client.events import EventRecorder
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client
 from kybern.clock import Clock
+from kybern.config.models import Cluster
+from kybern.host_ports import reserved_host_ports
 from kybern.key import Key
-from kybern.tls_secrets import pair_of
 from node.network.informers import NetworkInformers
-from node.network.tools import RoutingError, run_tool
+from node.network.linux.commands import RoutingError
+from node.proxy.ingress.acme import stands_in
 from node.proxy.ingress.config import Files, compile_ingresses
-from node.proxy.ingress.process import PROGRAM, Haproxy
+from node.proxy.ingress.config_check import bisect_rejected, validate
+from node.proxy.ingress.files import ConfigDirectory
+from node.proxy.ingress.gateways import route_source
+from node.proxy.ingress.loader import Loader
+from node.proxy.ingress.ownership import HOST, Reservations, Source
+from node.proxy.ingress.process import worker_identity
+from node.proxy.ingress.reporting import Reporter
+from node.proxy.ingress.secrets import TlsSecrets, wait_for_sync
+from node.proxy.ingress.tables import FollowedTable
+from node.proxy.model import Target
 
 log = logging.getLogger(__name__)
 
 # Changes that come together are taken together.
 BATCH = 0.2
-_PATIENCE = 5.0
 _CHECK_INTERVAL = 2.0
+
+
+@dataclass
+class _Snapshot:
+    """What one configuration is made of. A thread reads it while the informers go on."""
+
+    ingresses: Sequence[Ingress]
+    table: RoutingTable
+    automatic: AcmeTable
+    secrets: Mapping[Key, str]
+    services: Mapping[Key, Service]
+    passwords: Mapping[Key, Mapping[str, str]]
+    reservations: Reservations
+    used_services: set[Key] = field(default_factory=set)
+
+    def service(self, key: Key) -> Service | None:
+        self.used_services.add(key)
+        return self.services.get(key)
+
+    def versions(self) -> dict[Source, object]:
+        """The objects, each with a value that changes when it does."""
+        listeners = defaultdict(list)
+        for listener in (*self.table.listeners, *self.table.closed_listeners):
+            listeners[listener.gateway].append(listener)
+        return {
+            **{Source("Gateway", key): value for key, value in listeners.items()},
+            **{Source("Ingress", i.key): (i.spec, i.metadata.annotations) for i in self.ingresses},
+            **{route_source(name): rules for name, rules in (self.table.routes | self.table.closed_routes).items()},
+        }
 
 
 class IngressServer:
@@ -48,147 +93,237 @@ class IngressServer:
         ports: tuple[int, int],
         clock: Clock,
         *,
-        ipv6: bool = False,
+        cluster: Cluster | None = None,
+        node: str = "",
     ) -> None:
         self._client = client
-        self._ingresses = informers.of(kinds.INGRESSES)
-        self._classes = informers.of(kinds.INGRESS_CLASSES)
-        self._services = informers.of(kinds.SERVICES)
+        # Not shared, so that they end with the proxy.
+        self._ingresses = Informer(client, kinds.INGRESSES)
+        self._classes = Informer(client, kinds.INGRESS_CLASSES)
+        self._namespaces = informers.of(kinds.NAMESPACES)
         self._shared = NetworkInformers(informers)
-        self._tables = Informer(
-            client, kinds.CONFIG_MAPS, namespace=TABLE.namespace, fields=f"metadata.name={TABLE.name}"
-        )
-        self._table = RoutingTable()
-        self._pairs: dict[tuple[Key, int], str] = {}
-        self._ipv6 = ipv6
-        self._folder = folder.absolute()
+        self._cluster = cluster or Cluster()
+        self._folder = ConfigDirectory(folder)
+        self._routing = FollowedTable(client, TABLE, ENTRY, RoutingTable, self._folder, "table")
+        self._acme = FollowedTable(client, acme.TABLE, acme.ENTRY, AcmeTable, self._folder, "acme")
+        self._tables = (self._routing.informer, self._acme.informer)
+        self._loader = Loader(self._folder, ports, self._shared, _usable_endpoints(self._cluster))
+        self._haproxy = self._loader.haproxy
         self._ports = ports
         self._clock = clock
-        self._secrets: dict[Key, tuple[Informer[Secret], asyncio.Task[None]]] = {}
+        self._events = EventRecorder(client, "kybern-ingress", clock, host=node)
+        self._reporter = Reporter(self._events, clock)
         self._wake = asyncio.Event()
-        self._written: Files | None = None
-        for informer in (self._ingresses, self._classes, self._services, self._tables):
-            informer.on_change(lambda old, new: self._wake.set())
-        self._shared.on_service_change(self._on_endpoints)
+        self._loaded: Files | None = None
+        # None while it is not known.
+        self._used_services: set[Key] | None = None
+        # What HAProxy refuses: the object's version, and the complaint.
+        self._rejected: dict[Source, tuple[object, str]] = {}
+        self._problem: str | None = None
+        # Called when `problem` has changed.
+        self.on_change: Callable[[], None] = lambda: None
+        watched = (self._ingresses, self._classes, self._namespaces, *self._tables)
+        self._endings = [informer.on_change(lambda old, new: self._wake.set()) for informer in watched]
+        self._endings.append(self._shared.services.on_change(self._on_service))
+        self._endings += self._shared.on_service_change(self._loader.endpoints_changed)
 
-    def _on_endpoints(self, key: Key) -> None:
-        service = self._services.get(key)
-        if service is not None and service.spec.cluster_ip == "None":
+    def close(self) -> None:
+        """Stop following the shared informers."""
+        for end in self._endings:
+            end()
+
+    @property
+    def problem(self) -> str:
+        """Why the proxy does not listen; empty while it does."""
+        if self._problem is None:
+            return "" if self._haproxy.running() else STARTING
+        return self._problem
+
+    def _set_problem(self, problem: str) -> None:
+        if problem != self._problem:
+            self._problem = problem
+            self.on_change()
+
+    def _on_service(self, old: Service | None, new: Service | None) -> None:
+        if self._used_services is None or any(s.key in self._used_services for s in (old, new) if s is not None):
             self._wake.set()
 
     async def run(self) -> None:
         """Serve until cancelled; HAProxy keeps running."""
-        for informer in (self._ingresses, self._classes, self._services):
-            await informer.synced()
-        self._prepare()
-        haproxy = Haproxy(self._folder)
-        tables = asyncio.create_task(self._tables.run(), name="gateways")
-        try:
-            # Masters of a version without Gateways refuse to tell; Ingresses are served all the same.
-            await _briefly([self._tables, self._shared.slices])
-            while True:
-                self._wake.clear()
-                if await self._write() or not haproxy.running():
-                    await haproxy.load()
-                while haproxy.running() and not self._wake.is_set():
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(_CHECK_INTERVAL):
-                            await self._wake.wait()
-                await asyncio.sleep(BATCH)
-        finally:
-            tables.cancel()
-            for _, task in self._secrets.values():
-                task.cancel()
-            self._secrets.clear()
-            self._written = None
-
-    def _prepare(self) -> None:
-        """The folder, and the certificate for hosts without one."""
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        pair = pki.new_authority("Kybern Ingress: no certificate for this host", self._clock.now())
-        pki.write_private(self._folder / "default.pem", pair.cert_pem + pair.key_pem)
-
-    async def _write(self) -> bool:
-        """Write what differs; False when nothing does, or HAProxy would refuse it."""
-        classes = {c.name: c for c in self._classes.all()}
-        served = [ingress for ingress in self._ingresses.all() if is_ours(ingress, classes)]
-        self._read_table()
-        secrets = await self._certificates(served)
-        files = compile_ingresses(
-            served,
-            self._services.get,
-            secrets,
-            folder=str(self._folder),
-            ports=self._ports,
-            slices=self._shared.slices_of,
-            gateways=self._table,
-            ipv6=self._ipv6,
-        )
-        if files == self._written:
-            return False
-        for name, text in {**files.certificates, **files.texts}.items():
-            pki.write_private(self._folder / name, text.encode())
-        for stale in {p.name for p in self._folder.glob("*.pem")} - files.certificates.keys() - {"default.pem"}:
-            (self._folder / stale).unlink()
-        self._written = files
-        try:
-            await run_tool("", PROGRAM, "-c", "-f", str(self._folder / "haproxy.cfg"), package=PROGRAM)
-        except RoutingError as error:
-            log.warning("Ingresses are served as they were: %s", error)
-            return False
-        log.info("serving %d Ingresses and %d HTTPRoutes", len(served), len(self._table.routes))
-        return True
-
-    def _read_table(self) -> None:
-        found = self._tables.get(TABLE)
-        try:
-            self._table = msgspec.json.decode("{}" if found is None else found.data.get(ENTRY, ""), type=RoutingTable)
-        except msgspec.DecodeError as error:
-            log.warning("Gateways are served as they were: ConfigMap %s cannot be read: %s", TABLE, error)
-
-    # --- certificates
-
-    async def _certificates(self, ingresses: Iterable[Ingress]) -> dict[Key, str]:
-        """The pairs of the Secrets that are named. Each Secret is followed by itself: a node may not list them."""
-        wanted = {Key(i.namespace, tls.secret_name) for i in ingresses for tls in i.spec.tls if tls.secret_name}
-        wanted |= self._table.certificates
-        new = wanted - self._secrets.keys()
-        for key in self._secrets.keys() - wanted:
-            self._secrets.pop(key)[1].cancel()
-        for key in new:
-            informer = Informer(
-                self._client, kinds.SECRETS, namespace=key.namespace, fields=f"metadata.name={key.name}"
-            )
-            informer.on_change(lambda old, new: self._wake.set())
-            self._secrets[key] = (informer, asyncio.create_task(informer.run(), name=f"secret {key}"))
-        await _briefly(self._secrets[key][0] for key in new)
-        present = (informer.get(key) for key, (informer, _) in self._secrets.items())
-        # Checking an RSA key takes tens of milliseconds, so each version of a Secret is checked once.
-        known, self._pairs = self._pairs, {}
-        for secret in filter(None, present):
-            version = (secret.key, secret.revision)
-            self._pairs[version] = known[version] if version in known else await self._usable(secret)
-        return {key: pem for (key, _), pem in self._pairs.items()}
-
-    async def _usable(self, secret: Secret) -> str:
-        """The pair, or nothing if HAProxy refuses it: one bad certificate must not stop everybody's routes."""
-        trial, config = self._folder / "trial.pem", self._folder / "trial.cfg"
-        try:
-            pem = pair_of(secret)
-            pki.write_private(trial, pem.encode())
-            pki.write_private(config, f"frontend trial\n  timeout client 1s\n  bind :1 ssl crt {trial}\n".encode())
-            await run_tool("", PROGRAM, "-c", "-f", str(config), package=PROGRAM)
-        except (ValueError, RoutingError) as error:
-            log.warning("the certificate in %s is not served: %s", secret.key, error)
-            return ""
-        finally:
-            trial.unlink(missing_ok=True)
-        return pem
-
-
-async def _briefly(informers: Iterable[Informer[Any]]) -> None:
-    """Wait a moment for first lists, so that a proxy does not start with routes or certificates missing."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_PATIENCE):
-            for informer in informers:
+        await asyncio.to_thread(self._folder.prepare, self._clock.now())
+        self._loaded = None
+        # After a reboot, the last good state is served before any master answers.
+        last_good = await asyncio.to_thread(self._folder.current)
+        if last_good and not self._haproxy.running():
+            with contextlib.suppress(RoutingError):
+                await self._loading(self._loader.load())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._ingresses.run(), name="ingresses")
+            tasks.create_task(self._classes.run(), name="ingress classes")
+            shared = self._shared
+            for informer in (self._ingresses, self._classes, self._namespaces, shared.services, shared.slices):
                 await informer.synced()
+            for table in self._tables:
+                tasks.create_task(table.run(), name="ingress table")
+            tasks.create_task(self._loader.follow_endpoints(self._wake.set), name="ingress endpoints")
+            tasks.create_task(self._events.run(), name="ingress events")
+            # Masters of a version without Gateways or ACME refuse to tell; Ingresses are served all the same.
+            await wait_for_sync(self._tables)
+            await self._serve(TlsSecrets(self._client, self._folder, tasks, self._wake.set))
+
+    async def _serve(self, secrets: TlsSecrets) -> None:
+        backoff, due = Backoff(base=0.5, cap=5.0), 0.0
+        while True:
+            self._wake.clear()
+            began = self._clock.monotonic()
+            if began >= due:
+                # The cause may have been the host's, such as a lack of memory.
+                self._rejected, due = {}, began + REPORT_INTERVAL / 2
+            try:
+                await self._update(secrets)
+            except (RoutingError, OSError) as error:
+                log.warning("Ingresses and Gateways are served as they were: %s", error)
+                self._set_problem("" if self._haproxy.running() else str(error))
+                await asyncio.sleep(backoff.next())
+                continue
+            backoff = Backoff(base=0.5, cap=5.0)
+            while self._haproxy.running() and not self._wake.is_set() and self._clock.monotonic() < due:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_CHECK_INTERVAL):
+                        await self._wake.wait()
+                with contextlib.suppress(OSError):
+                    await self._loader.save_endpoints()
+            await asyncio.sleep(BATCH)
+
+    async def _update(self, secrets: TlsSecrets) -> None:
+        if self._loaded is not None and not self._haproxy.running():
+            await self._loader.save_endpoints()
+            await self._loading(self._loader.load())
+        classes = {c.name: c for c in self._classes.all()}
+        ingresses = sorted((i for i in self._ingresses.all() if is_ours(i, classes)), key=created_at)
+        table, automatic = await self._routing.read(), await self._acme.read()
+        users = await asyncio.to_thread(_users_of_secrets, ingresses, table)
+        issued = [acme.secret_of(host) for host, state in automatic.hosts.items() if state.issued]
+        logins = _password_secrets(ingresses)
+        pems, errors = await secrets.read(users, issued, logins)
+        services = {service.key: service for service in self._shared.services.all()}
+        passwords = {key: secret.data for key in logins if (secret := secrets.get(key)) is not None}
+        snapshot = _Snapshot(
+            ingresses, table, automatic, pems, services, passwords, _reservations(self._namespaces.all())
+        )
+        self._used_services = None
+        files = await self._apply(snapshot)
+        self._used_services = snapshot.used_services
+        problems = defaultdict(dict, {source: dict(messages) for source, messages in files.problems.items()})
+        by_source = {Source("Ingress", ingress.key): ingress for ingress in ingresses}
+        for key, error in errors.items():
+            for source in users.get(key, ()):
+                if not (
+                    key in secrets.missing and source in by_source and stands_in(automatic, by_source[source], key)
+                ):
+                    problems[source].setdefault("CertificateUnusable", error)
+        for source, (_, error) in self._rejected.items():
+            problems[source]["ProxyRefused"] = f"HAProxy refuses it, so its rules answer with an error: {error}"
+        await self._reporter.report(_objects(ingresses, table), problems)
+
+    async def _apply(self, snapshot: _Snapshot) -> Files:
+        """Load the configuration, without the objects that HAProxy refuses."""
+        versions = await asyncio.to_thread(snapshot.versions)
+        self._rejected = {
+            source: rejection for source, rejection in self._rejected.items() if versions.get(source) == rejection[0]
+        }
+        files = await asyncio.to_thread(self._compile, snapshot, self._rejected.keys())
+        if files == self._loaded and not self._loader.stale:
+            return files
+
+        async def check(sources: Sequence[Source]) -> str:
+            rejected = versions.keys() - set(sources)
+            whole = rejected == self._rejected.keys()
+            trial = files if whole else await asyncio.to_thread(self._compile, snapshot, rejected)
+            return await validate(self._folder, (await asyncio.to_thread(self._folder.stage, trial)).text)
+
+        if refused := await bisect_rejected([source for source in versions if source not in self._rejected], check):
+            self._rejected |= {source: (versions[source], error) for source, error in refused.items()}
+            files = await asyncio.to_thread(self._compile, snapshot, self._rejected.keys())
+        if files != self._loaded or self._loader.stale:
+            await self._loading(self._loader.switch(await asyncio.to_thread(self._folder.stage, files)))
+            self._loaded = files
+            log.info("serving %d Ingresses and %d HTTPRoutes", len(snapshot.ingresses), len(snapshot.table.routes))
+        return files
+
+    def _compile(self, snapshot: _Snapshot, rejected: Collection[Source]) -> Files:
+        return compile_ingresses(
+            snapshot.ingresses,
+            snapshot.service,
+            snapshot.secrets,
+            folder=str(self._folder.path),
+            ports=self._ports,
+            passwords=snapshot.passwords,
+            cluster=self._cluster,
+            gateways=snapshot.table,
+            automatic=snapshot.automatic,
+            ipv6=bool(self._cluster.pod_cidr_v6),
+            reservations=snapshot.reservations,
+            rejected=rejected,
+            user=worker_identity(),
+        )
+
+    async def _loading(self, loading: Awaitable[None]) -> None:
+        try:
+            await loading
+        except RoutingError as error:
+            self._set_problem("" if self._haproxy.running() else str(error))
+            raise
+        self._set_problem("")
+
+
+def _usable_endpoints(cluster: Cluster) -> Callable[[Target], bool]:
+    """Others are reached only through the cluster address, where service routing decides whether they may be."""
+    pods, services = (
+        [ip_network(text, strict=False) for text in texts if text]
+        for texts in ((cluster.pod_cidr, cluster.pod_cidr_v6), (cluster.service_cidr, cluster.service_cidr_v6))
+    )
+    ports = {port for protocol, port in reserved_host_ports(cluster) if protocol == "TCP"}
+
+    def usable(target: Target) -> bool:
+        if any(target.address in network for network in pods):
+            return True
+        return target.port not in ports and not any(target.address in network for network in services)
+
+    return usable
+
+
+def _password_secrets(ingresses: Iterable[Ingress]) -> list[Key]:
+    return [Key(i.namespace, name) for i in ingresses if (name := auth_secret(i.metadata.annotations, i.namespace))]
+
+
+def _users_of_secrets(ingresses: Iterable[Ingress], table: RoutingTable) -> dict[Key, set[Source]]:
+    users: dict[Key, set[Source]] = defaultdict(set)
+    for listener in table.listeners:
+        for key in listener.certificates:
+            users[key].add(Source("Gateway", listener.gateway))
+    for ingress in ingresses:
+        for tls in (tls for tls in ingress.spec.tls if tls.secret_name):
+            users[Key(ingress.namespace, tls.secret_name)].add(Source("Ingress", ingress.key))
+    return users
+
+
+def _reservations(namespaces: Iterable[Object]) -> Reservations:
+    owners: dict[str, set[str]] = defaultdict(set)
+    for namespace in namespaces:
+        for word in namespace.metadata.annotations.get(RESERVED_HOSTS, "").lower().replace(",", " ").split():
+            if HOST.fullmatch(host := word.rstrip(".")):
+                owners[host].add(namespace.name)
+    return {host: frozenset(names) for host, names in owners.items()}
+
+
+def _objects(ingresses: Iterable[Ingress], table: RoutingTable) -> dict[Source, Object]:
+    """What events can be about. Of Gateways and routes, the table holds just enough for that."""
+    uids = {Source("Gateway", listener.gateway): listener.uid for listener in table.listeners}
+    uids |= {route_source(name): origin.uid for name, origin in table.origins.items()}
+    objects: dict[Source, Object] = {Source("Ingress", ingress.key): ingress for ingress in ingresses}
+    for source, uid in uids.items():
+        if uid:
+            metadata = ObjectMeta(namespace=source.key.namespace, name=source.key.name, uid=uid)
+            objects[source] = Object(api_version=f"{GROUP}/v1", kind=source.kind, metadata=metadata)
+    return objects

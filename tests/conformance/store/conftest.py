@@ -14,8 +14,8 @@ _numbers = itertools.count(1)
 
 @pytest.fixture(scope="session")
 def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
-    with three_members(tmp_path_factory.mktemp("group")) as made:
-        yield made
+    with three_members(tmp_path_factory.mktemp("group")) as store_group:
+        yield store_group
 
 
 @pytest.fixture

@@ -27,8 +27,8 @@ def keys(client: Any) -> None:
     value, meta = client.get(PREFIX + "a")
     assert (value, meta.key, meta.version) == (b"3", b"etcd3/a", 2)
     assert meta.mod_revision > meta.create_revision
-    found = [(m.key, v) for v, m in client.get_prefix(PREFIX, sort_order="descend", sort_target="key")]
-    assert found == [(b"etcd3/b", b"2"), (b"etcd3/a", b"3")]
+    pairs = [(m.key, v) for v, m in client.get_prefix(PREFIX, sort_order="descend", sort_target="key")]
+    assert pairs == [(b"etcd3/b", b"2"), (b"etcd3/a", b"3")]
     assert [v for v, _ in client.get_range(PREFIX + "a", PREFIX + "b")] == [b"3"]
     assert client.get(PREFIX + "a", serializable=True)[0] == b"3"
     assert client.replace(PREFIX + "a", "3", "4")
@@ -62,12 +62,12 @@ def watches(client: Any) -> None:
     events, cancel = client.watch_prefix(PREFIX + "w/", start_revision=first, prev_kv=True)
     client.delete(PREFIX + "w/a")
     client.put(PREFIX + "w/b", "3")
-    found = [next(events) for _ in range(4)]
+    received = [next(events) for _ in range(4)]
     cancel()
-    assert [type(e).__name__ for e in found] == ["PutEvent", "PutEvent", "DeleteEvent", "PutEvent"]
-    assert [e.value for e in found] == [b"1", b"2", b"", b"3"]
-    assert [e.prev_value for e in found] == [b"", b"1", b"2", b""]
-    assert [e.mod_revision for e in found] == sorted({e.mod_revision for e in found})
+    assert [type(e).__name__ for e in received] == ["PutEvent", "PutEvent", "DeleteEvent", "PutEvent"]
+    assert [e.value for e in received] == [b"1", b"2", b"", b"3"]
+    assert [e.prev_value for e in received] == [b"", b"1", b"2", b""]
+    assert [e.mod_revision for e in received] == sorted({e.mod_revision for e in received})
     once = client.put(PREFIX + "w/c", "1").header.revision
     event = client.watch_once(PREFIX + "w/c", timeout=20, start_revision=once)
     assert event.value == b"1"

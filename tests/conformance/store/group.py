@@ -8,8 +8,7 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -20,9 +19,10 @@ from kybern.config.loading import dump
 from kybern.config.models import StoreConfig, Tls
 from tests.integration.store import members
 from tests.integration.store.serving import Certificates
+from tests.waiting import eventually
 
 # Seconds that anything may take; how long it took is no matter here.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 # Small enough to be exceeded in a test.
 QUOTA = 8_000_000
 
@@ -54,7 +54,7 @@ class Group:
 
     def until_ready(self, name: str) -> None:
         """Wait until a member serves."""
-        until((self.folder / f"{name}.ready").exists, f"{name} serves")
+        eventually((self.folder / f"{name}.ready").exists, f"{name} serves")
 
     def file(self, name: str) -> Path:
         """A member's configuration."""
@@ -81,7 +81,7 @@ class Group:
         """End all members; they must end in order."""
         for process in self.processes.values():
             process.send_signal(signal.SIGTERM)
-        codes = [process.wait(PATIENCE) for process in self.processes.values()]
+        codes = [process.wait(TIMEOUT) for process in self.processes.values()]
         logs = [self.log(name) for name in self.processes]
         assert codes == [0] * len(codes), logs
         assert not any("Traceback" in log for log in logs), logs
@@ -103,7 +103,7 @@ class Group:
             capture_output=True,
             text=True,
             check=False,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
         )
         return done.returncode, done.stdout, done.stderr
 
@@ -131,7 +131,7 @@ class Group:
 
     def leader(self) -> str:
         """The name of the member that leads, once there is one."""
-        found: list[str] = []
+        leaders: list[str] = []
 
         def known() -> bool:
             for name, address in self.clients.items():
@@ -139,11 +139,11 @@ class Group:
                 if code == 0:
                     status = json.loads(out)[0]["Status"]
                     if status.get("leader") == status["header"]["member_id"]:
-                        found.append(name)
-            return bool(found)
+                        leaders.append(name)
+            return bool(leaders)
 
-        until(known, "a member leads")
-        return found[-1]
+        eventually(known, "a member leads")
+        return leaders[-1]
 
     # --- kybern store
 
@@ -160,7 +160,7 @@ class Group:
             capture_output=True,
             text=True,
             check=False,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
         )
 
     def kybern(self, *words: str, of: str = "s1", stdin: str = "") -> str:
@@ -177,14 +177,6 @@ def lines(process: subprocess.Popen[str], count: int) -> list[str]:
     """The next lines that a command prints; the test's own time limit ends one that says nothing."""
     assert process.stdout is not None
     return [process.stdout.readline().rstrip("\n") for _ in range(count)]
-
-
-def until(condition: Callable[[], bool], what: str) -> None:
-    """Wait until something holds."""
-    began = time.monotonic()
-    while not condition():
-        assert time.monotonic() - began < PATIENCE, what
-        time.sleep(0.05)
 
 
 @contextlib.contextmanager

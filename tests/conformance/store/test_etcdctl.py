@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.store.group import ETCDCTL, QUOTA, Group, lines, until
+from tests.conformance.store.group import ETCDCTL, QUOTA, Group, lines
+from tests.waiting import eventually
 
 
 def test_put_get_and_del_with_ranges_and_revisions(group: Group, prefix: str) -> None:
@@ -36,11 +37,11 @@ def test_every_member_answers_alike(group: Group, prefix: str) -> None:
     for name, address in group.clients.items():
         group.etcdctl("put", prefix + name, name, endpoints=[address])
     for address in group.clients.values():
-        found = group.etcdctl("get", "--prefix", prefix, "--print-value-only", endpoints=[address])
-        assert found.split() == ["s1", "s2", "s3"]
+        values = group.etcdctl("get", "--prefix", prefix, "--print-value-only", endpoints=[address])
+        assert values.split() == ["s1", "s2", "s3"]
 
 
-def test_a_transaction_is_done_once_and_wholly(group: Group, prefix: str) -> None:
+def test_a_txn_is_atomic_and_applied_once(group: Group, prefix: str) -> None:
     key = f"{prefix}k"
     guarded = f'mod("{key}") = "0"\n\nput {key} mine\nput {prefix}other 1\n\nget {key}\n\n'
     assert group.etcdctl("txn", stdin=guarded).split() == ["SUCCESS", "OK", "OK"]
@@ -48,7 +49,7 @@ def test_a_transaction_is_done_once_and_wholly(group: Group, prefix: str) -> Non
     assert group.etcdctl("get", "--prefix", prefix, "--keys-only").split() == [key, f"{prefix}other"]
 
 
-def test_a_watch_has_the_past_and_what_was_before(group: Group, prefix: str) -> None:
+def test_a_watch_replays_history_with_prev_kv(group: Group, prefix: str) -> None:
     key = f"{prefix}k"
     first = group.json("put", key, "1")["header"]["revision"]
     group.etcdctl("put", key, "2")
@@ -61,8 +62,8 @@ def test_a_watch_has_the_past_and_what_was_before(group: Group, prefix: str) -> 
 
 
 def test_a_lease_is_kept_alive_and_ends(group: Group, prefix: str) -> None:
-    said = group.etcdctl("lease", "grant", "3")
-    match = re.fullmatch(r"lease ([0-9a-f]+) granted with TTL\(3s\)", said)
+    output = group.etcdctl("lease", "grant", "3")
+    match = re.fullmatch(r"lease ([0-9a-f]+) granted with TTL\(3s\)", output)
     assert match is not None
     lease = match[1]
     group.etcdctl("put", f"{prefix}k", "v", f"--lease={lease}")
@@ -71,7 +72,7 @@ def test_a_lease_is_kept_alive_and_ends(group: Group, prefix: str) -> None:
         assert lines(keeper, 5) == [f"lease {lease} keepalived with TTL(3)"] * 5
     assert f"{prefix}k" in group.etcdctl("lease", "timetolive", lease, "--keys")
     assert lease in group.etcdctl("lease", "list")
-    until(lambda: group.etcdctl("get", f"{prefix}k") == "", "the key goes with its lease")
+    eventually(lambda: group.etcdctl("get", f"{prefix}k") == "", "the key goes with its lease")
     assert group.etcdctl("lease", "timetolive", lease) == f"lease {lease} already expired"
     other = group.etcdctl("lease", "grant", "600").split()[1]
     group.etcdctl("put", f"{prefix}k", "v", f"--lease={other}")
@@ -95,7 +96,7 @@ def test_compaction_forgets_and_defrag_does_no_harm(group: Group, prefix: str) -
     assert group.etcdctl("get", key, "--print-value-only") == "2"
 
 
-def test_a_snapshot_is_whole(group: Group, prefix: str, tmp_path: Path) -> None:
+def test_snapshot_save_writes_a_complete_file(group: Group, prefix: str, tmp_path: Path) -> None:
     revision = group.json("put", f"{prefix}k", "in the snapshot")["header"]["revision"]
     file = tmp_path / "snapshot"
     address = group.clients[group.leader()]
@@ -127,7 +128,7 @@ def test_endpoints_are_healthy_and_have_the_same_state(group: Group, prefix: str
     assert {m["name"]: m["clientURLs"] for m in members} == {n: [f"https://{a}"] for n, a in group.clients.items()}
 
 
-def test_the_alarm_of_a_full_store_refuses_what_grows_alone(group: Group, prefix: str) -> None:
+def test_the_nospace_alarm_refuses_only_growing_writes(group: Group, prefix: str) -> None:
     assert group.etcdctl("alarm", "list") == ""
     code, err = 0, ""
     for n in range(QUOTA // 1_000_000 + 2):
@@ -157,7 +158,9 @@ def test_one_holds_a_lock_at_a_time(group: Group, prefix: str) -> None:
         (held,) = lines(first, 1)
         assert held.startswith(f"{prefix}lock/")
         with group.running("lock", f"{prefix}lock", "--ttl=5") as second:
-            until(lambda: len(group.etcdctl("get", "--prefix", f"{prefix}lock", "--keys-only").split()) == 2, "waits")
+            eventually(
+                lambda: len(group.etcdctl("get", "--prefix", f"{prefix}lock", "--keys-only").split()) == 2, "waits"
+            )
             first.terminate()
             (next_held,) = lines(second, 1)
             assert next_held.startswith(f"{prefix}lock/")
@@ -173,7 +176,7 @@ def test_one_holds_a_lock_at_a_time(group: Group, prefix: str) -> None:
     assert done.stdout.strip() == "inside"
 
 
-def test_one_is_elected_at_a_time(group: Group, prefix: str) -> None:
+def test_an_election_has_one_leader_at_a_time(group: Group, prefix: str) -> None:
     name = f"{prefix}election"
     with group.running("elect", name, "first") as first:
         key, value = lines(first, 2)
@@ -181,14 +184,14 @@ def test_one_is_elected_at_a_time(group: Group, prefix: str) -> None:
         with group.running("elect", "--listen", name) as listener:
             assert lines(listener, 2) == [key, "first"]
             with group.running("elect", name, "second") as second:
-                until(lambda: len(group.etcdctl("get", "--prefix", name, "--keys-only").split()) == 2, "waits")
+                eventually(lambda: len(group.etcdctl("get", "--prefix", name, "--keys-only").split()) == 2, "waits")
                 first.terminate()
                 assert lines(second, 2)[1] == "second"
                 assert lines(listener, 2)[1] == "second"
 
 
 @pytest.mark.parametrize("words", [("user", "list"), ("role", "list"), ("auth", "enable")])
-def test_what_is_not_there_is_said_to_be(group: Group, words: tuple[str, ...]) -> None:
+def test_unsupported_requests_say_so(group: Group, words: tuple[str, ...]) -> None:
     code, _, err = group.try_etcdctl(*words)
     assert code != 0
     assert "code = Unimplemented" in err

@@ -59,13 +59,13 @@ def send(connection: socket.socket, data: bytes, *, read: bool) -> bytes:
 
 def context(tls: Tls | None, ca: Path, *, h2: bool) -> ssl.SSLContext:
     """A client's side of TLS, with a certificate or without."""
-    made = ssl.create_default_context(cafile=str(ca))
-    made.check_hostname = False
+    ssl_context = ssl.create_default_context(cafile=str(ca))
+    ssl_context.check_hostname = False
     if tls is not None:
-        made.load_cert_chain(tls.cert, tls.key)
+        ssl_context.load_cert_chain(tls.cert, tls.key)
     if h2:
-        made.set_alpn_protocols(["h2"])
-    return made
+        ssl_context.set_alpn_protocols(["h2"])
+    return ssl_context
 
 
 @pytest.fixture
@@ -110,11 +110,11 @@ def test_random_bytes_within_tls(group: Group, who: str) -> None:
     random_ = random.Random(SEED + 1)
     tls = group.configs["s1"].tls if who == "member" else group.tls
     for address in ports(group):
-        made = context(tls, tls.ca, h2=address == group.configs["s2"].client_address)
+        ssl_context = context(tls, tls.ca, h2=address == group.configs["s2"].client_address)
         for _ in range(CONNECTIONS // 3):
             with connect(address) as plain:
                 plain.settimeout(5)
-                with contextlib.suppress(OSError), made.wrap_socket(plain) as connection:
+                with contextlib.suppress(OSError), ssl_context.wrap_socket(plain) as connection:
                     connection.settimeout(0.05)
                     send(connection, noise(random_), read=random_.random() < 0.2)
 
@@ -201,11 +201,11 @@ PEERS: dict[str, Pick] = {
 @pytest.mark.parametrize("case", PEERS)
 def test_a_peer_with_a_wrong_certificate_gets_nothing(group: Group, tmp_path: Path, case: str) -> None:
     tls = PEERS[case](group, tmp_path / "other")
-    made = context(tls, group.tls.ca, h2=False)
+    ssl_context = context(tls, group.tls.ca, h2=False)
     got = b""
     with connect(group.configs["s2"].peer_address) as plain:
         plain.settimeout(5)
-        with contextlib.suppress(OSError), made.wrap_socket(plain) as connection:
+        with contextlib.suppress(OSError), ssl_context.wrap_socket(plain) as connection:
             # It is closed, or says nothing.
             while data := send(connection, b"\0\0\0\1\xc0", read=True):
                 got += data

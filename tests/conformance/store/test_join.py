@@ -9,16 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.store.group import Group, three_members, until
+from tests.conformance.store.group import Group, three_members
 from tests.conformance.store.test_members import configure
+from tests.waiting import eventually
 
 EX_CONFIG = 78
 
 
 @pytest.fixture
 def group(tmp_path: Path) -> Iterator[Group]:
-    with three_members(tmp_path) as made:
-        yield made
+    with three_members(tmp_path) as store_group:
+        yield store_group
 
 
 def members(group: Group) -> dict[str, str]:
@@ -51,13 +52,13 @@ def test_a_member_that_lost_its_disk_joins_anew(group: Group, tmp_path: Path) ->
         refused = group.try_kybern("join", of="s3", stdin=typed)
         assert (refused.returncode, "not confirmed; nothing was changed" in refused.stderr) == (1, True)
     assert members(group) == old
-    said = group.kybern("join", of="s3", stdin="s3\n")
+    output = group.kybern("join", of="s3", stdin="s3\n")
     (kept,) = (tmp_path / "s3").glob("before-joining-*")
-    assert str(kept) in said
+    assert str(kept) in output
     assert (kept / "identity.json").exists()
     group.start("s3")
     group.until_ready("s3")
-    until(lambda: set(members(group)) == {"s1", "s2", "s3"}, "it votes")
+    eventually(lambda: set(members(group)) == {"s1", "s2", "s3"}, "it votes")
     new = members(group)
     assert (new["s1"], new["s2"]) == (old["s1"], old["s2"])
     assert new["s3"] != old["s3"]
@@ -78,7 +79,7 @@ def test_a_further_member_joins(group: Group, tmp_path: Path) -> None:
     assert "may join as member" in group.kybern("join", "--yes", of="s4")
     group.start("s4")
     group.until_ready("s4")
-    until(lambda: set(members(group)) == {"s1", "s2", "s3", "s4"}, "it votes")
+    eventually(lambda: set(members(group)) == {"s1", "s2", "s3", "s4"}, "it votes")
     same_everywhere(group)
     # The others' files do not name it.
     rows = json.loads(group.kybern("status", "--output=json", of="s1"))
@@ -90,11 +91,11 @@ def test_a_further_member_joins(group: Group, tmp_path: Path) -> None:
     group.kybern("member", "remove", "s4", of="s1")
     assert group.processes.pop("s4").wait(60) == EX_CONFIG
     del group.configs["s4"]
-    until(lambda: len(json.loads(group.try_kybern("status", "--output=json", of="s4").stdout)) == 3, "it is none")
+    eventually(lambda: len(json.loads(group.try_kybern("status", "--output=json", of="s4").stdout)) == 3, "it is none")
     assert group.try_kybern("status", of="s4").returncode == 0
 
 
-def test_one_that_is_emptied_before_it_joins_says_what_to_do(group: Group, tmp_path: Path) -> None:
+def test_a_wiped_member_says_how_to_rejoin(group: Group, tmp_path: Path) -> None:
     configure(group, "s4")
     group.add("s4", initial_state="new")
     assert "may join as member" in group.kybern("join", of="s4")
@@ -107,11 +108,11 @@ def test_one_that_is_emptied_before_it_joins_says_what_to_do(group: Group, tmp_p
     assert "may join as member" in group.kybern("join", "--yes", of="s4")
     group.start("s4")
     group.until_ready("s4")
-    until(lambda: set(members(group)) == {"s1", "s2", "s3", "s4"}, "it votes")
+    eventually(lambda: set(members(group)) == {"s1", "s2", "s3", "s4"}, "it votes")
     same_everywhere(group)
 
 
-def test_what_would_go_wrong_changes_nothing(group: Group, tmp_path: Path) -> None:
+def test_a_refused_join_changes_nothing(group: Group, tmp_path: Path) -> None:
     before = members(group)
     # It runs.
     refused = group.try_kybern("join", "--yes", of="s3")

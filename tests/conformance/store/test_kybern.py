@@ -7,10 +7,11 @@ import signal
 import subprocess
 from pathlib import Path
 
-from kybern import __version__
-from store.mvcc.level import LEVEL
-from tests.conformance.store.group import QUOTA, Group, until
+from kybern.version import version
+from store.mvcc.version import MAX_LEVEL
+from tests.conformance.store.group import QUOTA, Group
 from tests.integration.store.serving import Certificates
+from tests.waiting import eventually
 
 
 def test_status_shows_every_member(group: Group) -> None:
@@ -19,11 +20,13 @@ def test_status_shows_every_member(group: Group) -> None:
     assert [row["name"] for row in rows if row["leader"]] == [leader]
     assert {row["name"]: row["address"] for row in rows} == group.clients
     assert {row["quota"] for row in rows} == {QUOTA}
-    assert {(row["version"], row["level"], row["highest_level"]) for row in rows} == {(__version__, str(LEVEL), LEVEL)}
+    assert {(row["version"], row["level"], row["highest_level"]) for row in rows} == {
+        (version(), str(MAX_LEVEL), MAX_LEVEL)
+    }
     heading, *lines = group.kybern("status").splitlines()
     assert heading.split()[:5] == ["NAME", "ADDRESS", "STATE", "ROLE", "REVISION"]
     assert heading.split()[-3:] == ["VERSION", "LEVEL", "ID"]
-    assert {tuple(line.split()[-3:-1]) for line in lines} == {(__version__, str(LEVEL))}
+    assert {tuple(line.split()[-3:-1]) for line in lines} == {(version(), str(MAX_LEVEL))}
     assert sorted(line.split()[2] for line in lines) == ["Serving"] * 3
     assert sorted(line.split()[3] for line in lines) == ["follower", "follower", "leader"]
 
@@ -47,7 +50,7 @@ def test_a_member_that_is_stopped_is_down_and_the_rest_goes_on(group: Group, pre
     finally:
         group.start(lost)
         group.until_ready(lost)
-    until(lambda: group.try_kybern("status").returncode == 0, "all are well again")
+    eventually(lambda: group.try_kybern("status").returncode == 0, "all are well again")
 
 
 def test_flags_in_place_of_the_configuration(group: Group, tmp_path: Path) -> None:
@@ -63,7 +66,7 @@ def test_flags_in_place_of_the_configuration(group: Group, tmp_path: Path) -> No
     assert "go together" in done.stderr
 
 
-def test_connections_that_cannot_be_are_explained(group: Group, tmp_path: Path) -> None:
+def test_connection_errors_are_explained(group: Group, tmp_path: Path) -> None:
     tls, (address, *_) = group.tls, group.clients.values()
     stranger = Certificates(tmp_path).master()
 
@@ -95,7 +98,7 @@ def test_connections_that_cannot_be_are_explained(group: Group, tmp_path: Path) 
     assert "does not speak gRPC: is it the right one?" in said(peers, tls.ca, tls.cert, tls.key)[0]
 
 
-def test_what_is_asked_for_wrongly_is_not_done(group: Group) -> None:
+def test_invalid_arguments_change_nothing(group: Group) -> None:
     before = group.json("member", "list")["members"]
     for address in ("127.0.0.1", "127.0.0.1:99999", "http://127.0.0.1:1"):
         done = group.try_kybern("member", "add", address)
@@ -108,7 +111,7 @@ def test_what_is_asked_for_wrongly_is_not_done(group: Group) -> None:
     assert group.try_kybern("status", "--output=xml").returncode == 2
 
 
-def test_an_output_that_takes_nothing_is_said_to_be_one(group: Group) -> None:
+def test_an_unwritable_output_is_reported(group: Group) -> None:
     with Path("/dev/full").open("w") as full:
         command = [*group.kybern_command("s1"), "member", "list"]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
@@ -140,8 +143,8 @@ def test_an_alarm_is_shown_and_cleared(group: Group, prefix: str) -> None:
     finally:
         group.etcdctl("del", "--prefix", prefix)
         group.kybern("compact")
-        said = group.kybern("alarm", "disarm")
-    assert said == f"NOSPACE of member {row['member']} is cleared"
+        output = group.kybern("alarm", "disarm")
+    assert output == f"NOSPACE of member {row['member']} is cleared"
     assert group.try_kybern("status").returncode == 0
 
 
@@ -152,7 +155,7 @@ def test_snapshots_are_saved_checked_and_looked_into(group: Group, prefix: str, 
     assert file.stat().st_mode & 0o777 == 0o600
     assert "whole" in group.kybern("snapshot", "verify", str(file))
     info = json.loads(group.kybern("snapshot", "status", str(file), "--output=json"))
-    assert (info["revision"] >= revision, info["level"]) == (True, LEVEL)
+    assert (info["revision"] >= revision, info["level"]) == (True, MAX_LEVEL)
     assert group.try_kybern("snapshot", "save", str(file)).returncode == 1
     data = bytearray(file.read_bytes())
     data[len(data) // 2] ^= 1

@@ -12,13 +12,14 @@ from typing import Any
 
 import pytest
 
-from kybern.cli.cluster import ClusterFile, Layout, Ports, store_config
-from kybern.cli.files import configuration, read_cluster
+from kybern.bootstrap.bundles import encode_config, read_cluster
+from kybern.bootstrap.cluster_file import ClusterFile, Layout, Ports, store_config
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, StoreConfig
-from tests.conformance.store.group import PATIENCE, until
+from tests.conformance.store.group import TIMEOUT
 from tests.integration.store import members
 from tests.ports import free_port
+from tests.waiting import eventually
 
 EX_CONFIG = 78
 _PROGRAM = "import sys; from kybern.cli.main import main; sys.exit(main())"
@@ -39,7 +40,7 @@ class Masters:
         """`kybern` on a host."""
         command = [sys.executable, "-c", _PROGRAM, *words, f"--dir={self.host(on)}"]
         return subprocess.run(
-            command, input=stdin, capture_output=True, text=True, check=False, timeout=PATIENCE, cwd=self.folder
+            command, input=stdin, capture_output=True, text=True, check=False, timeout=TIMEOUT, cwd=self.folder
         )
 
     def done(self, *words: str, on: str = "m1", stdin: str = "") -> str:
@@ -64,9 +65,9 @@ class Masters:
         file, host = read_cluster(self.host("m1")), self.host("m1")
         ports = Ports(*(free_port() for _ in range(4)))
         file = ClusterFile(file.endpoint, file.members, file.cluster, ports)
-        (host / "cluster.yaml").write_bytes(configuration(file))
+        (host / "cluster.yaml").write_bytes(encode_config(file))
         layout = Layout(host, self.folder / "data-m1")
-        (host / "store.yaml").write_bytes(configuration(store_config(file, "m1", layout)))
+        (host / "store.yaml").write_bytes(encode_config(store_config(file, "m1", layout)))
         for name in ("m2", "m3"):
             self.done("certs", "master", name, f"--out={name}.tar")
             self.done("join", "master", f"--bundle={name}.tar", f"--data-dir={self.folder}/data-{name}", on=name)
@@ -82,7 +83,7 @@ class Masters:
                     stderr=out,
                 )
         for name in names:
-            until((self.folder / f"{name}.ready").exists, f"{name} serves")
+            eventually((self.folder / f"{name}.ready").exists, f"{name} serves")
 
     def kill(self, name: str) -> None:
         """End a member without a warning."""
@@ -93,14 +94,14 @@ class Masters:
 
 @pytest.fixture
 def masters(tmp_path: Path) -> Iterator[Masters]:
-    made = Masters(tmp_path)
+    master_group = Masters(tmp_path)
     try:
-        made.begin()
-        made.start("m1", "m2", "m3")
-        yield made
+        master_group.begin()
+        master_group.start("m1", "m2", "m3")
+        yield master_group
     finally:
-        for name in list(made.processes):
-            made.kill(name)
+        for name in list(master_group.processes):
+            master_group.kill(name)
 
 
 def contents(folder: Path) -> dict[str, bytes]:
@@ -113,7 +114,7 @@ def named(folder: Path) -> list[set[str]]:
     return [set(read_cluster(folder).members), set(store.members), set(store.clients)]
 
 
-def test_a_master_is_taken_out_of_the_store_and_of_the_files(masters: Masters) -> None:
+def test_master_remove_updates_the_store_and_the_configuration(masters: Masters) -> None:
     first, second = masters.host("m1"), masters.host("m2")
     before = contents(first)
     would = json.loads(masters.done("master", "remove", "m3", "--dry-run", "--output=json"))
@@ -126,9 +127,9 @@ def test_a_master_is_taken_out_of_the_store_and_of_the_files(masters: Masters) -
     assert contents(first) == before
     assert masters.members() == {"m1", "m2", "m3"}
 
-    said = masters.done("master", "remove", "m3", stdin="m3\n")
-    assert f"its member {would['member']['id']} was removed from the store" in said
-    assert "on every other host of the cluster: kybern master remove m3" in said
+    output = masters.done("master", "remove", "m3", stdin="m3\n")
+    assert f"its member {would['member']['id']} was removed from the store" in output
+    assert "on every other host of the cluster: kybern master remove m3" in output
     assert masters.processes.pop("m3").wait(60) == EX_CONFIG
     assert masters.members() == {"m1", "m2"}
     assert named(first) == [{"m1", "m2"}] * 3
@@ -141,12 +142,12 @@ def test_a_master_is_taken_out_of_the_store_and_of_the_files(masters: Masters) -
     assert contents(first) == after
     # The other host's files are its own.
     assert named(second) == [{"m1", "m2", "m3"}] * 3
-    said = masters.done("master", "remove", "m3", on="m2")
-    assert "from the store" not in said
+    output = masters.done("master", "remove", "m3", on="m2")
+    assert "from the store" not in output
     assert named(second) == [{"m1", "m2"}] * 3
 
 
-def test_one_that_never_came_is_none_of_a_store_that_is_restored(masters: Masters) -> None:
+def test_a_master_that_never_joined_is_no_member_after_a_restore(masters: Masters) -> None:
     first = masters.host("m1")
     copy = masters.folder / "copy"
     program = [sys.executable, "-c", _PROGRAM, "store", f"--config={first}/store.yaml", "snapshot"]
@@ -158,22 +159,22 @@ def test_one_that_never_came_is_none_of_a_store_that_is_restored(masters: Master
         words = ["restore", f"--data-dir={masters.folder}/{name}", str(copy)]
         return subprocess.run([*program, *words], check=True, capture_output=True, text=True).stdout
 
-    said = restored("four")
-    assert f"Its members are those of {first}/store.yaml; 3 of 4 must run:" in said
-    assert f"  m4  127.0.0.4:{read_cluster(first).ports.peers}\n" in said
-    assert f"kybern master remove NAME --files-only` takes it out of {first}/store.yaml" in said
-    assert f"empty {masters.folder}/four" in said
+    output = restored("four")
+    assert f"Its members are those of {first}/store.yaml; 3 of 4 must run:" in output
+    assert f"  m4  127.0.0.4:{read_cluster(first).ports.peers}\n" in output
+    assert f"kybern master remove NAME --files-only` takes it out of {first}/store.yaml" in output
+    assert f"empty {masters.folder}/four" in output
 
-    said = masters.done("master", "remove", "m4")
-    assert "from the store" not in said
+    output = masters.done("master", "remove", "m4")
+    assert "from the store" not in output
     assert named(first) == [{"m1", "m2", "m3"}] * 3
     assert masters.members() == {"m1", "m2", "m3"}
-    said = restored("three")
-    assert "2 of 3 must run" in said
-    assert "m4" not in said
+    output = restored("three")
+    assert "2 of 3 must run" in output
+    assert "m4" not in output
 
 
-def test_what_would_go_wrong_changes_nothing(masters: Masters) -> None:
+def test_a_refused_removal_changes_nothing(masters: Masters) -> None:
     first = masters.host("m1")
     before = contents(first)
     refused = masters.run("master", "remove", "m1", "--yes")
@@ -181,7 +182,7 @@ def test_what_would_go_wrong_changes_nothing(masters: Masters) -> None:
     # The two that are left would be one that answers: no majority.
     masters.kill("m2")
     # It may have led.
-    until(lambda: masters.run("master", "remove", "m3", "--dry-run").returncode == 0, "the others have a leader")
+    eventually(lambda: masters.run("master", "remove", "m3", "--dry-run").returncode == 0, "the others have a leader")
     refused = masters.run("master", "remove", "m3", "--yes")
     assert refused.returncode == 1, refused.stdout
     assert "this host's files were not changed" in refused.stderr

@@ -9,17 +9,18 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.conformance.store.group import Group, three_members, until
+from tests.conformance.store.group import Group, three_members
 from tests.integration.store import members
 from tests.integration.store.serving import HOST
 from tests.ports import free_port
+from tests.waiting import eventually
 
 
 @pytest.fixture
 def changing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
     """A group of its own, since its members change."""
-    with three_members(tmp_path_factory.mktemp("changing")) as made:
-        yield made
+    with three_members(tmp_path_factory.mktemp("changing")) as store_group:
+        yield store_group
 
 
 def configure(group: Group, name: str) -> str:
@@ -87,7 +88,7 @@ def test_etcdctl_adds_and_removes_members_while_others_write(changing: Group) ->
         (member,) = [m for m in listed if m["name"] == target]
         moved = group.etcdctl("move-leader", f"{member['ID']:x}", endpoints=[group.clients[leader]])
         assert "Leadership transferred" in moved
-        until(lambda: group.leader() == target, f"{target} leads")
+        eventually(lambda: group.leader() == target, f"{target} leads")
         assert "removed" in group.etcdctl("member", "remove", number, endpoints=old)
         leave(group, "s4")
         assert len(group.json("member", "list")["members"]) == 3
@@ -98,16 +99,16 @@ def test_etcdctl_adds_and_removes_members_while_others_write(changing: Group) ->
 def test_kybern_store_adds_promotes_moves_and_removes(changing: Group) -> None:
     group = changing
     peer = configure(group, "s4")
-    said = group.kybern("member", "add", peer, "--learner")
-    assert f"at {peer} is added as a learner\nNext, there: " in said
+    output = group.kybern("member", "add", peer, "--learner")
+    assert f"at {peer} is added as a learner\nNext, there: " in output
     group.start("s4")
-    until(lambda: "s4" in rows(group), "s4 is known by its name")
-    until(lambda: group.try_kybern("member", "promote", "s4").returncode == 0, "s4 has caught up")
+    eventually(lambda: "s4" in rows(group), "s4 is known by its name")
+    eventually(lambda: group.try_kybern("member", "promote", "s4").returncode == 0, "s4 has caught up")
     group.until_ready("s4")
     assert not rows(group)["s4"]["learner"]
     assert "only promote a learner" in group.try_kybern("member", "promote", "s4").stderr
     assert group.kybern("move-leader", "s4").endswith("(s4) leads")
-    until(lambda: group.leader() == "s4", "s4 leads")
+    eventually(lambda: group.leader() == "s4", "s4 leads")
     assert "already" in group.try_kybern("member", "add", peer).stderr
     # It hands over before it goes.
     assert group.kybern("member", "remove", "s4").endswith("(s4) is removed")

@@ -10,7 +10,7 @@ from tests.conformance.store.group import ETCDCTL, three_members
 
 PREFIX = "/etcdctl-check-perf/"
 # Seconds; the load itself takes one minute.
-PATIENCE = 180.0
+TIMEOUT = 180.0
 
 
 def test_the_load_of_check_perf_meets_no_error_and_is_cleaned_up(tmp_path: Path) -> None:
@@ -19,13 +19,13 @@ def test_the_load_of_check_perf_meets_no_error_and_is_cleaned_up(tmp_path: Path)
         group.etcdctl("put", "kept", "1")
         words = ("check", "perf", "--load=s", "--auto-compact", "--auto-defrag", "--command-timeout=60s")
         done = subprocess.run(
-            group.command(*words), env=ETCDCTL, capture_output=True, text=True, check=False, timeout=PATIENCE
+            group.command(*words), env=ETCDCTL, capture_output=True, text=True, check=False, timeout=TIMEOUT
         )
-        said = done.stdout + done.stderr
-        assert re.search(r"(PASS: Throughput is|FAIL: Throughput too low:) [0-9]+ writes/s", said), said
-        assert "error" not in said.lower(), said
-        assert "Compacted" in said, said
-        assert "Defragmented" in said, said
+        output = done.stdout + done.stderr
+        assert re.search(r"(PASS: Throughput is|FAIL: Throughput too low:) [0-9]+ writes/s", output), output
+        assert "error" not in output.lower(), output
+        assert "Compacted" in output, output
+        assert "Defragmented" in output, output
         assert group.etcdctl("get", "--prefix", PREFIX, "--keys-only") == ""
         assert group.etcdctl("get", "kept", "--print-value-only") == "1"
         revisions = {group.json("get", "kept", endpoints=[a])["header"]["revision"] for a in group.clients.values()}

@@ -11,20 +11,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.store.group import Group, three_members, until
+from tests.conformance.store.group import Group, three_members
+from tests.waiting import eventually
 
 
 @pytest.fixture
 def group(tmp_path: Path) -> Iterator[Group]:
-    with three_members(tmp_path) as made:
-        yield made
+    with three_members(tmp_path) as store_group:
+        yield store_group
 
 
 def keys(group: Group, *names: str) -> set[str]:
     """What these members say is there, whether or not they know a leader."""
     endpoints = [group.clients[name] for name in names]
-    found = group.etcdctl("get", "--prefix", "w/", "--keys-only", "--consistency=s", endpoints=endpoints)
-    return set(found.split())
+    output = group.etcdctl("get", "--prefix", "w/", "--keys-only", "--consistency=s", endpoints=endpoints)
+    return set(output.split())
 
 
 class Writer(threading.Thread):
@@ -49,13 +50,13 @@ class Writer(threading.Thread):
         self.join()
 
 
-def test_a_survivor_goes_on_alone_and_grows_again(group: Group, tmp_path: Path) -> None:
+def test_a_survivor_recovers_from_lost_quorum_and_adds_members(group: Group, tmp_path: Path) -> None:
     lease = group.etcdctl("lease", "grant", "600").split()[1]
     group.etcdctl("put", f"--lease={lease}", "leased", "1")
     writer = Writer(group)
     writer.start()
     try:
-        until(lambda: len(writer.acknowledged) > 20, "there is load")
+        eventually(lambda: len(writer.acknowledged) > 20, "there is load")
         assert "another process uses" in group.try_kybern("recover", "--yes", of="s3").stderr
         seen = keys(group, "s3")
         group.kill("s1", "s2")
@@ -75,9 +76,9 @@ def test_a_survivor_goes_on_alone_and_grows_again(group: Group, tmp_path: Path) 
     assert (done.returncode, "not confirmed; nothing was changed" in done.stderr) == (1, True)
     assert "LOST: writes that s1 and s2 acknowledged without this member" in done.stdout
     assert contents(tmp_path / "s3") == before
-    said = group.kybern("recover", of="s3", stdin="s3\n")
+    output = group.kybern("recover", of="s3", stdin="s3\n")
     (kept,) = (tmp_path / "s3").glob("before-recovery-*")
-    assert str(kept) in said
+    assert str(kept) in output
     assert contents(kept) == {name: data for name, data in before.items() if name != "lock"}
 
     group.start("s3")
@@ -94,7 +95,7 @@ def test_a_survivor_goes_on_alone_and_grows_again(group: Group, tmp_path: Path) 
     # An old member comes back to where a new one is to be.
     group.add("s2", data_dir=tmp_path / "lost-s2")
     group.start("s2")
-    until(lambda: "to another group of this cluster" in group.log("s2") + group.log("s3"), "it is turned away")
+    eventually(lambda: "to another group of this cluster" in group.log("s2") + group.log("s3"), "it is turned away")
     assert not (tmp_path / "s2.ready").exists()
     group.kill("s2")
     # By hand, and as one is told to.
@@ -105,8 +106,8 @@ def test_a_survivor_goes_on_alone_and_grows_again(group: Group, tmp_path: Path) 
             assert "before-joining" in group.kybern("join", of="s2")
         group.start(name)
         group.until_ready(name)
-    until(lambda: group.try_kybern("status").returncode == 0, "all are well")
-    until(lambda: not any(r["learner"] for r in json.loads(group.kybern("member", "list", "-ojson"))), "all vote")
+    eventually(lambda: group.try_kybern("status").returncode == 0, "all are well")
+    eventually(lambda: not any(r["learner"] for r in json.loads(group.kybern("member", "list", "-ojson"))), "all vote")
     hashes = group.json("endpoint", "hashkv")
     assert len({row["HashKV"]["hash"] for row in hashes}) == 1
     for name in ("s1", "s2", "s3"):

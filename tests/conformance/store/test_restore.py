@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.conformance.store.group import Group, three_members, until
+from tests.conformance.store.group import Group, three_members
 from tests.integration.store.members import NAMES
+from tests.waiting import eventually
 
 BUMP = 1_000_000_000
 
@@ -21,8 +22,8 @@ BUMP = 1_000_000_000
 def old(tmp_path: Path) -> Iterator[Group]:
     folder = tmp_path / "old"
     folder.mkdir()
-    with three_members(folder) as made:
-        yield made
+    with three_members(folder) as store_group:
+        yield store_group
 
 
 def items(group: Group, prefix: str) -> list[dict[str, Any]]:
@@ -66,7 +67,7 @@ def save(old: Group, file: Path) -> int:
     return int(info["revision"])
 
 
-def test_three_members_begin_anew_with_a_copy_and_old_ones_are_turned_away(old: Group, tmp_path: Path) -> None:
+def test_three_members_restore_a_snapshot_and_reject_old_members(old: Group, tmp_path: Path) -> None:
     file = tmp_path / "copy"
     revision = save(old, file)
     before = [kv for kv in items(old, "k/") if base64.b64decode(kv["key"]) != b"k/later"]
@@ -77,9 +78,9 @@ def test_three_members_begin_anew_with_a_copy_and_old_ones_are_turned_away(old: 
     with running(new):
         assert items(new, "k/") == before
         (lease,) = [kv["lease"] for kv in before if "lease" in kv]
-        told = new.etcdctl("lease", "timetolive", f"{lease:x}", "--keys")
-        assert "granted with TTL(600s)" in told
-        assert "k/leased" in told
+        ttl_output = new.etcdctl("lease", "timetolive", f"{lease:x}", "--keys")
+        assert "granted with TTL(600s)" in ttl_output
+        assert "k/leased" in ttl_output
         # Whoever watched the old group is told to begin anew, wherever it was.
         for seen in (revision, revision + 5):
             code, out, err = new.try_etcdctl("watch", "k/", f"--rev={seen}")
@@ -92,7 +93,7 @@ def test_three_members_begin_anew_with_a_copy_and_old_ones_are_turned_away(old: 
         # A member of the old group comes back to where it was.
         new.kill("s3")
         old.start("s3")
-        until(lambda: "to another group of this cluster" in old.log("s3"), "it is turned away")
+        eventually(lambda: "to another group of this cluster" in old.log("s3"), "it is turned away")
         new.etcdctl("put", "k/new", "2", endpoints=[new.clients["s1"], new.clients["s2"]])
         assert not (old.folder / "s3.ready").exists()
         assert {row["name"]: row["answers"] for row in _statuses(new)}["s3"] is False
@@ -152,7 +153,7 @@ def test_members_with_different_files_do_not_find_each_other(old: Group, tmp_pat
             new.start(name)
         for name in ("s1", "s2"):
             new.until_ready(name)
-        until(lambda: "to another group of this cluster" in new.log("s3"), "it is not let in")
+        eventually(lambda: "to another group of this cluster" in new.log("s3"), "it is not let in")
         both = [new.clients["s1"], new.clients["s2"]]
         assert "later" not in new.etcdctl("get", "--prefix", "k/", "--keys-only", endpoints=both)
         assert not (new.folder / "s3.ready").exists()
@@ -160,7 +161,7 @@ def test_members_with_different_files_do_not_find_each_other(old: Group, tmp_pat
         new.stop()
 
 
-def test_copies_of_the_schedule_are_listed_and_restored(old: Group, tmp_path: Path) -> None:
+def test_scheduled_backups_are_listed_and_restored(old: Group, tmp_path: Path) -> None:
     folder = tmp_path / "copies"
     save(old, tmp_path / "unused")
     # Two members on one folder.
@@ -173,10 +174,10 @@ def test_copies_of_the_schedule_are_listed_and_restored(old: Group, tmp_path: Pa
     def listed() -> list[dict[str, Any]]:
         return list(json.loads(old.kybern("snapshot", "list", "--output=json"))) if folder.exists() else []
 
-    until(lambda: sum(row["member"] == "s1" for row in listed()) == 2, "s1 has two")
+    eventually(lambda: sum(row["member"] == "s1" for row in listed()) == 2, "s1 has two")
     (first, *_) = listed()
-    until(lambda: first not in listed(), "old ones are removed")
-    until(lambda: sorted(row["member"] for row in listed()) == ["s1", "s1", "s2", "s2"], "two of each stay")
+    eventually(lambda: first not in listed(), "old ones are removed")
+    eventually(lambda: sorted(row["member"] for row in listed()) == ["s1", "s1", "s2", "s2"], "two of each stay")
     table = old.kybern("snapshot", "list").splitlines()
     assert table[0].split() == ["TIME", "MEMBER", "REVISION", "SIZE", "FILE"]
     old.kill(*NAMES)

@@ -18,8 +18,8 @@ SETTLES = 2.5
 
 def library() -> Path | None:
     """The library that is preloaded; None when it is not installed."""
-    found = sorted(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-    return found[0] if found else None
+    libraries = sorted(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+    return libraries[0] if libraries else None
 
 
 def environment(file: Path) -> dict[str, str]:

@@ -31,7 +31,7 @@ NAMES = ("s1", "s2", "s3")
 # Short, so that a round is; longer than a loaded machine takes to answer, so that leaders last.
 _HEARTBEAT = 0.05
 _ELECTION = (0.4, 0.9)
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 _CLIENT_PORT, _PEER_PORT = 2379, 2380
 # Clocks that jump back stay within what certificates are valid for.
 _CERTIFICATE_AGE = timedelta(hours=3)
@@ -174,13 +174,13 @@ class Cluster:
         Raises:
             TimeoutError: when there is none for a minute.
         """
-        asked = tuple(among)
-        async with asyncio.timeout(_PATIENCE):
+        candidates = tuple(among)
+        async with asyncio.timeout(_TIMEOUT):
             while True:
-                statuses = await asyncio.gather(*map(self.status, asked))
+                statuses = await asyncio.gather(*map(self.status, candidates))
                 leading = [
                     (status.raftTerm, name)
-                    for name, status in zip(asked, statuses, strict=True)
+                    for name, status in zip(candidates, statuses, strict=True)
                     if status is not None and status.leader == status.header.member_id
                 ]
                 if leading:
@@ -208,7 +208,7 @@ class Cluster:
         """A member's checksum of all keys up to a revision, and the revision it has compacted to."""
         request = maintenance_pb2.HashKVRequest(revision=revision)
         response = maintenance_pb2.HashKVResponse
-        answer = await self.call(name, "Maintenance/HashKV", request, response, _PATIENCE, wait=True)
+        answer = await self.call(name, "Maintenance/HashKV", request, response, _TIMEOUT, wait=True)
         return answer.hash, answer.compact_revision
 
     async def call(

@@ -13,7 +13,7 @@ from tests.fault.store.cluster import NAMES, Cluster
 _CALL_SECONDS = 2.0
 _ATTEMPTS = 5
 # Seconds between question and kill at the first attempt; half as many at each one after that.
-_LONGEST = 0.008
+_MAX_DELAY = 0.008
 
 
 async def kill_all_in_compact(cluster: Cluster, rng: random.Random) -> bool:
@@ -30,7 +30,7 @@ async def kill_all_in_compact(cluster: Cluster, rng: random.Random) -> bool:
         calls = [asyncio.create_task(_compact(cluster, name, revision)) for name in NAMES]
         # Compacted or not, it is not asked for again.
         cluster.compacted = revision
-        await asyncio.sleep(rng.uniform(0, _LONGEST / 2**attempt))
+        await asyncio.sleep(rng.uniform(0, _MAX_DELAY / 2**attempt))
         unanswered = not any(call.done() for call in calls)
         if unanswered:
             await cluster.kill(NAMES)

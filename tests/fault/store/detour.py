@@ -19,7 +19,7 @@ _TUNSETIFF = 0x400454CA
 _IFF_TUN, _IFF_NO_PI = 0x0001, 0x1000
 _MTU = 65536
 # More than that waits for nobody: it is lost, as on a full link.
-_MOST = 4096
+_MAX_QUEUED_PACKETS = 4096
 
 
 class Detour:
@@ -58,7 +58,7 @@ class Detour:
         with contextlib.suppress(BlockingIOError):
             while True:
                 packet = os.read(self._file, _MTU)
-                if self._rng.random() < self._loss or len(self._waiting) >= _MOST:
+                if self._rng.random() < self._loss or len(self._waiting) >= _MAX_QUEUED_PACKETS:
                     self.lost += 1
                     continue
                 self._waiting.append((self._loop.time() + self._delay, packet))

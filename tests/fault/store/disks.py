@@ -8,10 +8,10 @@ import random
 import signal
 from pathlib import Path
 
-from store.raft import segments
+from store.raft.storage import segments
 from tests.fault.store.cluster import NAMES, Cluster
 from tests.fault.store.network import run
-from tests.fault.store.waiting import SECONDS, Unmet, until
+from tests.fault.store.waiting import TIMEOUT, UnmetExpectationError, until
 from tests.volumes import frozen
 
 EX_CONFIG = 78
@@ -42,15 +42,15 @@ def tear(data: Path, rng: random.Random) -> bool:
     paths = sorted((data / "log").glob("*.log"))
     if not paths:
         return False
-    found = _scan(paths[-1], paths[-1].read_bytes())
-    if found is None or found.torn_bytes:
+    scanned = _scan(paths[-1], paths[-1].read_bytes())
+    if scanned is None or scanned.torn_bytes:
         return False
-    last = found.records[-1] if found.records else None
-    before = (last.index, last.term) if last else (found.header.previous_index, found.header.previous_term)
+    last = scanned.records[-1] if scanned.records else None
+    before = (last.index, last.term) if last else (scanned.header.previous_index, scanned.header.previous_term)
     index, term = before[0] + 1, before[1]
-    batch = segments.encode_batch(found.next_sequence, [segments.encode_record(index, term, rng.randbytes(300))])
+    batch = segments.encode_batch(scanned.next_sequence, [segments.encode_record(index, term, rng.randbytes(300))])
     with paths[-1].open("r+b") as file:
-        file.seek(found.good_bytes)
+        file.seek(scanned.good_bytes)
         file.write(batch[: rng.randrange(1, len(batch))])
     return True
 
@@ -70,21 +70,25 @@ async def flipped_bit(cluster: Cluster, rng: random.Random) -> None:
     await cluster.kill([name])
     path = rng.choice(sorted((cluster.data(name) / "log").glob("*.log")))
     content = bytearray(path.read_bytes())
-    found = _scan(path, bytes(content))
+    scanned = _scan(path, bytes(content))
     # Behind that a write may have been interrupted: it is cut, whatever it holds.
-    offset = rng.randrange(found.good_bytes if found is not None else len(content))
+    offset = rng.randrange(scanned.good_bytes if scanned is not None else len(content))
     bit = 1 << rng.randrange(8)
     content[offset] ^= bit
     path.write_bytes(content)
-    said = len(cluster.output(name))
+    output_offset = len(cluster.output(name))
     await cluster.up(name)
     try:
-        code = await asyncio.wait_for(cluster.processes[name].wait(), SECONDS)
+        code = await asyncio.wait_for(cluster.processes[name].wait(), TIMEOUT)
     except TimeoutError:
-        raise Unmet(f"{name} runs although bit {bit} of byte {offset} of {path.name} was flipped") from None
-    text = cluster.output(name)[said:]
+        raise UnmetExpectationError(
+            f"{name} runs although bit {bit} of byte {offset} of {path.name} was flipped"
+        ) from None
+    text = cluster.output(name)[output_offset:]
     if code != EX_CONFIG or "is corrupt at offset" not in text or path.name not in text:
-        raise Unmet(f"{name} ended with {code} after bit {bit} of byte {offset} of {path.name} was flipped: {text}")
+        raise UnmetExpectationError(
+            f"{name} ended with {code} after bit {bit} of byte {offset} of {path.name} was flipped: {text}"
+        )
     content[offset] ^= bit
     path.write_bytes(content)
 
@@ -114,7 +118,7 @@ async def disk_hang(cluster: Cluster, rng: random.Random) -> None:
             try:
                 await cluster.leader(others)
             except TimeoutError:
-                raise Unmet(f"nobody leads instead of {VOLUME_MEMBER}, whose disk hangs") from None
+                raise UnmetExpectationError(f"nobody leads instead of {VOLUME_MEMBER}, whose disk hangs") from None
             cluster.tallies.leaders_with_hanging_disks += 1
         if rng.random() < 0.3:
             # Ends when the disk is back: what it was writing is complete by then, or was never begun.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from tests.fault.store.history import NEVER, Operation
-from tests.fault.store.linear import Call, Undecided, find_order
+from tests.fault.store.linear import Call, SearchLimitError, find_order
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +67,8 @@ def _effect_of_unknown(state: State, operation: Operation, current: tuple[bytes,
 
 
 def _sees(state: State, operation: Operation) -> bool:
-    there = tuple(entry for entry in state.keys if operation.covers(entry[0]))
-    return there == tuple((kv.key, kv.value, kv.mod_revision) for kv in operation.found)
+    covered = tuple(entry for entry in state.keys if operation.covers(entry[0]))
+    return covered == tuple((kv.key, kv.value, kv.mod_revision) for kv in operation.found)
 
 
 def settle(operations: Sequence[Operation]) -> list[Operation]:
@@ -112,7 +112,7 @@ def check(
         try:
             if not linearizable(members, initial.get(name, State())):
                 problems.append(f"{name.decode()}: {len(members)} operations have no order that explains the answers")
-        except Undecided as undecided:
+        except SearchLimitError as undecided:
             problems.append(f"{name.decode()}: undecided: {undecided}")
     return problems
 

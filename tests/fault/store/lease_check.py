@@ -82,19 +82,19 @@ def check_keys(before: Mapping[bytes, KeyValue], changes: Sequence[Change], know
 
 def check_leftovers(state: Mapping[bytes, KeyValue], live: Iterable[int]) -> list[str]:
     """Keys whose lease is not there. `live` are the leases as of a moment before `state`, with none granted since."""
-    there = set(live)
+    live_ids = set(live)
     return [
         f"{key.decode()} is there at {kv.mod_revision}, its lease {kv.lease:x} is not"
         for key, kv in state.items()
-        if kv.lease and kv.lease not in there
+        if kv.lease and kv.lease not in live_ids
     ]
 
 
-def overdue(leases: Iterable[Lease], live: Iterable[int], now: float, healed: float, patience: float) -> list[str]:
-    """Leases that live on although nobody renewed them, `patience` seconds after their time since the faults' end."""
-    there = set(live)
+def overdue(leases: Iterable[Lease], live: Iterable[int], now: float, healed: float, timeout: float) -> list[str]:
+    """Leases that live on although nobody renewed them, `timeout` seconds after their time since the faults' end."""
+    live_ids = set(live)
     return [
         f"lease {lease.id:x} of {lease.ttl} s lives {now - max(lease.touched, healed):.1f} s after its last renewal"
         for lease in leases
-        if lease.id in there and now > max(lease.touched, healed) + lease.ttl + patience
+        if lease.id in live_ids and now > max(lease.touched, healed) + lease.ttl + timeout
     ]

@@ -7,7 +7,7 @@ import random
 import time
 
 from kybern.client.etcd import EtcdClient
-from kybern.client.store import Put, StoreRefused, StoreUnavailable
+from kybern.client.store import Put, StoreRefusedError, StoreUnavailableError
 from tests.fault.store.history import History
 from tests.fault.store.lease_check import KEYS, Lease
 
@@ -31,7 +31,7 @@ class Tenant:
         while not stop.is_set():
             try:
                 lease = await self._grant()
-            except (StoreUnavailable, StoreRefused):
+            except (StoreUnavailableError, StoreRefusedError):
                 await asyncio.sleep(0.05)
                 continue
             self.leases.append(lease)
@@ -57,9 +57,9 @@ class Tenant:
         put = self._history.begin(self._name, "put", key, value=key)
         try:
             result = await self._client.txn([], [Put(key, key, lease.id)])
-        except StoreUnavailable:
+        except StoreUnavailableError:
             return
-        except StoreRefused as refused:
+        except StoreRefusedError as refused:
             self._history.refuse(put)
             self._refused(lease, refused)
         else:
@@ -70,9 +70,9 @@ class Tenant:
         began = time.monotonic()
         try:
             renewed = await self._client.lease_keep_alive(lease.id)
-        except StoreUnavailable:
+        except StoreUnavailableError:
             return True
-        except StoreRefused as refused:
+        except StoreRefusedError as refused:
             self._refused(lease, refused)
             return False
         finally:
@@ -87,11 +87,11 @@ class Tenant:
         lease.revoked = time.monotonic()
         try:
             await self._client.lease_revoke(lease.id)
-        except (StoreUnavailable, StoreRefused):
+        except (StoreUnavailableError, StoreRefusedError):
             # Then it ends by itself.
             return
 
-    def _refused(self, lease: Lease, refused: StoreRefused) -> None:
+    def _refused(self, lease: Lease, refused: StoreRefusedError) -> None:
         if _GONE not in str(refused):
             raise refused
         lease.refused.append(time.monotonic())

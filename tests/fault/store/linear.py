@@ -16,7 +16,7 @@ S = TypeVar("S", bound=Hashable)
 T = TypeVar("T")
 
 
-class Undecided(Exception):  # noqa: N818 - neither yes nor no
+class SearchLimitError(Exception):
     """The search was given up: too many orders."""
 
 
@@ -71,7 +71,7 @@ def find_order(
             return None
         state, at, choices = path.pop()
         search.give_back(at)
-    raise Undecided(f"{len(calls)} operations, {len(tried)} states")
+    raise SearchLimitError(f"{len(calls)} operations, {len(tried)} states")
 
 
 class _Search:
@@ -102,15 +102,15 @@ class _Search:
             return []
         lowest = self._calls[self._by_rank[self._first_rank]].rank
         horizon = self._calls[self._by_end[self._first_end]].ended
-        found: list[int] = []
+        indexes: list[int] = []
         for at in self._by_begin[self._first_begin :]:
             if self._calls[at].began > horizon:
                 break
             call = self._calls[at]
             if not self.done >> at & 1 and (call.optional or call.rank == lowest):
-                found.append(at)
-        found.sort(key=lambda at: (self._calls[at].optional, self._calls[at].ended), reverse=True)
-        return found
+                indexes.append(at)
+        indexes.sort(key=lambda at: (self._calls[at].optional, self._calls[at].ended), reverse=True)
+        return indexes
 
     def take(self, at: int) -> None:
         """Mark as taken."""

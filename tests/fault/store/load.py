@@ -22,7 +22,7 @@ from kybern.client.store import (
     Operation,
     Put,
     RangeResult,
-    StoreUnavailable,
+    StoreUnavailableError,
     Target,
     TxnResult,
 )
@@ -46,7 +46,7 @@ def group_of(key: bytes) -> bytes:
     return b"g/" if key.startswith(b"g/") else key
 
 
-class Refused(Exception):  # noqa: N818
+class RequestRefusedError(Exception):
     """The call surely had no effect."""
 
 
@@ -80,8 +80,8 @@ class UnaryStore:
             case [], [Get(), Delete(key)]:
                 request = kv_pb2.DeleteRangeRequest(key=key, prev_kv=True)
                 gone = await self._call("DeleteRange", request, kv_pb2.DeleteRangeResponse)
-                found = [key_value(kv) for kv in gone.prev_kvs]
-                return TxnResult(True, gone.header.revision, found or [None])
+                deleted_kvs = [key_value(kv) for kv in gone.prev_kvs]
+                return TxnResult(True, gone.header.revision, deleted_kvs or [None])
         return txn_result(await self._call("Txn", txn_request(compares, then, otherwise), kv_pb2.TxnResponse))
 
     async def range(self, start: bytes, end: bytes | None = None) -> RangeResult:
@@ -102,8 +102,8 @@ class UnaryStore:
             self._current = (self._current + 1) % len(self._channels)
             text = error.details() or ""
             if surely_not_done(text):
-                raise Refused(text) from error
-            raise StoreUnavailable(text) from error
+                raise RequestRefusedError(text) from error
+            raise StoreUnavailableError(text) from error
 
 
 class Worker:
@@ -135,7 +135,7 @@ class Worker:
                     await self._claim()
                 else:
                     await self._read(key)
-            except (StoreUnavailable, Refused):
+            except (StoreUnavailableError, RequestRefusedError):
                 await asyncio.sleep(0.05)
             await asyncio.sleep(self._rng.uniform(0, 2 * self._pause))
 
@@ -162,9 +162,9 @@ class Worker:
         with self._record("cas", key, value=value, expected=expected) as operation:
             compare = Compare(key, Target.MOD_REVISION, expected)
             result = await self._store.txn([compare], [Put(key, value)], [Get(key)])
-            found = [kv for kv in result.reads if kv is not None]
-            self._history.end(operation, result.revision, succeeded=result.succeeded, found=found)
-            self._seen[key] = result.revision if result.succeeded else found[0].mod_revision if found else 0
+            read_kvs = [kv for kv in result.reads if kv is not None]
+            self._history.end(operation, result.revision, succeeded=result.succeeded, found=read_kvs)
+            self._seen[key] = result.revision if result.succeeded else read_kvs[0].mod_revision if read_kvs else 0
 
     async def _delete(self, key: bytes) -> None:
         with self._record("delete", key) as operation:
@@ -185,7 +185,7 @@ class Worker:
         operation = self._history.begin(self._name, kind, key, **fields)
         try:
             yield operation
-        except Refused:
+        except RequestRefusedError:
             self._history.refuse(operation)
             raise
 

@@ -63,8 +63,8 @@ class Log:
         """A key as of a revision."""
         versions = self._by_key.get(key, [])
         place = bisect_right(versions, revision, key=lambda kv: kv.mod_revision)
-        found = versions[place - 1] if place else None
-        return found if found is not None and found.version else None
+        version = versions[place - 1] if place else None
+        return version if version is not None and version.version else None
 
     def covered(self, operation: Operation) -> tuple[KeyValue, ...]:
         """What an operation's range held at its revision."""
@@ -76,16 +76,16 @@ class Log:
 
 
 @dataclass(slots=True)
-class Verdict:
+class Violations:
     """What is wrong, by kind."""
 
     lost: list[str] = field(default_factory=list)
     wrong: list[str] = field(default_factory=list)
 
 
-def check_operations(log: Log, operations: Sequence[Operation]) -> Verdict:
+def check_operations(log: Log, operations: Sequence[Operation]) -> Violations:
     """Compare every answer with the list, and the list with what was asked for."""
-    verdict = Verdict(wrong=[*log.problems, *real_time(operations)])
+    verdict = Violations(wrong=[*log.problems, *real_time(operations)])
     for operation in operations:
         if operation.known and operation.writes:
             change = log.change_at(operation.revision)
@@ -114,37 +114,37 @@ def _is_effect(change: Change, operation: Operation) -> bool:
 
 
 def _mod(log: Log, operation: Operation) -> int:
-    found = log.get(operation.key, operation.revision)
-    return found.mod_revision if found is not None else 0
+    entry = log.get(operation.key, operation.revision)
+    return entry.mod_revision if entry is not None else 0
 
 
 def _unasked(log: Log, operations: Sequence[Operation]) -> list[str]:
     """Changes that nobody asked for, or that happened more often than they were asked for."""
-    asked: Counter[tuple[bytes, bytes | None]] = Counter()
+    requested: Counter[tuple[bytes, bytes | None]] = Counter()
     for operation in operations:
         if operation.would_write and (operation.outcome == "unknown" or (operation.known and operation.writes)):
-            asked[operation.key, None if operation.kind == "delete" else operation.value] += 1
+            requested[operation.key, None if operation.kind == "delete" else operation.value] += 1
     problems = []
     for change in log.changes:
         if by_lease(change):
             # `lease_check` sees whether that was right; clients of the load delete no such keys.
             continue
         what = (change.value.key, None if change.deleted else change.value.value)
-        asked[what] -= 1
-        if asked[what] < 0:
+        requested[what] -= 1
+        if requested[what] < 0:
             problems.append(f"nobody asked for this, or not so often: {change}")
     return problems
 
 
 def real_time(operations: Iterable[Operation]) -> list[str]:
     """Answers whose revision is less than that of an answer that was there before they were asked for."""
-    known = [operation for operation in operations if operation.known]
+    with_outcome = [operation for operation in operations if operation.known]
     problems = []
     highest, witness = 0, None
-    ended = sorted(known, key=lambda operation: operation.ended)
+    ended = sorted(with_outcome, key=lambda operation: operation.ended)
     place = 0
     revisions: dict[int, Operation] = {}
-    for operation in sorted(known, key=lambda operation: operation.began):
+    for operation in sorted(with_outcome, key=lambda operation: operation.began):
         while place < len(ended) and ended[place].ended < operation.began:
             if ended[place].revision > highest:
                 highest, witness = ended[place].revision, ended[place]

@@ -142,6 +142,6 @@ async def run(*command: str) -> None:
     process = await asyncio.create_subprocess_exec(
         *command, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
     )
-    _, said = await process.communicate()
+    _, stderr = await process.communicate()
     if process.returncode:
-        raise OSError(f"{' '.join(command)}: {said.decode().strip()}")
+        raise OSError(f"{' '.join(command)}: {stderr.decode().strip()}")

@@ -29,12 +29,12 @@ def socket_in(name: str, address: str) -> socket.socket:
         if libc.setns(other.fileno(), _CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         try:
-            made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+            udp_socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         finally:
             libc.setns(own.fileno(), _CLONE_NEWNET)
-    made.bind((address, _PORT))
-    made.setblocking(False)
-    return made
+    udp_socket.bind((address, _PORT))
+    udp_socket.setblocking(False)
+    return udp_socket
 
 
 async def arrive(network: Network, sockets: dict[str, socket.socket]) -> dict[str, float]:
@@ -61,11 +61,11 @@ async def main() -> None:
     network = Network(("a", "b"))
     await network.start()
     sockets = {name: socket_in(name, address) for name, address in network.addresses.items()}
-    found: dict[str, list[str]] = {}
+    report: dict[str, list[str]] = {}
 
     async def note(state: str) -> dict[str, float]:
         took = await arrive(network, sockets)
-        found[state] = sorted(took)
+        report[state] = sorted(took)
         return took
 
     await note("open")
@@ -79,11 +79,11 @@ async def main() -> None:
     await note("all lost")
     await network.delay(_DELAY)
     took = await note("delayed")
-    found["at once although delayed"] = [way for way, seconds in took.items() if seconds < _DELAY]
+    report["at once although delayed"] = [way for way, seconds in took.items() if seconds < _DELAY]
     await network.heal()
     await note("healed again")
     await network.stop()
-    print(json.dumps(found))
+    print(json.dumps(report))
 
 
 if __name__ == "__main__":

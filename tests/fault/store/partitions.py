@@ -10,7 +10,7 @@ import grpc.aio
 
 from kybern.pb.etcd import kv_pb2
 from tests.fault.store.cluster import NAMES, Cluster
-from tests.fault.store.waiting import SECONDS, Unmet
+from tests.fault.store.waiting import TIMEOUT, UnmetExpectationError
 
 _KEY = b"r/0"
 # Seconds between reads that an isolated leader is asked for.
@@ -33,17 +33,19 @@ async def isolate_leader(cluster: Cluster, rng: random.Random) -> None:
     try:
         await asyncio.sleep(rng.uniform(1.0, 2.5))
         try:
-            async with asyncio.timeout(SECONDS):
+            async with asyncio.timeout(TIMEOUT):
                 successor = await cluster.leader(others)
                 while await _leads(cluster, leader):  # noqa: ASYNC110 - a member is asked
                     await asyncio.sleep(0.1)
         except TimeoutError:
-            raise Unmet(f"{leader}, cut off from {others}, leads on, or none of them follows it") from None
+            raise UnmetExpectationError(
+                f"{leader}, cut off from {others}, leads on, or none of them follows it"
+            ) from None
     finally:
         reading.cancel()
         await asyncio.gather(reading, return_exceptions=True)
     if cluster.tallies.isolated_reads_answered > answered:
-        raise Unmet(f"{leader} answered linearizable reads after it was cut off from {others}")
+        raise UnmetExpectationError(f"{leader} answered linearizable reads after it was cut off from {others}")
     assert successor != leader
     cluster.tallies.leaders_isolated += 1
 
@@ -55,21 +57,21 @@ async def _leads(cluster: Cluster, name: str) -> bool:
 
 async def _read(cluster: Cluster, name: str) -> None:
     """Ask a member for one linearizable read after the other until cancelled, and wait for each answer till then."""
-    asked: list[asyncio.Task[None]] = []
+    reads: list[asyncio.Task[None]] = []
     try:
         while True:
-            asked.append(asyncio.create_task(_read_once(cluster, name)))
+            reads.append(asyncio.create_task(_read_once(cluster, name)))
             await asyncio.sleep(_INTERVAL)
     finally:
-        for read in asked:
+        for read in reads:
             read.cancel()
-        await asyncio.gather(*asked, return_exceptions=True)
+        await asyncio.gather(*reads, return_exceptions=True)
 
 
 async def _read_once(cluster: Cluster, name: str) -> None:
     cluster.tallies.isolated_reads += 1
     with contextlib.suppress(grpc.aio.AioRpcError):
-        await cluster.call(name, "KV/Range", kv_pb2.RangeRequest(key=_KEY), kv_pb2.RangeResponse, SECONDS)
+        await cluster.call(name, "KV/Range", kv_pb2.RangeRequest(key=_KEY), kv_pb2.RangeResponse, TIMEOUT)
         cluster.tallies.isolated_reads_answered += 1
 
 

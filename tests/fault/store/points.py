@@ -26,11 +26,11 @@ SNAPSHOT_STEPS = (
 )
 _ATTEMPTS = 8
 # Seconds that a member has to come to a step.
-_PATIENCE = 10.0
+_TIMEOUT = 10.0
 # Seconds that a member is away at most, so that it needs a leader's snapshot.
 _AWAY = 30.0
 # And all members to steps of their snapshots, which they take after some hundred entries.
-_STEP_PATIENCE = 20.0
+_STEP_TIMEOUT = 20.0
 _STEP_ATTEMPTS = 4
 _OFTEN = ("append.", "apply.")
 
@@ -48,9 +48,9 @@ async def kill_all_in_snapshot(cluster: Cluster, rng: random.Random, used: Count
         before = {name: cluster.fired(name)[step] for name, step in chosen.items()}
         for name, step in chosen.items():
             await cluster.up(name, {FAIL_POINTS: f"{step}=sleep:600@1"})
-        there = await _all_at(cluster, chosen, before)
+        all_reached = await _all_at(cluster, chosen, before)
         await cluster.kill(NAMES)
-        if there:
+        if all_reached:
             used.update(chosen.values())
             return True
     return False
@@ -63,7 +63,7 @@ async def _all_at(cluster: Cluster, chosen: dict[str, str], before: dict[str, in
     whose thread for that is the one that waits.
     """
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_STEP_PATIENCE):
+        async with asyncio.timeout(_STEP_TIMEOUT):
             await happens(lambda: all(cluster.fired(name)[step] > before[name] for name, step in chosen.items()))
             return True
     return False
@@ -110,7 +110,7 @@ async def _die(cluster: Cluster, chosen: dict[str, str], rng: random.Random) -> 
         nth = rng.choice((1, 2, 5, 20, 100)) if point.startswith(_OFTEN) else 1
         await cluster.up(name, {FAIL_POINTS: f"{point}=exit@{nth}"})
     ends = [asyncio.ensure_future(cluster.processes[name].wait()) for name in chosen]
-    await asyncio.wait(ends, timeout=_PATIENCE)
+    await asyncio.wait(ends, timeout=_TIMEOUT)
     for end in ends:
         end.cancel()
     cluster.tallies.fail_point_exits += sum(cluster.processes[name].returncode == EXIT_STATUS for name in chosen)

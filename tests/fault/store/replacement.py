@@ -11,7 +11,7 @@ import grpc.aio
 
 from kybern.pb.etcd import cluster_pb2 as pb
 from tests.fault.store.cluster import NAMES, Cluster
-from tests.fault.store.waiting import Unmet, until
+from tests.fault.store.waiting import UnmetExpectationError, until
 
 EX_CONFIG = 78
 _LAST_WORDS = ("with another data directory than", "was removed from the store's group")
@@ -49,7 +49,7 @@ async def replace_member(cluster: Cluster, rng: random.Random) -> None:
             while len([m for m in await voters(cluster, survivors) if m.name]) < len(NAMES):  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
     except TimeoutError:
-        raise Unmet(f"{name} was not replaced: {await voters(cluster, survivors)}") from None
+        raise UnmetExpectationError(f"{name} was not replaced: {await voters(cluster, survivors)}") from None
     cluster.tallies.members_replaced += 1
 
 
@@ -70,10 +70,10 @@ async def _start_blank(cluster: Cluster, rng: random.Random, name: str, survivor
     finally:
         if hanging:
             cluster.signal(hanging, signal.SIGCONT)
-    said = cluster.output(name)[before:]
+    output = cluster.output(name)[before:]
     # One that had been replaced before comes with the number that it had at first, which was removed.
-    if process.returncode != EX_CONFIG or not any(words in said for words in _LAST_WORDS):
-        raise Unmet(f"{name}, whose data was lost, ended with {process.returncode}: {said[-500:]}")
+    if process.returncode != EX_CONFIG or not any(words in output for words in _LAST_WORDS):
+        raise UnmetExpectationError(f"{name}, whose data was lost, ended with {process.returncode}: {output[-500:]}")
     cluster.tallies.blank_members_refused += 1
 
 
@@ -103,16 +103,16 @@ async def _change(cluster: Cluster, asked: list[str], name: str, *, present: boo
     url = f"https://{cluster.peers[name]}"
     for attempt in range(1000):
         members = await _members(cluster, asked)
-        found = [member.ID for member in members if url in member.peerURLs]
-        if members and bool(found) == present:
+        member_ids = [member.ID for member in members if url in member.peerURLs]
+        if members and bool(member_ids) == present:
             return
         target = asked[attempt % len(asked)]
         try:
             if present and members:
                 add = pb.MemberAddRequest(peerURLs=[url])
                 await cluster.call(target, "Cluster/MemberAdd", add, pb.MemberAddResponse, _CALL_SECONDS)
-            elif found:
-                remove = pb.MemberRemoveRequest(ID=found[0])
+            elif member_ids:
+                remove = pb.MemberRemoveRequest(ID=member_ids[0])
                 await cluster.call(target, "Cluster/MemberRemove", remove, pb.MemberRemoveResponse, _CALL_SECONDS)
         except grpc.aio.AioRpcError:
             await asyncio.sleep(0.1)

@@ -25,7 +25,7 @@ from tests.fault.store.load import CLAIMS, GROUP, REGISTERS, Store, UnaryStore, 
 from tests.fault.store.log_check import Log, check_operations, check_watch, lost_keys
 from tests.fault.store.nemesis import FAULTS
 from tests.fault.store.points import fired, kill_all_in_snapshot
-from tests.fault.store.waiting import Unmet
+from tests.fault.store.waiting import UnmetExpectationError
 
 _ALL = (b"\0", b"\0")
 # Above every key that is used, for watches that are compared by range.
@@ -35,7 +35,7 @@ _WATCHES = ((b"\0", _LAST, 0.0), (b"\0", _LAST, 0.7), (b"g/", b"g0", 0.4), (b"r/
 _SETTLE_SECONDS = 120.0
 # How much later than its time a lease may end when nothing is wrong: half a second between looks, a new leader's full
 # time again (the TTL, 3 s at most), a call that was on its way (5 s). On a busy machine leaders change by themselves.
-_LEASE_PATIENCE = 30.0
+_LEASE_EXPIRY_TIMEOUT = 30.0
 
 
 @dataclass
@@ -197,7 +197,7 @@ class Run:
         self.summary.killed_all += name == "kill-all"
         try:
             await FAULTS[name](self._cluster, rng)
-        except Unmet as unmet:
+        except UnmetExpectationError as unmet:
             problems.add("unmet", [str(unmet)])
 
     async def _kill_all(self, rng: random.Random, problems: Problems) -> None:
@@ -279,7 +279,9 @@ class Run:
                 for task, watcher in zip(watching, watchers, strict=True)
                 if not task.done()
             ]
-            raise Unmet(f"in {_SETTLE_SECONDS:g} s not all watches came to revision {revision}: {late}") from None
+            raise UnmetExpectationError(
+                f"in {_SETTLE_SECONDS:g} s not all watches came to revision {revision}: {late}"
+            ) from None
         await asyncio.gather(*watching)
 
     # --- checks
@@ -327,9 +329,9 @@ class Run:
         for watcher in watchers:
             for key, when in watcher.gone.items():
                 gone[key] = min(when, gone.get(key, when))
-        known = {key: lease.id for lease in self._leases for key in lease.keys}
+        lease_by_key = {key: lease.id for lease in self._leases for key in lease.keys}
         problems.add("lease", check_lives(leases, gone))
-        problems.add("lease", check_keys(self._state, log.changes, known))
+        problems.add("lease", check_keys(self._state, log.changes, lease_by_key))
         problems.add("lease", check_leftovers(log.state, live))
 
     async def _live_leases(self) -> list[int]:
@@ -346,7 +348,7 @@ class Run:
             # Also those whose grant was never answered.
             unheard = set(live) - {lease.id for lease in self._leases}
             leases = [*self._leases, *(Lease(number, MAX_TTL) for number in unheard)]
-            late = overdue(leases, live, time.monotonic(), healed, _LEASE_PATIENCE)
+            late = overdue(leases, live, time.monotonic(), healed, _LEASE_EXPIRY_TIMEOUT)
         problems.add("lease", late)
 
     def _initial(self) -> dict[bytes, kv_model.State]:
@@ -355,9 +357,9 @@ class Run:
         for key in (*REGISTERS, *GROUP):
             name = group_of(key)
             before = states.get(name, kv_model.State(self._revision))
-            found = self._state.get(key)
-            if found is not None:
-                entry = (found.key, found.value, found.mod_revision)
+            state_entry = self._state.get(key)
+            if state_entry is not None:
+                entry = (state_entry.key, state_entry.value, state_entry.mod_revision)
                 before = kv_model.State(self._revision, tuple(sorted((*before.keys, entry))))
             states[name] = before
         return states

@@ -96,9 +96,9 @@ def _ask(rng: random.Random, client: int, clock: int, earlier: list[Operation]) 
     kind: Kind = rng.choice(("put", "cas", "delete", "read", "read"))
     key = rng.choice(KEYS)
     # What one compares with one has been told.
-    told = [o.revision for o in earlier if o.known and o.writes and o.key == key]
-    told += [kv.mod_revision for o in earlier if o.known for kv in o.found if kv.key == key]
-    expected = max(told) if told and rng.random() < 0.7 else 0
+    seen_revisions = [o.revision for o in earlier if o.known and o.writes and o.key == key]
+    seen_revisions += [kv.mod_revision for o in earlier if o.known for kv in o.found if kv.key == key]
+    expected = max(seen_revisions) if seen_revisions and rng.random() < 0.7 else 0
     wide = kind == "read" and rng.random() < 0.5
     return Operation(
         client=str(client),

@@ -17,7 +17,7 @@ from tests.fault.store.log_check import lost_keys
 from tests.integration.store.serving import HOST
 from tests.ports import free_port
 
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 _WRITERS = 6
 # A healthy group takes a write within a second or two of its start.
 _STUCK = 8.0
@@ -75,7 +75,7 @@ class StockGroup:
 
     async def leader(self) -> int:
         """Who leads; waits for it."""
-        async with asyncio.timeout(_PATIENCE):
+        async with asyncio.timeout(_TIMEOUT):
             while True:
                 for number in range(3):
                     with contextlib.suppress(OSError):
@@ -127,7 +127,7 @@ async def lost_after_killing_in_compaction(group: StockGroup, *, compact: bool) 
 
 
 async def _kill_when_dumped(group: StockGroup, number: int, before: Sequence[int]) -> None:
-    async with asyncio.timeout(_PATIENCE):
+    async with asyncio.timeout(_TIMEOUT):
         while group.dumped(number) == before[number]:  # noqa: ASYNC110 - another process renames it
             await asyncio.sleep(0.0005)
     await group.kill(number)
@@ -156,6 +156,6 @@ async def _write_once(group: StockGroup) -> None:
 
 
 async def _acknowledged(history: History, count: int) -> None:
-    async with asyncio.timeout(_PATIENCE):
+    async with asyncio.timeout(_TIMEOUT):
         while sum(o.known for o in history.operations) < count:  # noqa: ASYNC110 - the writers fill it
             await asyncio.sleep(0.02)

@@ -16,7 +16,7 @@ from kybern.client.store import Change, KeyValue
 from tests.fault.store import kv_model
 from tests.fault.store.history import History, Operation, load
 from tests.fault.store.kv_model import State, linearizable
-from tests.fault.store.linear import Call, Undecided, find_order
+from tests.fault.store.linear import Call, SearchLimitError, find_order
 from tests.fault.store.log_check import Log, Watched, check_operations, check_watch, lost_keys, real_time
 from tests.fault.store.simulation import KEYS, Perfect, simulate
 
@@ -39,7 +39,7 @@ def test_overlapping_calls_may_happen_in_any_order() -> None:
     assert find_order(both, 0, register) == [("w", 2), ("r", 2), ("w", 1), ("r", 1)]
 
 
-def test_a_read_that_goes_back_is_found() -> None:
+def test_a_stale_read_is_found() -> None:
     assert find_order(calls((0, 1, "w", 1), (2, 3, "w", 2), (4, 5, "r", 1)), 0, register) is None
     assert find_order(calls((0, 9, "w", 1), (1, 2, "r", 1), (3, 4, "r", 0)), 0, register) is None
 
@@ -53,7 +53,7 @@ def test_what_may_not_have_happened_may_also_happen_late() -> None:
 
 def test_a_search_without_end_is_given_up() -> None:
     many = calls(*((0, 1, "w", n) for n in range(30)), (0, 1, "r", -1))
-    with pytest.raises(Undecided):
+    with pytest.raises(SearchLimitError):
         find_order(many, 0, register, limit=1000)
 
 
@@ -163,7 +163,7 @@ def test_a_lost_write_is_missing_in_the_list(seed: int) -> None:
     assert any(f"revision {gone.revision} is None" in problem for problem in verdict.lost)
 
 
-def test_an_effect_that_happens_twice_is_found() -> None:
+def test_a_duplicated_write_is_found() -> None:
     store = Perfect()
     put = Operation(client="a", kind="put", key=b"k", value=b"v", began=1)
     store.do(put)

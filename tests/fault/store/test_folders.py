@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 
 
 def begin(temporary: Path) -> subprocess.Popen[bytes]:
@@ -22,7 +22,7 @@ def begin(temporary: Path) -> subprocess.Popen[bytes]:
 
 def folder_of(process: subprocess.Popen[bytes], temporary: Path) -> Path:
     """The folder that a run has made, once its members have begun."""
-    end = time.monotonic() + _PATIENCE
+    end = time.monotonic() + _TIMEOUT
     while True:
         for path in temporary.glob("kybern-fault-*/owner"):
             if path.read_text() == f"{process.pid}\n" and (path.parent / "s3.out").exists():
@@ -47,10 +47,10 @@ def test_the_next_run_removes_what_one_left_that_was_killed_and_nothing_else(tmp
             assert (kept / "s3.yaml").exists()
         finally:
             later.send_signal(signal.SIGTERM)
-            later.wait(_PATIENCE)
+            later.wait(_TIMEOUT)
         assert not own.exists()
     finally:
         for process in (killed, goes_on):
             process.send_signal(signal.SIGTERM)
-            process.wait(_PATIENCE)
+            process.wait(_TIMEOUT)
     assert [path.name for path in tmp_path.iterdir()] == ["kybern-fault-of-nobody"]

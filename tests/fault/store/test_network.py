@@ -11,7 +11,7 @@ from tests.fault.store.network import own_namespaces
 BOTH = ["a>b", "b>a"]
 
 
-def test_what_is_cut_does_not_arrive_and_the_rest_does() -> None:
+def test_a_partition_drops_only_its_own_packets() -> None:
     command = own_namespaces()
     assert command is not None, "the fault harness needs root (or namespaces of users), and iproute2"
     probe = subprocess.run(

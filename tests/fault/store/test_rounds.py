@@ -30,8 +30,8 @@ async def rounds(*arguments: str) -> dict[str, Any]:
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )
-    out, said = await process.communicate()
-    assert process.returncode == 0, said.decode()
+    out, stderr = await process.communicate()
+    assert process.returncode == 0, stderr.decode()
     summary: dict[str, Any] = json.loads(out)
     print(summary)
     assert summary["broken_off"] == ""
@@ -40,7 +40,7 @@ async def rounds(*arguments: str) -> dict[str, Any]:
 
 
 @pytest.mark.timeout(600)
-async def test_nothing_is_lost_and_all_answers_have_an_order() -> None:
+async def test_histories_are_linearizable_and_lose_no_write() -> None:
     summary = await rounds("--rounds=8", f"--seconds={_SECONDS}", "--seed=7")
     assert summary["left_out"] == {}
     assert summary["rounds"] >= 1

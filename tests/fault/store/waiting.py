@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-SECONDS = 30.0
+TIMEOUT = 30.0
 
 
-class Unmet(Exception):  # noqa: N818
+class UnmetExpectationError(Exception):
     """A member did not do what it must after a fault."""
 
 
-async def until(condition: Callable[[], bool], what: str, seconds: float = SECONDS) -> None:
+async def until(condition: Callable[[], bool], what: str, seconds: float = TIMEOUT) -> None:
     """Wait for something.
 
     Raises:
@@ -22,7 +22,7 @@ async def until(condition: Callable[[], bool], what: str, seconds: float = SECON
         async with asyncio.timeout(seconds):
             await happens(condition)
     except TimeoutError:
-        raise Unmet(f"it did not happen that {what}") from None
+        raise UnmetExpectationError(f"it did not happen that {what}") from None
 
 
 async def happens(condition: Callable[[], bool]) -> None:

@@ -12,19 +12,20 @@ from typing import Any
 
 from aiohttp import web
 
-from kybern.api import decoding, discovery, errors, openapi, pruning, resources
+from kybern.api import decoding, discovery, errors, resources
+from kybern.api.codec import pruning
 from kybern.api.defaults import apply_defaults
 from kybern.api.errors import StatusError
 from kybern.api.managed_fields import apply, track_update
 from kybern.api.metadata import copy_json, prepare_create, prepare_update
+from kybern.api.openapi import v3
 from kybern.api.patch import apply_patch
 from kybern.api.protobuf import MEDIA_TYPE, decode_protobuf
 from kybern.api.resources import Registry, Resource
 from kybern.api.schema import Schema, load
 from kybern.api.validation import validate
 from kybern.client.interface import PatchType
-
-Document = dict[str, Any]
+from kybern.document import Document
 
 
 class SmallServer:
@@ -72,10 +73,10 @@ class SmallServer:
         return _aggregated(discovery.aggregated_groups(self.registry))
 
     async def _index(self, request: web.Request) -> web.Response:
-        return web.Response(body=openapi.index(self.registry), content_type="application/json")
+        return web.Response(body=v3.index(self.registry), content_type="application/json")
 
     async def _document(self, request: web.Request) -> web.Response:
-        body = openapi.document(self.registry, request.match_info["path"])
+        body = v3.document(self.registry, request.match_info["path"])
         return web.Response(body=body or b"", status=200 if body else 404, content_type="application/json")
 
     # --- objects
@@ -103,10 +104,10 @@ class SmallServer:
 
     def _resource(self, request: web.Request) -> Resource:
         info = request.match_info
-        found = self.registry.find(info.get("group", ""), info["version"], info["plural"])
-        if found is None:
+        resource = self.registry.find(info.get("group", ""), info["version"], info["plural"])
+        if resource is None:
             raise errors.no_such_path()
-        return found
+        return resource
 
     def _key(self, resource: Resource, request: web.Request) -> tuple[str, str, str]:
         return resource.qualified, request.match_info.get("namespace", ""), request.match_info["name"]
@@ -118,10 +119,10 @@ class SmallServer:
         return 200, listed, []
 
     def _get(self, resource: Resource, request: web.Request, body: bytes) -> tuple[int, Document, list[str]]:
-        found = self.objects.get(self._key(resource, request))
-        if found is None:
+        stored = self.objects.get(self._key(resource, request))
+        if stored is None:
             raise errors.not_found(resource.plural, resource.group, request.match_info["name"])
-        return 200, found, []
+        return 200, stored, []
 
     def _create(self, resource: Resource, request: web.Request, body: bytes) -> tuple[int, Document, list[str]]:
         document, warnings = self._read(resource, request, body)
@@ -217,10 +218,10 @@ def _complaints(
     *,
     partial: bool = False,
 ) -> list[str]:
-    found = pruning.conform(schema, document, partial=partial)
-    if found.causes:
-        raise pruning.refused(resource, document, found.causes)
-    complaints = found.unknown + pruning.duplicate_fields(list(duplicates))
+    conformance = pruning.conform(schema, document, partial=partial)
+    if conformance.causes:
+        raise pruning.schema_error(resource, document, conformance.causes)
+    complaints = conformance.unknown + pruning.duplicate_fields(list(duplicates))
     if complaints and request.query.get("fieldValidation") == "Strict":
         raise pruning.strict_error(resource, complaints)
     return complaints

@@ -62,7 +62,7 @@ async def test_explain_everything(kubectl: Kubectl, kind: str) -> None:
     assert "fieldsV1\t<FieldsV1>" in text
 
 
-async def test_explain_of_nothing(kubectl: Kubectl) -> None:
+async def test_explain_unknown_field(kubectl: Kubectl) -> None:
     result = await kubectl.run("explain", "pod.spec.colour")
     assert result.code == 1
     assert 'field "colour" does not exist' in result.err
@@ -71,23 +71,23 @@ async def test_explain_of_nothing(kubectl: Kubectl) -> None:
 async def test_api_resources(kubectl: Kubectl) -> None:
     lines = (await kubectl("api-resources", "--no-headers", "-o", "wide")).splitlines()
     # Other groups have resources of the same name.
-    found = {line.split()[0]: line.split() for line in reversed(lines)}
-    assert found["deployments"][1:5] == ["deploy", "apps/v1", "true", "Deployment"]
-    assert found["nodes"][1:5] == ["no", "v1", "false", "Node"]
-    assert "create,delete,deletecollection,get,list,patch,update,watch" in found["pods"]
+    rows = {line.split()[0]: line.split() for line in reversed(lines)}
+    assert rows["deployments"][1:5] == ["deploy", "apps/v1", "true", "Deployment"]
+    assert rows["nodes"][1:5] == ["no", "v1", "false", "Node"]
+    assert "create,delete,deletecollection,get,list,patch,update,watch" in rows["pods"]
 
 
 # --- manifests
 
 
 async def test_apply(kubectl: Kubectl) -> None:
-    said = await kubectl("apply", "-f", "-", stdin=HELLO)
-    assert said == "deployment.apps/hello created\nservice/hello created\n"
-    said = await kubectl("apply", "-f", "-", stdin=HELLO)
-    assert said == "deployment.apps/hello unchanged\nservice/hello unchanged\n"
+    result = await kubectl("apply", "-f", "-", stdin=HELLO)
+    assert result == "deployment.apps/hello created\nservice/hello created\n"
+    result = await kubectl("apply", "-f", "-", stdin=HELLO)
+    assert result == "deployment.apps/hello unchanged\nservice/hello unchanged\n"
     changed = HELLO.replace("nginx:1", "nginx:2").replace("replicas: 2", "replicas: 3")
-    said = await kubectl("apply", "-f", "-", stdin=changed)
-    assert said == "deployment.apps/hello configured\nservice/hello unchanged\n"
+    result = await kubectl("apply", "-f", "-", stdin=changed)
+    assert result == "deployment.apps/hello configured\nservice/hello unchanged\n"
     spec = (await read(kubectl, "deployment", "hello"))["spec"]
     assert (spec["replicas"], spec["template"]["spec"]["containers"][0]["image"]) == (3, "nginx:2")
 
@@ -103,8 +103,8 @@ async def test_create_from_a_file_and_again(kubectl: Kubectl) -> None:
 
 async def test_server_side_apply(kubectl: Kubectl) -> None:
     apply = ("apply", "--server-side", "-f", "-")
-    said = await kubectl(*apply, "--field-manager=one", stdin=HELLO)
-    assert said == "deployment.apps/hello serverside-applied\nservice/hello serverside-applied\n"
+    output = await kubectl(*apply, "--field-manager=one", stdin=HELLO)
+    assert output == "deployment.apps/hello serverside-applied\nservice/hello serverside-applied\n"
     first = await read(kubectl, "deployment", "hello")
     await kubectl(*apply, "--field-manager=one", stdin=HELLO)
     assert await read(kubectl, "deployment", "hello") == first
@@ -143,12 +143,13 @@ async def test_set_label_annotate_and_patch(kubectl: Kubectl) -> None:
         "patch", "deployment", "hello", "--type=json", "-p", '[{"op":"add","path":"/spec/paused","value":true}]'
     )
     document = await read(kubectl, "deployment", "hello")
-    (made,) = document["spec"]["template"]["spec"]["containers"]
-    assert (made["image"], made["env"]) == ("nginx:3", [{"name": "COLOUR", "value": "red"}])
-    assert made["resources"] == {"limits": {"cpu": "500m", "memory": "64Mi"}, "requests": {"cpu": "100m"}}
+    (container,) = document["spec"]["template"]["spec"]["containers"]
+    assert (container["image"], container["env"]) == ("nginx:3", [{"name": "COLOUR", "value": "red"}])
+    assert container["resources"] == {"limits": {"cpu": "500m", "memory": "64Mi"}, "requests": {"cpu": "100m"}}
     assert document["metadata"]["labels"] == {"app": "hello", "tier": "front"}
     assert (document["spec"]["replicas"], document["spec"]["paused"]) == (5, True)
-    assert document["metadata"]["generation"] == 7
+    # As in Kubernetes, an annotation counts too: it is copied to the ReplicaSets.
+    assert document["metadata"]["generation"] == 8
     managers = {e["manager"] for e in document["metadata"]["managedFields"]}
     assert managers == {
         "kubectl-create",
@@ -217,9 +218,9 @@ async def test_create(kubectl: Kubectl, command: list[str], name: str, wanted: d
     assert kubectl.server.bodies[-1][1] == MEDIA_TYPE
     document: Any = await read(kubectl, name)
     for path, value in wanted.items():
-        found = document
+        field_value = document
         for step in path.split("."):
-            found = found[int(step) if step.isdigit() else step]
-        assert found == value
+            field_value = field_value[int(step) if step.isdigit() else step]
+        assert field_value == value
     # A service account has no field that anybody could own.
     assert {e["manager"] for e in document["metadata"].get("managedFields", [])} <= {"kubectl-create"}

@@ -12,7 +12,8 @@ import msgspec
 from kybern.api import resources
 from kybern.api.resources import Resource
 from kybern.client.interface import EventType, PatchType, WatchEvent
-from master.apiserver.bootstrap import Bootstrap
+from kybern.document import Document
+from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
@@ -27,8 +28,6 @@ from master.interface import (
     WatchOptions,
     WriteOptions,
 )
-
-Document = dict[str, Any]
 
 ADMIN = User("kubernetes-admin", ("system:masters",))
 
@@ -53,7 +52,7 @@ class Api:
     async def bootstrap(self) -> None:
         """What every cluster has from the start, default roles included."""
         own = LocalClient(self.handlers, users.APISERVER)
-        await Bootstrap(own, self.server.storage.store, self.server.cluster).make()
+        await BootstrapController(own, self.server.storage.store, self.server.cluster).make()
 
     async def create(
         self, resource: Resource, document: Mapping[str, Any], namespace: str = "default", **options: Any

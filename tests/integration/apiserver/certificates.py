@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from kybern.config.models import Tls
-from kybern.pki import Identity, issue, new_authority
+from kybern.pki import Identity, issue, new_ca
 from tests.ports import HOST, free_port
 
 
@@ -15,7 +15,7 @@ class Certificates:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._authority = new_authority("test-ca", datetime.now(UTC))
+        self._authority = new_ca("test-ca", datetime.now(UTC))
         self.ca = folder / "ca.crt"
         self.ca.write_bytes(self._authority.cert_pem)
 

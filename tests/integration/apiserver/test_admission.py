@@ -11,7 +11,7 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.kinds.admission import (
+from kybern.api.kinds.admissionregistration import (
     MUTATING_BINDINGS,
     MUTATING_POLICIES,
     MUTATING_WEBHOOKS,
@@ -20,8 +20,8 @@ from kybern.api.kinds.admission import (
     VALIDATING_WEBHOOKS,
 )
 from kybern.api.kinds.batch import CRON_JOBS
-from kybern.api.kinds.core_limits import LIMIT_RANGES, RESOURCE_QUOTAS
-from kybern.api.kinds.core_volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.core.limits import LIMIT_RANGES, RESOURCE_QUOTAS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.scheduling import PRIORITY_CLASSES
 from kybern.api.kinds.storage import IS_DEFAULT, STORAGE_CLASSES
 from tests.integration.apiserver.api import Api
@@ -45,10 +45,10 @@ async def refused(api: Api, document: dict[str, Any], resource: resources.Resour
     return str(caught.value)
 
 
-async def test_classes(api: Api) -> None:
+async def test_priority_and_other_classes(api: Api) -> None:
     await api.create(PRIORITY_CLASSES, {"metadata": {"name": "high"}, "value": 1000, "preemptionPolicy": "Never"})
-    made = await api.create(resources.PODS, pod("a", priorityClassName="high"))
-    assert (made["spec"]["priority"], made["spec"]["preemptionPolicy"]) == (1000, "Never")
+    created = await api.create(resources.PODS, pod("a", priorityClassName="high"))
+    assert (created["spec"]["priority"], created["spec"]["preemptionPolicy"]) == (1000, "Never")
     assert "no PriorityClass with name lower was found" in await refused(api, pod("b", priorityClassName="lower"))
     assert "must not be provided" in await refused(api, pod("b", priority=5))
     assert "RuntimeClass" in await refused(api, pod("b", runtimeClassName="vm"))
@@ -59,16 +59,16 @@ async def test_classes(api: Api) -> None:
     assert claim["spec"]["storageClassName"] == "fast"
 
 
-async def test_limits(api: Api) -> None:
+async def test_limit_ranger(api: Api) -> None:
     item = {"type": "Container", "default": {"cpu": "500m"}, "max": {"cpu": "1"}}
     await configured(api, LIMIT_RANGES, {"metadata": {"name": "l"}, "spec": {"limits": [item]}})
-    made = await api.create(resources.PODS, pod("a"))
-    assert made["spec"]["containers"][0]["resources"] == {"limits": {"cpu": "500m"}, "requests": {"cpu": "500m"}}
+    created = await api.create(resources.PODS, pod("a"))
+    assert created["spec"]["containers"][0]["resources"] == {"limits": {"cpu": "500m"}, "requests": {"cpu": "500m"}}
     large = {"resources": {"limits": {"cpu": "2"}}}
     assert "maximum cpu usage per Container is 1, but limit is 2" in await refused(api, pod("b", large))
 
 
-async def test_quotas(api: Api) -> None:
+async def test_resource_quota(api: Api) -> None:
     await configured(
         api, RESOURCE_QUOTAS, {"metadata": {"name": "q"}, "spec": {"hard": {"pods": "1", "requests.cpu": "1"}}}
     )
@@ -80,7 +80,7 @@ async def test_quotas(api: Api) -> None:
     assert "exceeded quota: q, requested: pods=1,requests.cpu=600m, used: pods=1,requests.cpu=600m" in text
 
 
-async def test_security_levels(api: Api) -> None:
+async def test_pod_security_levels(api: Api) -> None:
     labels = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}
     await api.patch(resources.NAMESPACES, "default", labels, namespace="")
     await api.server.cacher.fresh()
@@ -93,7 +93,7 @@ async def test_security_levels(api: Api) -> None:
     await api.create(resources.PODS, pod("a", {"securityContext": security}))
 
 
-async def test_raising_a_security_level(api: Api) -> None:
+async def test_raising_a_pod_security_level(api: Api) -> None:
     async def enforce(level: str) -> None:
         labels = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}}
         await api.patch(resources.NAMESPACES, "default", labels, warnings=warnings)
@@ -123,14 +123,14 @@ def webhook(name: str, **more: Any) -> dict[str, Any]:
     }  # fmt: skip
 
 
-async def test_webhooks_change_and_refuse(api: Api) -> None:
-    asked: list[str] = []
+async def test_mutating_and_validating_webhooks(api: Api) -> None:
+    webhook_calls: list[str] = []
 
     async def post(config: Mapping[str, Any], body: dict[str, Any], seconds: float) -> dict[str, Any]:
         request = body["request"]
         assert not {"subResource", "requestSubResource"} & request.keys(), "frameworks take an empty one for a name"
         name = config["url"].rpartition("/")[2]
-        asked.append(f"{name} {request['operation']} {request['name']}")
+        webhook_calls.append(f"{name} {request['operation']} {request['name']}")
         response: dict[str, Any] = {"uid": request["uid"], "allowed": True}
         if name == "label":
             patch = [{"op": "add", "path": "/metadata/labels", "value": {"seen": "yes"}}]
@@ -150,14 +150,14 @@ async def test_webhooks_change_and_refuse(api: Api) -> None:
     judge = webhook("judge", matchConditions=only)
     dead = webhook("dead", failurePolicy="Ignore")
     await configured(api, VALIDATING_WEBHOOKS, {"metadata": {"name": "v"}, "webhooks": [judge, dead]})
-    made = await api.create(resources.CONFIG_MAPS, {"metadata": {"name": "good"}})
-    assert made["metadata"]["labels"] == {"seen": "yes"}
+    created = await api.create(resources.CONFIG_MAPS, {"metadata": {"name": "good"}})
+    assert created["metadata"]["labels"] == {"seen": "yes"}
     text = await refused(api, {"metadata": {"name": "bad"}}, resources.CONFIG_MAPS)
     assert text == 'admission webhook "judge.hooks.example" denied the request: not this one'
-    asked.clear()
+    webhook_calls.clear()
     await api.create(resources.CONFIG_MAPS, {"metadata": {"name": "quiet"}})
     await api.create(resources.SECRETS, {"metadata": {"name": "other"}})
-    assert asked == ["dead CREATE quiet"]
+    assert webhook_calls == ["dead CREATE quiet"]
     strict = {"webhooks": [webhook("dead")]}
     await api.patch(VALIDATING_WEBHOOKS, "v", strict, namespace="")
     await api.server.cacher.fresh()
@@ -166,7 +166,7 @@ async def test_webhooks_change_and_refuse(api: Api) -> None:
     )
 
 
-async def test_policies(api: Api) -> None:
+async def test_validating_admission_policies(api: Api) -> None:
     spec = {
         "matchConstraints": {"resourceRules": RULES},
         "variables": [{"name": "size", "expression": "size(object.data)"}],
@@ -209,14 +209,14 @@ async def test_mutating_policies(api: Api) -> None:
     later["mutations"] = [mutation("Object{data: {'late': 'yes'}}")]
     await configured(api, MUTATING_POLICIES, {"metadata": {"name": "late"}, "spec": later})
     await configured(api, MUTATING_BINDINGS, {"metadata": {"name": "b"}, "spec": {"policyName": "late"}})
-    found = await api.create(resources.CONFIG_MAPS, {"metadata": {"name": "m"}, "data": {"own": ""}})
+    mutated = await api.create(resources.CONFIG_MAPS, {"metadata": {"name": "m"}, "data": {"own": ""}})
     # The first policy was evaluated once more after the second had added a key.
-    assert found["data"] == {"own": "", "team": "cmVk", "late": "yes"}
-    assert found["metadata"]["annotations"] == {"by": "us", "a/b": "3"}
-    found = await api.create(
+    assert mutated["data"] == {"own": "", "team": "cmVk", "late": "yes"}
+    assert mutated["metadata"]["annotations"] == {"by": "us", "a/b": "3"}
+    mutated = await api.create(
         resources.CONFIG_MAPS, {"metadata": {"name": "q", "labels": {"a": "b"}}, "data": {"x": ""}}
     )
-    assert found["data"] == {"x": "", "late": "yes"}
+    assert mutated["data"] == {"x": "", "late": "yes"}
     broken = {**later, "mutations": [mutation("Object{metadata: Object.metadata{ownerReferences: object.nothing}}")]}
     await configured(api, MUTATING_POLICIES, {"metadata": {"name": "broken"}, "spec": broken})
     await configured(api, MUTATING_BINDINGS, {"metadata": {"name": "c"}, "spec": {"policyName": "broken"}})
@@ -225,7 +225,7 @@ async def test_mutating_policies(api: Api) -> None:
     assert "no such key: nothing" in text
 
 
-async def test_policies_ask_what_the_user_may(api: Api) -> None:
+async def test_policies_use_the_cel_authorizer(api: Api) -> None:
     may = "authorizer.group('apps').resource('deployments').namespace('default').check('create').allowed()"
     account = "authorizer.serviceAccount('default', 'nobody').group('').resource('pods').check('get').allowed()"
     spec = {

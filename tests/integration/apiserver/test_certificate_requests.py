@@ -22,20 +22,23 @@ from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from master.apiserver.local_client import LocalClient
 from master.auth import users
-from master.controllers.certificates import CertificateController
+from master.controllers.auth.certificates import CertificateController
 from master.interface import User
 from tests.integration.apiserver.api import Api
-from tests.integration.apiserver.test_roles import ANN, binding, forbidden
+from tests.integration.apiserver.test_rbac import ANN, binding, forbidden
+from tests.waiting import eventually_async
 
-AUTHORITY = pki.new_authority("ca", datetime.now(UTC))
+AUTHORITY = pki.new_ca("ca", datetime.now(UTC))
 NODE = User("system:node:n1", ("system:nodes", users.AUTHENTICATED))
 
 
 def request(name: str, groups: tuple[str, ...] = (), signer: str = "kube-apiserver-client") -> dict[str, Any]:
     attributes = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, g) for g in groups]
     subject = x509.Name([*attributes, x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    made = x509.CertificateSigningRequestBuilder().subject_name(subject)
-    pem = made.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    builder = x509.CertificateSigningRequestBuilder().subject_name(subject)
+    pem = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(
+        serialization.Encoding.PEM
+    )
     spec = {
         "request": base64.b64encode(pem).decode(),
         "signerName": f"kubernetes.io/{signer}",
@@ -63,22 +66,21 @@ async def signing(api: Api) -> AsyncIterator[Api]:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def until(api: Api, name: str, field: str) -> dict[str, Any]:
-    async with asyncio.timeout(30):
-        while True:
-            status: dict[str, Any] = (await api.get(CERTIFICATE_REQUESTS, name, "")).get("status") or {}
-            if status.get(field):
-                return status
-            await asyncio.sleep(0.01)
+async def status_with(api: Api, name: str, field: str) -> dict[str, Any]:
+    async def status_if_set() -> dict[str, Any] | None:
+        status: dict[str, Any] = (await api.get(CERTIFICATE_REQUESTS, name, "")).get("status") or {}
+        return status if status.get(field) else None
+
+    return await eventually_async(status_if_set, f"the request has status.{field}")
 
 
-async def test_an_approved_request_is_signed(signing: Api) -> None:
+async def test_approved_csr_is_signed(signing: Api) -> None:
     created = await signing.as_user(User("kubernetes-admin", ("system:masters", "x"))).create(
         CERTIFICATE_REQUESTS, request("bob", ("team",))
     )
     assert (created["spec"]["username"], created["spec"]["groups"]) == ("kubernetes-admin", ["system:masters", "x"])
     await signing.patch(CERTIFICATE_REQUESTS, "bob", decided(), "", sub="approval")
-    status = await until(signing, "bob", "certificate")
+    status = await status_with(signing, "bob", "certificate")
     pem = base64.b64decode(status["certificate"])
     assert pki.identity_of_pem(pem) == pki.Identity("bob", ("team",))
     issued = x509.load_pem_x509_certificate(pem)
@@ -91,7 +93,7 @@ async def test_an_approved_request_is_signed(signing: Api) -> None:
         await signing.patch(CERTIFICATE_REQUESTS, "bob", both, "", sub="approval")
 
 
-async def test_a_node_renews_by_itself(signing: Api) -> None:
+async def test_node_renews_its_certificate_by_csr(signing: Api) -> None:
     document = request(NODE.name, ("system:nodes",), "kube-apiserver-client-kubelet")
     name = document["metadata"]["name"]
     await signing.as_user(NODE).create(CERTIFICATE_REQUESTS, document)
@@ -99,7 +101,7 @@ async def test_a_node_renews_by_itself(signing: Api) -> None:
         *_allowing("system:certificates.k8s.io:certificatesigningrequests:selfnodeclient", "system:nodes")
     )
     await signing.patch(CERTIFICATE_REQUESTS, name, {"metadata": {"labels": {"look": "again"}}}, "")
-    status = await until(signing, name, "certificate")
+    status = await status_with(signing, name, "certificate")
     assert [c["reason"] for c in status["conditions"]] == ["AutoApproved"]
 
 
@@ -109,7 +111,7 @@ def _allowing(role: str, group: str) -> tuple[Any, dict[str, Any]]:
     return rbac.CLUSTER_ROLE_BINDINGS, {"metadata": {"name": "auto"}, "roleRef": reference, "subjects": subjects}
 
 
-async def test_who_may_not_approve(signing: Api) -> None:
+async def test_csr_approval_needs_permission(signing: Api) -> None:
     await signing.create(CERTIFICATE_REQUESTS, request("eve"))
     rule = {"apiGroups": ["certificates.k8s.io"], "resources": ["*"], "verbs": ["create", "get", "patch"]}
     await signing.create(rbac.CLUSTER_ROLES, {"metadata": {"name": "csr"}, "rules": [rule]})
@@ -118,11 +120,29 @@ async def test_who_may_not_approve(signing: Api) -> None:
     text = "not permitted to approve requests with signerName"
     await forbidden(ann.patch(CERTIFICATE_REQUESTS, "eve", decided(), "", sub="approval"), text)
     # The status cannot decide either, and nobody is made an administrator.
-    await ann.patch(CERTIFICATE_REQUESTS, "eve", decided(), "", sub="status")
+    with pytest.raises(StatusError, match='updates may not add a condition of type "Approved"'):
+        await ann.patch(CERTIFICATE_REQUESTS, "eve", decided(), "", sub="status")
     assert not (await signing.get(CERTIFICATE_REQUESTS, "eve", "")).get("status", {}).get("conditions")
     await forbidden(signing.create(CERTIFICATE_REQUESTS, request("root", ("system:masters",))), "system:masters")
 
 
-async def test_a_request_stays_as_it_was_made(api: Api) -> None:
-    made = await api.create(CERTIFICATE_REQUESTS, request("ann"))
-    assert await api.patch(CERTIFICATE_REQUESTS, "ann", {"spec": {"username": "other"}}) == made
+async def test_csr_conditions_through_approval_and_status(api: Api) -> None:
+    async def write(sub: str, *types: str, **fields: str) -> list[dict[str, Any]]:
+        conditions = [{"type": kind, "status": "True", **fields} for kind in types]
+        written = await api.patch(CERTIFICATE_REQUESTS, "ann", {"status": {"conditions": conditions}}, "", sub=sub)
+        return list(written["status"].get("conditions") or ())
+
+    await api.create(CERTIFICATE_REQUESTS, request("ann"))
+    (seen,) = await write("approval", "Seen")
+    assert seen.keys() == {"type", "status", "lastUpdateTime", "lastTransitionTime"}
+    assert await write("status") == []
+    _, approved = await write("approval", "Seen", "Approved")
+    assert (await write("status", "Approved", "Failed", reason="Other"))[0] == approved
+    for sub, kept, lost in (("status", "Failed", "Approved"), ("approval", "Approved", "Failed")):
+        with pytest.raises(StatusError, match=f'updates may not remove a condition of type "{lost}"'):
+            await write(sub, kept)
+
+
+async def test_csr_spec_is_immutable(api: Api) -> None:
+    created = await api.create(CERTIFICATE_REQUESTS, request("ann"))
+    assert await api.patch(CERTIFICATE_REQUESTS, "ann", {"spec": {"username": "other"}}) == created

@@ -24,7 +24,7 @@ async def test_an_empty_key_is_refused(api: Api) -> None:
         assert "data[]" in await refused(api.create(resource, {"metadata": {"name": "a"}, "data": data}))
 
 
-async def test_what_does_not_change_is_refused(api: Api) -> None:
+async def test_immutable_fields_cannot_be_updated(api: Api) -> None:
     for resource in (resources.CONFIG_MAPS, resources.SECRETS):
         await api.create(resource, {"metadata": {"name": "a"}, "data": {"k": "eA=="}})
         await api.patch(resource, "a", {"data": {"k": "eQ=="}})
@@ -51,7 +51,7 @@ async def test_a_pods_generation_counts_its_changes(api: Api) -> None:
     assert ending["metadata"]["generation"] == 3
 
 
-async def test_a_deadline_is_set_on_a_running_pod(api: Api) -> None:
+async def test_active_deadline_is_set_on_a_running_pod(api: Api) -> None:
     await api.create(resources.PODS, pod("a"))
     await api.patch(resources.PODS, "a", {"spec": {"activeDeadlineSeconds": 60}})
     await api.patch(resources.PODS, "a", {"spec": {"activeDeadlineSeconds": 30}})
@@ -71,5 +71,5 @@ async def test_badly_named_sysctls_are_refused(api: Api) -> None:
 
 async def test_text_is_kept_as_it_is(api: Api) -> None:
     text = "é <b>\n\t\u2028 \U0001f600"
-    made = await api.create(resources.CONFIG_MAPS, config_map("a", k=text))
-    assert (await api.get(resources.CONFIG_MAPS, "a"))["data"] == made["data"] == {"k": text}
+    created = await api.create(resources.CONFIG_MAPS, config_map("a", k=text))
+    assert (await api.get(resources.CONFIG_MAPS, "a"))["data"] == created["data"] == {"k": text}

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
+from kybern import atomic_file
 from kybern.config.loading import dump
 from kybern.config.models import MasterConfig, Tls
-from kybern.pki import Identity, issue, new_authority, new_private_key_pem, write_private
+from kybern.pki import Identity, issue, new_ca, new_private_key_pem
 from tests.integration.apiserver.certificates import Certificates, free_address
 
 
@@ -32,7 +33,7 @@ async def run(config: Path) -> tuple[int, str]:
 def settings(tmp_path: Path) -> dict[str, Any]:
     certificates = Certificates(tmp_path)
     key = tmp_path / "sa.key"
-    write_private(key, new_private_key_pem())
+    atomic_file.write(key, new_private_key_pem())
     tls = certificates.issue("kube-apiserver", server=True)
     return {
         "name": "m1",
@@ -58,7 +59,7 @@ def _one_line(err: str) -> str:
     return err
 
 
-async def test_a_configuration_that_is_not_there_or_not_valid(tmp_path: Path, settings: dict[str, Any]) -> None:
+async def test_missing_or_invalid_configuration(tmp_path: Path, settings: dict[str, Any]) -> None:
     code, err = await run(tmp_path / "none.yaml")
     assert code == 78
     assert "cannot read the configuration" in _one_line(err)
@@ -67,11 +68,9 @@ async def test_a_configuration_that_is_not_there_or_not_valid(tmp_path: Path, se
     assert "rest_adress" in _one_line(err)
 
 
-async def test_a_certificate_that_has_expired_or_is_of_another_authority(
-    tmp_path: Path, settings: dict[str, Any]
-) -> None:
+async def test_a_certificate_that_has_expired_or_is_of_another_ca(tmp_path: Path, settings: dict[str, Any]) -> None:
     past = datetime.now(UTC) - timedelta(days=10)
-    authority = new_authority("old", past)
+    authority = new_ca("old", past)
     pair = issue(authority, Identity("kube-apiserver"), past, server=True, lifetime=timedelta(days=1))
     old = Tls(tmp_path / "old.crt", tmp_path / "old.key", tmp_path / "old-ca.crt")
     pair.write(old.cert, old.key)
@@ -82,11 +81,11 @@ async def test_a_certificate_that_has_expired_or_is_of_another_authority(
     foreign = Tls(settings["tls"].cert, settings["tls"].key, old.ca)
     code, err = await run(write(tmp_path, settings | {"client_tls": foreign}))
     assert code == 78
-    assert "was not issued by the authority" in _one_line(err)
+    assert "was not issued by the CA" in _one_line(err)
 
 
 @pytest.mark.parametrize("door", ["rest_address", "grpc_address"])
-async def test_a_port_that_is_taken(tmp_path: Path, settings: dict[str, Any], door: str) -> None:
+async def test_port_in_use(tmp_path: Path, settings: dict[str, Any], door: str) -> None:
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()

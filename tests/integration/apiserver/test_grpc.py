@@ -28,8 +28,8 @@ from kybern.rpc.credentials import open_channel
 from kybern.rpc.errors import from_rpc
 from kybern.rpc.objects import resource_message
 from kybern.rpc.server import RpcServer
-from master.apiserver.grpc_server import grpc_server
-from node.masters import Masters
+from master.apiserver.grpc.server import grpc_server
+from node.masters import MasterDiscovery
 from tests.integration.apiserver.api import Api, config_map, deployment, node, pod, read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
@@ -104,7 +104,7 @@ async def test_binding_status_and_scale_go_through_the_client(client: GrpcClient
     assert read(scale)["spec"] == {"replicas": 3}
 
 
-async def test_long_lists_come_in_pages(api: Api, client: GrpcClient) -> None:
+async def test_long_lists_are_paginated(api: Api, client: GrpcClient) -> None:
     text = "x" * 500_000
     for number in range(12):
         await api.create(resources.CONFIG_MAPS, config_map(f"big-{number:02}", text=text))
@@ -112,7 +112,7 @@ async def test_long_lists_come_in_pages(api: Api, client: GrpcClient) -> None:
     assert [read(i)["metadata"]["name"] for i in listed.items] == [f"big-{n:02}" for n in range(12)]
 
 
-async def test_watches_go_on_from_a_revision(client: GrpcClient) -> None:
+async def test_watches_resume_from_a_revision(client: GrpcClient) -> None:
     listed = await client.list(resources.CONFIG_MAPS, "default")
     await client.create(resources.CONFIG_MAPS, config_map("one"), "default")
     await client.delete(resources.CONFIG_MAPS, "one", "default")
@@ -130,17 +130,17 @@ async def test_fields_are_readable_and_integers_are_integers(api: Api, certifica
     created = await api.create(resources.DEPLOYMENTS, deployment("web", 3))
     async with _stub(api, certificates, admin) as stub:
         named = resource_message(resources.DEPLOYMENTS)
-        found = await stub.Get(pb.GetRequest(resource=named, namespace="default", name="web"))
-        assert found.metadata.name == "web"
-        assert found.metadata.generation == 1
-        assert found.metadata.managed_fields[0].fields_v1.startswith("{")
-        assert found.fields["spec"]["replicas"] == 3
+        fetched = await stub.Get(pb.GetRequest(resource=named, namespace="default", name="web"))
+        assert fetched.metadata.name == "web"
+        assert fetched.metadata.generation == 1
+        assert fetched.metadata.managed_fields[0].fields_v1.startswith("{")
+        assert fetched.fields["spec"]["replicas"] == 3
         # What was read as fields can be written as fields, and is the same object.
-        update = pb.UpdateRequest(resource=named, namespace="default", name="web", object=found)
+        update = pb.UpdateRequest(resource=named, namespace="default", name="web", object=fetched)
         await stub.Update(update)
         assert await api.get(resources.DEPLOYMENTS, "web") == created
-        found.fields["spec"]["replicas"] = 5
-        await stub.Update(pb.UpdateRequest(resource=named, namespace="default", name="web", object=found))
+        fetched.fields["spec"]["replicas"] = 5
+        await stub.Update(pb.UpdateRequest(resource=named, namespace="default", name="web", object=fetched))
         assert (await api.get(resources.DEPLOYMENTS, "web"))["spec"]["replicas"] == 5
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await stub.Get(pb.GetRequest(resource=named, namespace="default", name="none"))
@@ -181,7 +181,7 @@ async def test_the_write_stream_answers_each_write(api: Api, admin: Tls, certifi
     assert len(await api.names(resources.CONFIG_MAPS)) == 100
 
 
-async def test_a_node_does_what_nodes_may_and_no_more(api: Api, certificates: Certificates) -> None:
+async def test_node_client_is_limited_to_node_permissions(api: Api, certificates: Certificates) -> None:
     tls = certificates.issue("system:node:n1", "system:nodes")
     async with serving(api, certificates) as server, connected([server.address], tls) as client:
         await client.create(resources.NODES, node("n1"))
@@ -199,7 +199,7 @@ async def test_a_node_does_what_nodes_may_and_no_more(api: Api, certificates: Ce
         assert (await client.list(resources.PODS)).items == []
 
 
-async def test_a_client_without_a_certificate_of_ours_gets_nowhere(
+async def test_client_without_a_trusted_certificate_is_rejected(
     api: Api, certificates: Certificates, tmp_path: Path
 ) -> None:
     (tmp_path / "other").mkdir()
@@ -243,7 +243,7 @@ async def test_an_informer_survives_the_loss_of_its_master(
                     await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_a_node_goes_on_with_a_master_that_its_configuration_does_not_name(
+async def test_node_fails_over_to_a_master_not_in_its_configuration(
     api: Api, certificates: Certificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The masters of the time when it joined are gone one after the other; the API's endpoints name those that came."""
@@ -254,20 +254,20 @@ async def test_a_node_goes_on_with_a_master_that_its_configuration_does_not_name
     other = grpc_server(api.handlers, second, certificates.issue("further", server=True, host="127.0.0.2"))
     subset = {"addresses": [{"ip": "127.0.0.1"}, {"ip": "127.0.0.2"}], "ports": [{"name": "https", "port": 6443}]}
     # They must not be on loopback, where there is no cluster but in tests.
-    monkeypatch.setattr("master.apiserver.writes.creating.validate", lambda *_: [])
+    monkeypatch.setattr("master.apiserver.writes.create.validate", lambda *_: [])
     await api.create(resources.ENDPOINTS, {"metadata": {"name": "kubernetes"}, "subsets": [subset]})
     await other.start()
     try:
         async with connected([first], tls) as client:
-            masters = Masters([first], tmp_path, client, client.learn, SystemClock())
+            masters = MasterDiscovery([first], tmp_path, client, client.learn, SystemClock())
             async with serving(api, certificates, first):
-                await masters.look()
+                await masters.refresh()
             # The one that it was configured with is gone.
             async with asyncio.timeout(30):
                 await until_answered(client)
         # A new process reads what the one before has learnt.
         async with connected([first], tls) as client:
-            running = asyncio.create_task(Masters([first], tmp_path, client, client.learn, SystemClock()).run())
+            running = asyncio.create_task(MasterDiscovery([first], tmp_path, client, client.learn, SystemClock()).run())
             try:
                 async with asyncio.timeout(30):
                     await until_answered(client)
@@ -288,7 +288,7 @@ async def until_answered(client: GrpcClient) -> None:
             return
 
 
-async def test_without_a_master_the_client_says_so(admin: Tls) -> None:
+async def test_client_reports_that_no_master_is_reachable(admin: Tls) -> None:
     address = free_address()
     async with connected([address], admin) as client:
         with pytest.raises(StatusError, match="no API server can be reached") as caught:
@@ -296,11 +296,11 @@ async def test_without_a_master_the_client_says_so(admin: Tls) -> None:
         assert caught.value.transient
 
 
-async def test_watches_that_find_no_master_wait_and_all_go_on_when_there_is_one(
+async def test_watches_wait_for_a_master_and_resume(
     api: Api, certificates: Certificates, admin: Tls, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr("kybern.client.grpc._CONNECT_TIMEOUT", 0.1)
+    monkeypatch.setattr("kybern.client.masters._CONNECT_TIMEOUT", 0.1)
     address = free_address()
 
     async def first(client: GrpcClient) -> str:
@@ -316,17 +316,17 @@ async def test_watches_that_find_no_master_wait_and_all_go_on_when_there_is_one(
         async with serving(api, certificates, address), asyncio.timeout(30):
             await api.create(resources.CONFIG_MAPS, config_map("one"))
             assert await asyncio.gather(*watches) == ["one", "one"]
-    said = [r.getMessage() for r in caplog.records if r.name == "kybern.client.grpc"]
-    assert said == [
+    log_messages = [r.getMessage() for r in caplog.records if r.name == "kybern.client.masters"]
+    assert log_messages == [
         f"no API server can be reached ({address}); watches resume when one is",
         f"the API server {address} is reachable again",
     ]
 
 
-async def test_a_client_whose_certificate_was_exchanged_while_it_had_no_connection(
+async def test_client_certificate_rotated_while_disconnected(
     api: Api, certificates: Certificates, admin: Tls, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kybern.client.grpc._CONNECT_TIMEOUT", 0.5)
+    monkeypatch.setattr("kybern.client.masters._CONNECT_TIMEOUT", 0.5)
     address = free_address()
     async with connected([address], admin) as client:
         # From now on it tries to connect, with what it has.

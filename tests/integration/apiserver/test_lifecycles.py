@@ -9,10 +9,11 @@ import pytest
 
 from kybern import pki
 from kybern.api import resources
-from kybern.api.kinds.kind import Resource
+from kybern.api.errors import StatusError
+from kybern.api.kind import Resource
 from kybern.api.metadata import copy_json
 from master.interface import DeleteOptions, ListOptions, Target
-from node.volumes.certificates import new_key
+from node.volumes.projected.certificates import new_key
 from tests.integration.apiserver.api import ADMIN, Api
 
 LABELS = {"matchLabels": {"app": "web"}}
@@ -89,13 +90,14 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
     "IngressClass": {"spec": {"controller": "example.com/ingress"}},
     "Ingress": {"spec": {"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}}},
     "IPAddress": {"spec": {"parentRef": {"resource": "services", "namespace": "default", "name": "web"}}},
+    "ServiceCIDR": {"spec": {"cidrs": ["10.97.0.0/24"]}},
     "NetworkPolicy": {"spec": {"podSelector": {}}},
     "PodDisruptionBudget": {"spec": {"minAvailable": 1, "selector": LABELS}},
     "Role": ROLE,
     "ClusterRole": ROLE,
     "RoleBinding": bound("ClusterRole"),
     "ClusterRoleBinding": bound("ClusterRole"),
-    "ClusterTrustBundle": {"spec": {"trustBundle": pki.new_authority("ca", pki.utc_now()).cert_pem.decode()}},
+    "ClusterTrustBundle": {"spec": {"trustBundle": pki.new_ca("ca", pki.utc_now()).cert_pem.decode()}},
     "PodCertificateRequest": {
         "spec": {
             "signerName": "mesh.example/pods", "stubPKCS10Request": base64.b64encode(new_key("ED25519")[1]).decode(),
@@ -123,14 +125,32 @@ CONDITION = {
     "message": "m",
     "lastTransitionTime": "2026-01-01T00:00:00Z",
 }
-TOLD = frozenset({"Deployment", "DaemonSet", "Job", "Node", "Namespace", "PersistentVolumeClaim", "Pod"})
+# A status to write, for the kinds that a condition does not suit.
+STATUSES: dict[str, dict[str, Any]] = {
+    "ResourceQuota": {"used": {"pods": "3"}},
+    "PersistentVolume": {"message": "seen"},
+    "CronJob": {"lastScheduleTime": "2026-01-01T00:00:00Z"},
+    "Ingress": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
+    "VolumeAttachment": {"attached": True},
+    "PodCertificateRequest": {"conditions": [{**CONDITION, "type": "Denied"}]},
+    "ResourceClaim": {
+        "allocation": {"devices": {"results": [{"request": "a", "driver": "gpu.example", "pool": "p", "device": "d"}]}}
+    },
+}
+# The kinds whose labels kube-apiserver lets a write of the status change, and those whose annotations.
+LABELED = frozenset({
+    "Namespace", "Node", "Pod", "Service", "ResourceQuota", "PersistentVolumeClaim", "PersistentVolume",
+    "ReplicationController", "DaemonSet", "ReplicaSet", "StatefulSet", "HorizontalPodAutoscaler", "CronJob", "Job",
+    "Ingress", "PodDisruptionBudget", "CustomResourceDefinition",
+})  # fmt: skip
+ANNOTATED = LABELED | {"Deployment"}
 # Names that say what the object is.
 NAMES = {
     "IPAddress": ("10.96.7.1", "10.96.7.2"),
     "APIService": ("v1.one.example", "v1.two.example"),
     "CustomResourceDefinition": ("ones.shop.example", "twos.shop.example"),
 }
-STORED = [r for r in resources.built_in().stored() if r.kind not in ("CertificateSigningRequest", "ServiceCIDR")]
+STORED = [r for r in resources.built_in().stored() if r.kind != "CertificateSigningRequest"]
 
 
 def made(resource: Resource, name: str, **labels: str) -> dict[str, Any]:
@@ -148,7 +168,7 @@ def made(resource: Resource, name: str, **labels: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("resource", STORED, ids=lambda r: r.kind)
-async def test_a_kind_from_its_creation_to_its_end(api: Api, resource: Resource) -> None:
+async def test_lifecycle_of_each_kind(api: Api, resource: Resource) -> None:
     one, two = NAMES.get(resource.kind, ("one", "two"))
     async with api.watch(resource, labels="team") as watching:
         created = await api.create(resource, made(resource, one, team="red"))
@@ -165,9 +185,8 @@ async def test_a_kind_from_its_creation_to_its_end(api: Api, resource: Resource)
         assert updated["metadata"]["labels"]["team"] == "blue"
         assert await api.names(resource, labels="team=blue") == [one]
         if any(s.name == "status" for s in resource.subresources):
-            after = await _status(api, resource, one)
-            if after != updated:
-                assert (await watching.next()) == ("MODIFIED", one)
+            await _status(api, resource, one)
+            assert (await watching.next()) == ("MODIFIED", one)
 
         if "deletecollection" in resource.verbs:
             target = Target(resource, "default" if resource.namespaced else "")
@@ -175,21 +194,44 @@ async def test_a_kind_from_its_creation_to_its_end(api: Api, resource: Resource)
         else:
             await api.delete(resource, one)
         event, name = await watching.next()
-        # Some wait for their finalizers or for their node; nobody takes these away here.
-        assert (event, name) in {("DELETED", one), ("MODIFIED", one)}
-    assert two in await api.names(resource, labels="kept=yes")
+        assert name == one
+        # Some wait for their finalizers; nobody takes these away here.
+        assert event == "DELETED" or (await api.get(resource, one))["metadata"]["deletionTimestamp"]
+    assert "deletionTimestamp" not in (await api.get(resource, two))["metadata"]
 
 
-async def _status(api: Api, resource: Resource, name: str) -> dict[str, Any]:
-    """The status is written through its own door, which changes nothing else."""
+async def _status(api: Api, resource: Resource, name: str) -> None:
+    """The status is written through its subresource, and only there."""
     before = await api.get(resource, name, sub="status")
-    changed = copy_json(before)
+    status = STATUSES.get(resource.kind, {"conditions": [CONDITION]})
+    changed = {**copy_json(before), "status": {**(before.get("status") or {}), **status}}
+    assert await api.update(resource, changed) == before
     changed["metadata"]["annotations"]["note"] = "seen"
-    changed["metadata"]["labels"]["team"] = "green"
-    changed["status"] = {**(before.get("status") or {}), "conditions": [CONDITION]} if resource.kind in TOLD else {}
+    changed["metadata"]["labels"]["seen"] = "yes"
     after = await api.update(resource, changed, sub="status")
+    assert {field: after["status"].get(field) for field in status} == status
     assert after.get("spec") == before.get("spec")
-    assert after["metadata"]["labels"]["team"] == "blue"
-    assert (after["metadata"]["annotations"]["note"] == "seen") == resource.definition.status_annotations
+    assert ("seen" in after["metadata"]["labels"]) == (resource.kind in LABELED)
+    assert (after["metadata"]["annotations"]["note"] == "seen") == (resource.kind in ANNOTATED)
     assert await api.get(resource, name) == after
-    return after
+
+
+async def test_metadata_through_status_and_finalize_is_validated(api: Api) -> None:
+    await api.create(resources.PODS, made(resources.PODS, "one"))
+    with pytest.raises(StatusError, match=r"metadata\.labels: Invalid value"):
+        await api.patch(resources.PODS, "one", {"metadata": {"labels": {"a b": "c"}}}, sub="status")
+    metadata = {"finalizers": ["example.com/a"], "ownerReferences": [{**WEB, "uid": "u"}]}
+    patched = await api.patch(resources.PODS, "one", {"metadata": metadata}, sub="status")
+    assert patched["metadata"].keys() & metadata == {"finalizers"}
+    namespace = await api.get(resources.NAMESPACES, "default")
+    namespace["metadata"]["labels"]["a"] = "b"
+    assert (await api.update(resources.NAMESPACES, namespace, sub="finalize"))["metadata"]["labels"]["a"] == "b"
+
+
+async def test_resource_version_zero_is_no_precondition(api: Api) -> None:
+    document: dict[str, Any] = {"metadata": {"name": "one", "resourceVersion": "0"}}
+    await api.create(resources.CONFIG_MAPS, document)
+    assert (await api.update(resources.CONFIG_MAPS, {**document, "data": {"a": "1"}}))["data"] == {"a": "1"}
+    assert (await api.patch(resources.CONFIG_MAPS, "one", {**document, "data": {"a": "2"}}))["data"] == {"a": "2"}
+    with pytest.raises(StatusError, match="has been modified"):
+        await api.update(resources.CONFIG_MAPS, {"metadata": {"name": "one", "resourceVersion": "1"}})

@@ -14,7 +14,7 @@ from kybern.api.patch import apply_patch, strategic
 from kybern.api.schema import load
 from kybern.client.interface import PatchType
 from kybern.client.memory_store import MemoryStore
-from master.apiserver.allocation import MAX_NODE_PORTS
+from master.apiserver.registry.allocator import MAX_NODE_PORTS
 from master.interface import Body, Target, WriteOptions
 from store.mvcc.txn import MAX_OPS
 from tests.integration.apiserver.api import Api, pod, read, service
@@ -29,7 +29,7 @@ async def stored(api: Api, data: str, form: str, prefix: str = "") -> Any:
 
 
 @pytest.mark.parametrize(("form", "key"), [("json", '"a"'), ("yaml", "a")])
-async def test_nesting(api: Api, form: str, key: str) -> None:
+async def test_nesting_depth_limit(api: Api, form: str, key: str) -> None:
     def nested(depth: int) -> str:
         return f"{{{key}: " * depth + "1" + "}" * depth
 
@@ -48,8 +48,8 @@ async def test_yaml_that_json_cannot_express(api: Api, value: str) -> None:
 
 
 async def test_yaml_in_flow_style_with_a_merge(api: Api) -> None:
-    found = await stored(api, "{a: &a {at: 12:30, k: 1}, b: {<<: *a, k: 2}}", "yaml")
-    assert found["b"] == {"at": "12:30", "k": 2}
+    document = await stored(api, "{a: &a {at: 12:30, k: 1}, b: {<<: *a, k: 2}}", "yaml")
+    assert document["b"] == {"at": "12:30", "k": 2}
 
 
 @pytest.mark.parametrize("form", ["json", "yaml"])
@@ -57,7 +57,7 @@ async def test_a_byte_order_mark(api: Api, form: str) -> None:
     assert await stored(api, '{"a": 1}', form, "\ufeff") == {"a": 1}
 
 
-async def test_the_list_of_errors_is_cut_short(api: Api) -> None:
+async def test_error_list_is_truncated(api: Api) -> None:
     with pytest.raises(StatusError, match=r"and 400 more\]$") as caught:
         await api.create(resources.PODS, pod("a", containers=[{"name": f"c{n}"} for n in range(500)]))
     assert len(caught.value.causes) == 100

@@ -19,19 +19,20 @@ from kybern.api.kinds.certificates import POD_CERTIFICATE_REQUESTS as REQUESTS
 from kybern.api.kinds.certificates import TRUST_BUNDLES
 from kybern.api.types import Pod
 from kybern.clock import rfc3339
+from kybern.document import Document
 from master.apiserver.local_client import LocalClient
 from master.interface import User
-from node.agent.sources import ApiSources
-from node.volumes.certificates import new_key
-from node.volumes.files import FileCollector, Owner
+from node.agent.api_sources import ApiSources
 from node.volumes.interface import HostFacts, VolumeError
-from tests.integration.apiserver.api import Api, Document, node, pod, read
+from node.volumes.projected.certificates import new_key
+from node.volumes.projected.sources import FileCollector, FileOwner
+from tests.integration.apiserver.api import Api, node, pod, read
 from tests.integration.apiserver.test_certificate_requests import AUTHORITY, NODE
-from tests.integration.apiserver.test_roles import ANN, binding, forbidden, role
-from tests.unit.node.volumes.test_files import Clock
+from tests.integration.apiserver.test_rbac import ANN, binding, forbidden, role
+from tests.unit.node.volumes.projected.test_sources import Clock
 
 SIGNER = "mesh.example/pods"
-OTHER = pki.new_authority("other", pki.utc_now())
+OTHER = pki.new_ca("other", pki.utc_now())
 WANTED = {"signerName": SIGNER, "keyType": "ED25519", "credentialBundlePath": "both", "keyPath": "key"}
 
 
@@ -43,16 +44,18 @@ class Mounted:
         self.collector = FileCollector(ApiSources(LocalClient(api.handlers, NODE)), HostFacts("n1", ""), self.clock)
 
     async def files(self) -> dict[str, bytes]:
-        found = await self.collector.collect(self.pod, self.pod.spec.volumes[0], Owner())
-        return {path: entry.data for path, entry in found.items()}
+        collected = await self.collector.collect(self.pod, self.pod.spec.volumes[0], FileOwner())
+        return {path: entry.data for path, entry in collected.items()}
 
     async def pending(self) -> Document:
-        (request,) = (it for it in map(read, (await self.api.list(REQUESTS)).items) if not it.get("status"))
+        (request,) = (
+            document for document in map(read, (await self.api.list(REQUESTS)).items) if not document.get("status")
+        )
         return request
 
     def issued(self, request: Document, stub: bytes = b"") -> Document:
-        asked = x509.load_der_x509_csr(stub or base64.b64decode(request["spec"]["stubPKCS10Request"]))
-        chain = pki.sign(AUTHORITY, asked, self.clock.now(), lifetime=timedelta(hours=2), server=False)
+        csr = x509.load_der_x509_csr(stub or base64.b64decode(request["spec"]["stubPKCS10Request"]))
+        chain = pki.sign(AUTHORITY, csr, self.clock.now(), lifetime=timedelta(hours=2), server=False)
         leaf = x509.load_pem_x509_certificate(chain)
         return answered(
             request, "Issued", certificateChain=chain.decode(), notBefore=rfc3339(leaf.not_valid_before_utc),
@@ -102,7 +105,7 @@ async def test_trust_bundles_become_files(api: Api) -> None:
     assert await volume.files() == {"named": one, "live": one, "all": b"".join(sorted((one, two))), "none": b""}
 
 
-async def test_what_is_no_trust_bundle(api: Api) -> None:
+async def test_invalid_trust_bundles(api: Api) -> None:
     good, leaf = OTHER.cert_pem, pki.issue(OTHER, pki.Identity("x"), pki.utc_now())
     for document, text in (
         (bundle("a", good + OTHER.key_pem), "of type CERTIFICATE"),
@@ -116,7 +119,7 @@ async def test_what_is_no_trust_bundle(api: Api) -> None:
 
 
 @pytest.mark.parametrize("key_type", ["ED25519", "ECDSAP521"])
-async def test_a_pod_gets_its_certificate_and_a_new_one_in_time(api: Api, key_type: str) -> None:
+async def test_pod_certificate_is_issued_and_renewed_in_time(api: Api, key_type: str) -> None:
     volume = await mount(api, {"podCertificate": {**WANTED, "keyType": key_type}})
     for _ in range(2):
         with pytest.raises(StatusError, match=f"waits for the signer {SIGNER}"):
@@ -133,7 +136,7 @@ async def test_a_pod_gets_its_certificate_and_a_new_one_in_time(api: Api, key_ty
     assert (await volume.files())["key"] != first["key"]
 
 
-async def test_nodes_and_signers_are_held_to_the_truth(api: Api) -> None:
+async def test_pod_certificate_requests_are_checked_for_nodes_and_signers(api: Api) -> None:
     with pytest.raises(StatusError, match=r"podCertificate\.keyPath"):
         await mount(api, {"podCertificate": {**WANTED, "keyPath": "../key"}})
     volume = await mount(api, {"podCertificate": WANTED})

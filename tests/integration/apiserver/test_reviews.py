@@ -11,7 +11,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds import authentication, authorization, rbac
 from tests.integration.apiserver.api import Api
-from tests.integration.apiserver.test_roles import ANN, binding, forbidden, role
+from tests.integration.apiserver.test_rbac import ANN, binding, forbidden, role
 
 
 def asked(verb: str, resource: str, where: str = "default", **more: Any) -> dict[str, Any]:
@@ -23,7 +23,7 @@ async def may(api: Api, spec: dict[str, Any]) -> bool:
     return bool(answer["status"]["allowed"])
 
 
-async def test_reviews_say_what_the_request_would_get(api: Api) -> None:
+async def test_subject_access_reviews_match_real_requests(api: Api) -> None:
     await api.bootstrap()
     await api.create(rbac.ROLES, role("reader", "pods", "get", resourceNames=["one"]))
     await api.create(rbac.ROLE_BINDINGS, binding("ann", "Role", "reader"))
@@ -50,7 +50,7 @@ async def test_reviews_say_what_the_request_would_get(api: Api) -> None:
         await may(api, {})
 
 
-async def test_rules_are_listed(api: Api) -> None:
+async def test_self_subject_rules_review(api: Api) -> None:
     await api.bootstrap()
     await api.create(rbac.ROLES, role("reader", "pods", "get"))
     await api.create(rbac.ROLE_BINDINGS, binding("ann", "Role", "reader"))
@@ -63,7 +63,7 @@ async def test_rules_are_listed(api: Api) -> None:
     assert everything["resourceRules"] == [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}]
 
 
-async def test_tokens_are_reviewed(api: Api) -> None:
+async def test_token_review(api: Api) -> None:
     asking = {"spec": {"audiences": ["vault", "api"]}}
     issued = await api.post(resources.SERVICE_ACCOUNTS, "default", "token", asking)
 
@@ -94,7 +94,7 @@ def secret(**more: str) -> dict[str, Any]:
     return {"metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token", "data": encoded}
 
 
-async def test_who_one_is(api: Api) -> None:
+async def test_self_subject_review(api: Api) -> None:
     await api.bootstrap()
     answer = await api.as_user(ANN).create(authentication.SELF_SUBJECT_REVIEWS, {})
     assert answer["status"]["userInfo"] == {"username": "ann", "groups": ["system:authenticated"]}

@@ -13,10 +13,10 @@ import msgspec
 import pytest
 from cryptography.x509 import SubjectAlternativeName
 
-from kybern import tokens
 from kybern.api import resources
-from kybern.cli.certs import near_end
-from kybern.cli.entering import fingerprint
+from kybern.bootstrap import tokens
+from kybern.bootstrap.discovery import fingerprint
+from kybern.cli.commands.certs import earliest_due_expiry
 from kybern.cli.main import run
 from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
@@ -24,7 +24,7 @@ from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig
 from kybern.pki import check_files, load_certificates, utc_now
 from kybern.rpc.server import RpcServer
-from master.joining.server import Joining
+from master.joining.server import JoinServer
 from tests.ports import free_port
 
 ADDRESS = "127.0.0.1"
@@ -39,9 +39,9 @@ class Door:
         self.ca = fingerprint(load_certificates(first / "pki" / "ca.crt")[0])
 
     def token(self, *, masters: bool = False, hours: float = 1.0) -> str:
-        made = tokens.new(utc_now() + timedelta(hours=hours), masters=masters)
-        self.client.put(resources.SECRETS, tokens.to_secret(made))
-        return made.text
+        token = tokens.new(utc_now() + timedelta(hours=hours), masters=masters)
+        self.client.put(resources.SECRETS, tokens.to_secret(token))
+        return token.text
 
     async def join(self, folder: Path, token: str, kind: str = "node", *more: str) -> int:
         line = ["--master", self.address, "--token", token, "--ca", self.ca]
@@ -54,7 +54,7 @@ async def letting_in(first: Path) -> AsyncIterator[Door]:
     config = load(first / "master.yaml", MasterConfig)
     config = msgspec.structs.replace(config, join_address=f"{ADDRESS}:{free_port()}")  # type: ignore[type-var] # it is a struct
     client = FakeClient()
-    joining = Joining(config, client, SystemClock())
+    joining = JoinServer(config, client, SystemClock())
     members = RpcServer(config.grpc_address, config.tls, joining.services)
     joining.serve_members(members)
     await members.start()
@@ -73,8 +73,8 @@ async def test_a_node_joins_and_renews_its_certificate(first: Path, tmp_path: Pa
         config = load(folder / "node.yaml", NodeConfig)
         assert (config.name, config.address, config.labels) == ("n7", ADDRESS, {"disk": "ssd"})
         before = config.tls.cert.read_bytes()
-        assert near_end(folder, utc_now()) is None
-        assert near_end(folder, utc_now() + timedelta(days=300)) is not None
+        assert earliest_due_expiry(folder, utc_now()) is None
+        assert earliest_due_expiry(folder, utc_now() + timedelta(days=300)) is not None
         assert await asyncio.to_thread(run, ["certs", "renew", "--due", "--dir", str(folder)]) == 0
         assert config.tls.cert.read_bytes() == before
         assert await asyncio.to_thread(run, ["certs", "renew", "--dir", str(folder)]) == 0
@@ -89,7 +89,7 @@ async def test_a_node_joins_and_renews_its_certificate(first: Path, tmp_path: Pa
     ("kind", "masters", "hours", "says"),
     [("node", False, -1.0, "unknown or has expired"), ("master", False, 1.0, "this token is for nodes")],
 )
-async def test_a_token_opens_no_more_than_it_says(
+async def test_a_bootstrap_token_grants_only_its_role(
     first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: str, masters: bool, hours: float, says: str
 ) -> None:
     async with letting_in(first) as door:
@@ -98,16 +98,16 @@ async def test_a_token_opens_no_more_than_it_says(
     assert not (tmp_path / "n7").exists()
 
 
-async def test_a_wrong_secret_and_an_unknown_token_are_told_apart_by_nobody(
+async def test_a_wrong_secret_and_an_unknown_token_are_indistinguishable(
     first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with letting_in(first) as door:
         good = door.token()
-        said = []
+        messages = []
         for token in (good[:7] + "0" * 16, "zzzzzz." + good[7:]):
             assert await door.join(tmp_path / "n7", token) == 1
-            said.append(capsys.readouterr().err)
-    assert said[0] == said[1]
+            messages.append(capsys.readouterr().err)
+    assert messages[0] == messages[1]
 
 
 async def test_nothing_is_sent_to_a_master_of_another_cluster(
@@ -119,7 +119,7 @@ async def test_nothing_is_sent_to_a_master_of_another_cluster(
     assert "does not belong to the cluster" in capsys.readouterr().err
 
 
-async def test_a_token_does_not_take_the_place_of_a_node_that_runs(
+async def test_a_token_cannot_take_over_a_running_node(
     first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with letting_in(first) as door:
@@ -172,14 +172,14 @@ async def test_a_master_joins_as_a_node_under_its_own_name_and_address(first: Pa
     assert certified(tmp_path / "n7") == ["m1", ADDRESS]
 
 
-async def test_old_tokens_are_deleted(first: Path) -> None:
+async def test_expired_tokens_are_deleted(first: Path) -> None:
     async with letting_in(first) as door:
-        kept, _ = door.token(), door.token(hours=-1)
-        joining = Joining(load(first / "master.yaml", MasterConfig), door.client, SystemClock())
+        valid, _ = door.token(), door.token(hours=-1)
+        joining = JoinServer(load(first / "master.yaml", MasterConfig), door.client, SystemClock())
         assert joining._joining is not None
         await joining._joining.clean()
-        left = await door.client.list(resources.SECRETS, tokens.NAMESPACE)
-    assert [msgspec.json.decode(item)["metadata"]["name"] for item in left.items] == [tokens.PREFIX + kept[:6]]
+        secrets = await door.client.list(resources.SECRETS, tokens.NAMESPACE)
+    assert [msgspec.json.decode(item)["metadata"]["name"] for item in secrets.items] == [tokens.PREFIX + valid[:6]]
 
 
 async def test_a_node_gets_no_certificate_for_the_api_s_name_or_another_address(

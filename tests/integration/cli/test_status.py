@@ -12,11 +12,12 @@ from typing import Any
 import grpc.aio
 import pytest
 
-from kybern.cli.asking import health
-from kybern.cli.cluster import ClusterFile, Ports
-from kybern.cli.files import configuration, read_cluster
+from kybern.bootstrap.bundles import encode_config, read_cluster
+from kybern.bootstrap.cluster_file import ClusterFile, Ports
+from kybern.bootstrap.cluster_status import ClusterStatus, gather_status
+from kybern.bootstrap.health_checks import health
+from kybern.cli.commands.status import table
 from kybern.cli.main import run
-from kybern.cli.status import Status, gather, table
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from kybern.pb.etcd import kv_pb2, maintenance_pb2, maintenance_pb2_grpc
@@ -77,7 +78,7 @@ async def cluster(
     file = read_cluster(first)
     ports = Ports(file.ports.rest, file.ports.grpc, free_port())
     moved = ClusterFile(file.endpoint, file.members, file.cluster, ports)
-    (first / "cluster.yaml").write_bytes(configuration(moved))
+    (first / "cluster.yaml").write_bytes(encode_config(moved))
     port = free_port()
     store = RpcServer(f"127.0.0.1:{moved.ports.store}", load(first / "store.yaml", StoreConfig).tls, [])
     maintenance_pb2_grpc.add_MaintenanceServicer_to_server(Maintenance(leader, errors), store.grpc)  # type: ignore[abstract]
@@ -96,42 +97,42 @@ async def cluster(
             await server.stop(0)
 
 
-def states(status: Status) -> dict[str, tuple[str, bool]]:
+def states(status: ClusterStatus) -> dict[str, tuple[str, bool]]:
     return {f"{r.kind} {r.name}": (r.state, r.leader) for r in status.daemons}
 
 
-async def test_all_is_well(first: Path, node: Path) -> None:
+async def test_status_of_a_healthy_cluster(first: Path, node: Path) -> None:
     async with cluster(first, node):
-        found = await gather(first)
-    assert states(found) == {
+        cluster_status = await gather_status(first)
+    assert states(cluster_status) == {
         "store m1": ("Serving", True),
         "master m1": ("Serving", True),
         "node n1": ("Serving", False),
     }
-    assert found.problems == []
-    assert "revision 42, term 3" in table(found)
+    assert cluster_status.problems == []
+    assert "revision 42, term 3" in table(cluster_status)
 
 
 async def test_a_node_sees_masters_and_nodes_but_not_the_store(first: Path, node: Path) -> None:
     async with cluster(first, node):
-        found = await gather(node)
-    assert states(found) == {"master m1": ("Serving", True), "node n1": ("Serving", False)}
-    assert found.problems == []
+        cluster_status = await gather_status(node)
+    assert states(cluster_status) == {"master m1": ("Serving", True), "node n1": ("Serving", False)}
+    assert cluster_status.problems == []
 
 
 async def test_a_store_without_a_leader_is_a_problem(first: Path, node: Path) -> None:
     async with cluster(first, node, leader=0):
-        found = await gather(first)
-    assert found.problems == ["the store has no leader: nothing can be written"]
+        cluster_status = await gather_status(first)
+    assert cluster_status.problems == ["the store has no leader: nothing can be written"]
 
 
 async def test_an_alarm_of_the_store_is_a_problem(first: Path, node: Path) -> None:
     async with cluster(first, node, errors=["memberID:7 alarm:NOSPACE "]):
-        found = await gather(first)
-    assert found.problems == ["store: the alarm NOSPACE is on: `kybern store status` tells more"]
+        cluster_status = await gather_status(first)
+    assert cluster_status.problems == ["store: the alarm NOSPACE is on: `kybern store status` tells more"]
 
 
-async def test_a_daemon_that_takes_its_time_is_not_down(first: Path) -> None:
+async def test_a_slow_daemon_is_not_down(first: Path) -> None:
     tls = load(first / "store.yaml", StoreConfig).tls
     server = RpcServer(f"127.0.0.1:{free_port()}", tls, [])
     relay = Relay(server.address)
@@ -150,28 +151,28 @@ async def test_a_daemon_that_takes_its_time_is_not_down(first: Path) -> None:
         await server.stop(0)
 
 
-async def test_what_the_api_thinks_of_a_node_counts(first: Path, node: Path) -> None:
+async def test_the_ready_condition_of_a_node_is_reported(first: Path, node: Path) -> None:
     async with cluster(first, node, ready="Unknown"):
-        found = await gather(first)
-    assert states(found)["node n1"] == ("NotReady", False)
+        cluster_status = await gather_status(first)
+    assert states(cluster_status)["node n1"] == ("NotReady", False)
 
 
-async def test_an_agent_that_is_down_is_said_to_be(first: Path, node: Path) -> None:
+async def test_an_agent_that_is_down_is_reported(first: Path, node: Path) -> None:
     async with cluster(first, node, agent=False):
-        found = await gather(first)
-    assert states(found)["node n1"] == ("Down", False)
-    assert found.problems == ["node n1: connection refused: the daemon does not run"]
+        cluster_status = await gather_status(first)
+    assert states(cluster_status)["node n1"] == ("Down", False)
+    assert cluster_status.problems == ["node n1: connection refused: the daemon does not run"]
 
 
-def test_everything_is_down_and_the_command_says_so(first: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_reports_that_everything_is_down(first: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["status", "--output", "json", "--dir", str(first)]) == 1
     out, err = capsys.readouterr()
-    found = json.loads(out)
-    assert {d["state"] for d in found["daemons"]} == {"Down"}
+    cluster_status = json.loads(out)
+    assert {d["state"] for d in cluster_status["daemons"]} == {"Down"}
     assert "no master answers" in err
 
 
-def test_a_host_of_no_cluster_is_told_what_to_do(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_on_a_host_without_a_cluster_gives_a_hint(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["status", "--dir", str(tmp_path)]) == 1
     assert "kybern init" in capsys.readouterr().err
     assert run(["status", "--output", "xml", "--dir", str(tmp_path)]) == 2

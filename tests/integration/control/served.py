@@ -11,15 +11,15 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from kybern.api.resources import NODES, Resource
-from kybern.client.fake import Document
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import LoopClock
 from kybern.config.models import Cluster, ControllersConfig
-from master.apiserver.bootstrap import Bootstrap
+from kybern.document import Document
+from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
-from master.leading import Leading
+from master.leader_election import LeaderElectedComponents
 from tests.unit.master.cluster import CA, Agents, World, node
 
 SIGNING_KEY = ec.generate_private_key(ec.SECP256R1())
@@ -61,7 +61,7 @@ class ServedWorld(World):
     @contextlib.asynccontextmanager
     async def reign(self, identity: str, controlling: ControllersConfig | None = None) -> AsyncIterator[None]:
         """A master that takes part in the election."""
-        leading = Leading(
+        leading = LeaderElectedComponents(
             ("scheduler", "controllers"),
             identity,
             scheduler=LocalClient(self.server.handlers, users.SCHEDULER),
@@ -70,6 +70,8 @@ class ServedWorld(World):
             clock=self.clock,
             ca_pem=CA,
             controlling=controlling,
+            # Repeatable, but another for each reign.
+            rng=random.Random(random.random()),
         )
         task = asyncio.create_task(leading.run())
         try:
@@ -85,7 +87,7 @@ async def serving(nodes: int = 2, *, clock: LoopClock | None = None, **agents: f
     clock, store, cluster = clock or LoopClock(), MemoryStore(), Cluster(default_toleration_seconds=5)
     async with ApiServer(store, cluster=cluster, signing_key=SIGNING_KEY, clock=clock, rng=random.Random(1)) as server:
         world = ServedWorld(server, cluster, clock, **agents)
-        await Bootstrap(world.client, store, cluster).make()
+        await BootstrapController(world.client, store, cluster).make()
         for number in range(1, nodes + 1):
             await world.join(f"n{number}")
         async with world.agents_running():

@@ -22,15 +22,16 @@ from kybern.client.informer import Informers
 from kybern.clock import SystemClock
 from kybern.config.models import Cluster, ControllersConfig
 from master.controllers.cloud.nodes import CloudNodeController
-from master.controllers.load_balancers import LoadBalancerController
 from master.controllers.main import TABLE, run_controllers
+from master.controllers.network.load_balancers import LoadBalancerController
+from tests.waiting import eventually_async
 
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
     # (The path of a socket has at most 107 characters.)
-    with tempfile.TemporaryDirectory() as made:
-        yield Path(made)
+    with tempfile.TemporaryDirectory() as directory:
+        yield Path(directory)
 
 
 def node(name: str, number: int, *, ready: bool) -> dict[str, Any]:
@@ -53,9 +54,7 @@ def lose_machine(state: Path, name: str) -> None:
 
 
 async def until(holds: Callable[[], Any]) -> None:
-    async with asyncio.timeout(120):
-        while not holds():  # noqa: ASYNC110 - the provider's state is a file
-            await asyncio.sleep(0.05)
+    await eventually_async(holds, timeout=120)
 
 
 async def scenario(folder: Path, state: Path) -> None:
@@ -74,10 +73,10 @@ async def scenario(folder: Path, state: Path) -> None:
     config = ControllersConfig(sorted(TABLE.keys() - {CloudNodeController.name, LoadBalancerController.name}))
 
     def read(kind: str) -> dict[str, Any]:
-        found: dict[str, Any] = json.loads(state.read_text())[kind]
-        return found
+        entries: dict[str, Any] = json.loads(state.read_text())[kind]
+        return entries
 
-    def found(name: str) -> dict[str, Any]:
+    def entries(name: str) -> dict[str, Any]:
         return client.read(resources.NODES, name) or {}
 
     def ingress() -> Any:
@@ -89,10 +88,10 @@ async def scenario(folder: Path, state: Path) -> None:
         asyncio.create_task(informers.run()),
     ]
     try:
-        await until(lambda: all(not found(name)["spec"].get("taints") for name in ("n1", "n2")))
-        assert found("n1")["spec"]["providerID"] == "test://n1"
-        assert found("n1")["metadata"]["labels"]["topology.kubernetes.io/zone"] == "a"
-        assert {"type": "ExternalIP", "address": "203.0.113.1"} in found("n1")["status"]["addresses"]
+        await until(lambda: all(not entries(name)["spec"].get("taints") for name in ("n1", "n2")))
+        assert entries("n1")["spec"]["providerID"] == "test://n1"
+        assert entries("n1")["metadata"]["labels"]["topology.kubernetes.io/zone"] == "a"
+        assert {"type": "ExternalIP", "address": "203.0.113.1"} in entries("n1")["status"]["addresses"]
         await until(lambda: read("routes") == {f"n{n}": [f"192.168.7.{n}", f"10.244.{n}.0/24"] for n in (1, 2)})
         # It failed at first, said so, and was asked again.
         await until(lambda: ingress() == [{"ip": "203.0.113.9", "ipMode": "Proxy"}])
@@ -101,7 +100,7 @@ async def scenario(folder: Path, state: Path) -> None:
         await until(lambda: [b["nodes"] for b in read("balancers").values()] == [["test://n1"]])
         # A silent node whose machine is gone goes too, with its route.
         lose_machine(state, "n2")
-        await until(lambda: not found("n2") and list(read("routes")) == ["n1"])
+        await until(lambda: not entries("n2") and list(read("routes")) == ["n1"])
         await client.delete(resources.SERVICES, "web", "default")
         await until(lambda: not read("balancers") and client.read(resources.SERVICES, "web", "default") is None)
     finally:
@@ -111,7 +110,7 @@ async def scenario(folder: Path, state: Path) -> None:
                 await task
 
 
-def test_a_cloud_out_of_process(folder: Path) -> None:
+def test_external_cloud_provider(folder: Path) -> None:
     state = folder / "state.json"
     state.write_text(json.dumps({"machines": {"n1": "a", "n2": "b"}, "routes": {"gone": []}, "balancers": {}}))
     command = [sys.executable, "-m", "tests.integration.cloud_provider", f"{folder}/cloud.sock", str(state)]

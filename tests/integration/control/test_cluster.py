@@ -7,9 +7,9 @@ from __future__ import annotations
 import asyncio
 
 from kybern.api import resources
-from kybern.client.fake import Document
 from kybern.client.interface import Propagation
 from kybern.clock import run_virtual
+from kybern.document import Document
 from tests.integration.control.served import ServedWorld, serving
 from tests.unit.master.cluster import NAMESPACE, deployment, image_patch, is_ready
 
@@ -40,12 +40,12 @@ def versions(world: ServedWorld) -> list[str]:
 
 
 def taints(world: ServedWorld, node: str) -> list[Document]:
-    found = world.client.read(resources.NODES, node)
-    assert found is not None
-    return list(found["spec"].get("taints") or ())
+    document = world.client.read(resources.NODES, node)
+    assert document is not None
+    return list(document["spec"].get("taints") or ())
 
 
-def test_a_deployment_from_its_creation_to_its_end() -> None:
+def test_deployment_lifecycle() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await world.client.create(resources.SERVICES, SERVICE, NAMESPACE)
@@ -91,9 +91,9 @@ def test_a_lost_node_is_replaced_and_nothing_runs_twice_when_it_is_back() -> Non
             took = await world.until(lambda: len([p for p in world.ready() if p["spec"]["nodeName"] != "n1"]) == 6)
             assert took < 30
             await world.until(lambda: len(ready_endpoints(world)) == 6, within=1)
-            there = [p for p in world.client.all(resources.PODS) if p["spec"]["nodeName"] == "n1"]
-            assert len(there) == 2
-            assert not any(is_ready(p) for p in there)
+            pods_on_n1 = [p for p in world.client.all(resources.PODS) if p["spec"]["nodeName"] == "n1"]
+            assert len(pods_on_n1) == 2
+            assert not any(is_ready(p) for p in pods_on_n1)
             world.agents.down.clear()
             await world.until(lambda: len(world.client.all(resources.PODS)) == 6)
             await world.until(lambda: not taints(world, "n1"))
@@ -101,7 +101,7 @@ def test_a_lost_node_is_replaced_and_nothing_runs_twice_when_it_is_back() -> Non
     run_virtual(main())
 
 
-def test_another_master_goes_on_where_the_first_stopped() -> None:
+def test_controllers_resume_after_master_failover() -> None:
     async def main() -> None:
         async with serving(start=3.0) as world:
             async with world.reign("m1"):
@@ -120,7 +120,7 @@ def test_another_master_goes_on_where_the_first_stopped() -> None:
     run_virtual(main())
 
 
-def test_a_namespace_goes_with_all_that_is_in_it() -> None:
+def test_namespace_deletion_deletes_its_contents() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await world.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})
@@ -152,12 +152,12 @@ def test_orphans_stay_and_are_adopted_again() -> None:
     run_virtual(main())
 
 
-def test_what_cannot_be_placed_says_why_and_is_placed_when_a_node_joins() -> None:
+def test_unschedulable_pod_has_a_reason_and_is_scheduled_when_a_node_joins() -> None:
     async def main() -> None:
         async with serving(nodes=1) as world, world.reign("m1"):
-            wanted = deployment(replicas=2)
-            wanted["spec"]["template"]["spec"]["containers"][0]["resources"] = {"requests": {"cpu": "3"}}
-            await world.client.create(resources.DEPLOYMENTS, wanted, NAMESPACE)
+            manifest = deployment(replicas=2)
+            manifest["spec"]["template"]["spec"]["containers"][0]["resources"] = {"requests": {"cpu": "3"}}
+            await world.client.create(resources.DEPLOYMENTS, manifest, NAMESPACE)
             message = "0/1 nodes are available: 1 Insufficient cpu."
             await world.until(lambda: message in world.events("FailedScheduling"))
             waiting = [p for p in world.pods() if not p["spec"].get("nodeName")]

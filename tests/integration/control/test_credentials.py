@@ -11,14 +11,14 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds.certificates import POD_CERTIFICATE_REQUESTS
 from kybern.api.resources import NODES, SECRETS, SERVICE_ACCOUNTS
 from kybern.clock import run_virtual
-from master.controllers import token_secrets
+from master.controllers.auth import token_secrets
 from tests.integration.apiserver.api import Api
 from tests.integration.apiserver.test_lifecycles import made
 from tests.integration.control.served import serving
 from tests.unit.master.cluster import CA
 
 
-def test_a_token_secret_is_filled_and_goes_with_its_account() -> None:
+def test_token_secret_is_populated_and_deleted_with_its_service_account() -> None:
     async def main() -> None:
         async with serving(nodes=0) as world, world.reign("m1"):
             api = Api(world.server)
@@ -52,7 +52,7 @@ def test_a_token_that_is_bound_to_a_node_ends_with_it() -> None:
     run_virtual(main())
 
 
-def test_old_requests_of_pod_certificates_are_deleted() -> None:
+def test_old_pod_certificate_requests_are_deleted() -> None:
     async def main() -> None:
         async with serving(nodes=0) as world:
             api, kind = Api(world.server), POD_CERTIFICATE_REQUESTS

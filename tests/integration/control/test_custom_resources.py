@@ -11,9 +11,9 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.kinds.admission import VALIDATING_POLICIES
+from kybern.api.kinds.admissionregistration import VALIDATING_POLICIES
+from kybern.api.kinds.apiregistration import API_SERVICES
 from kybern.api.kinds.flowcontrol import FLOW_SCHEMAS
-from kybern.api.kinds.registration import API_SERVICES
 from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS, NAMESPACES, Resource
 from kybern.clock import run_virtual
 from tests.integration.control.served import ServedWorld, serving
@@ -63,8 +63,8 @@ async def defined():
 
 
 def conditions(world: ServedWorld, name: str, resource: Resource = CUSTOM_RESOURCE_DEFINITIONS) -> dict[str, str]:
-    found = world.client.read(resource, name) or {}
-    return {c["type"]: c["status"] for c in (found.get("status") or {}).get("conditions") or ()}
+    document = world.client.read(resource, name) or {}
+    return {c["type"]: c["status"] for c in (document.get("status") or {}).get("conditions") or ()}
 
 
 async def stored(world: ServedWorld, name: str = "a") -> dict[str, Any]:
@@ -78,16 +78,16 @@ async def refused(call: Any) -> StatusError:
     return raised.value
 
 
-def test_objects_are_completed_checked_and_scaled():
+def test_custom_resources_are_defaulted_validated_and_scaled():
     async def scenario() -> None:
         async with defined() as world:
             client = world.client
             assert conditions(world, f"crontabs.{GROUP}") == {"NamesAccepted": "True", "Established": "True"}
             await client.create(CRON, cron(hosts=["x"], unknown=1), "default")
-            found = await stored(world)
-            assert found["spec"] == {"cron": "*", "replicas": 1, "hosts": ["x"]}
-            assert "status" not in found
-            assert found["metadata"]["generation"] == 1
+            document = await stored(world)
+            assert document["spec"] == {"cron": "*", "replicas": 1, "hosts": ["x"]}
+            assert "status" not in document
+            assert document["metadata"]["generation"] == 1
             error = await refused(client.create(CRON, cron("b", replicas="3"), "default"))
             assert (error.code, error.causes[0].field) == (422, "spec.replicas")
             await client.patch(CRON, "a", {"spec": {"replicas": 3}}, "default", subresource="scale")
@@ -95,8 +95,8 @@ def test_objects_are_completed_checked_and_scaled():
             assert error.message.endswith('spec: Invalid value: "object": only up')
             patch = {"status": {"replicas": 2}, "spec": {"replicas": 9}}
             await client.patch(CRON, "a", patch, "default", subresource="status")
-            found = await stored(world)
-            assert (found["spec"]["replicas"], found["status"]) == (3, {"replicas": 2})
+            document = await stored(world)
+            assert (document["spec"]["replicas"], document["status"]) == (3, {"replicas": 2})
 
     run_virtual(scenario())
 
@@ -121,9 +121,9 @@ def test_a_policy_is_type_checked_against_a_kind_that_is_defined_later(monkeypat
             await world.until(lambda: status() == {"observedGeneration": 1, "typeChecking": {}})
             await world.client.create(CUSTOM_RESOURCE_DEFINITIONS, definition())
             await world.until(lambda: status()["typeChecking"])
-            (found,) = status()["typeChecking"]["expressionWarnings"]
-            assert found["fieldRef"] == "spec.validations[1].expression"
-            assert "undefined field 'crn'" in found["warning"]
+            (warning,) = status()["typeChecking"]["expressionWarnings"]
+            assert warning["fieldRef"] == "spec.validations[1].expression"
+            assert "undefined field 'crn'" in warning["warning"]
             await world.client.patch(VALIDATING_POLICIES, "p", {"spec": {"validations": [good]}})
             await world.until(lambda: status() == {"observedGeneration": 2, "typeChecking": {}})
 
@@ -151,7 +151,7 @@ def test_each_group_version_has_an_api_service():
     run_virtual(scenario())
 
 
-def test_versions_differ_in_name():
+def test_none_conversion_changes_only_the_api_version():
     async def scenario() -> None:
         async with defined() as world:
             await world.client.create(BETA, {**cron(), "apiVersion": BETA.api_version, "kind": "CronTab"}, "default")
@@ -182,7 +182,7 @@ def test_a_later_default_reaches_older_objects():
     run_virtual(scenario())
 
 
-def test_objects_die_with_their_namespace_and_their_owner():
+def test_custom_resources_are_deleted_with_their_namespace_and_owner():
     async def scenario() -> None:
         async with defined() as world:
             client = world.client
@@ -207,7 +207,7 @@ def test_objects_die_with_their_namespace_and_their_owner():
     run_virtual(scenario())
 
 
-def test_a_deleted_definition_takes_its_objects_along():
+def test_deleting_a_crd_deletes_its_custom_resources():
     async def scenario() -> None:
         async with defined() as world:
             client = world.client
@@ -224,7 +224,7 @@ def test_a_deleted_definition_takes_its_objects_along():
     run_virtual(scenario())
 
 
-def test_names_that_are_taken_are_not_accepted_until_they_are_free():
+def test_conflicting_crd_names_are_not_accepted_until_free():
     async def scenario() -> None:
         async with defined() as world:
             await world.client.create(CUSTOM_RESOURCE_DEFINITIONS, definition(plural="crons", kind="CronTab"))

@@ -19,8 +19,8 @@ BUDGETS = kind("PodDisruptionBudget")
 
 
 def allowed(world: ServedWorld) -> int:
-    found = world.client.read(BUDGETS, "web", NAMESPACE) or {}
-    return int((found.get("status") or {}).get("disruptionsAllowed", -1))
+    budget = world.client.read(BUDGETS, "web", NAMESPACE) or {}
+    return int((budget.get("status") or {}).get("disruptionsAllowed", -1))
 
 
 async def evict(world: ServedWorld, name: str) -> None:
@@ -28,7 +28,7 @@ async def evict(world: ServedWorld, name: str) -> None:
     await world.client.create(resources.PODS, eviction, NAMESPACE, name=name, subresource="eviction")
 
 
-def test_an_eviction_waits_for_its_budget() -> None:
+def test_eviction_waits_for_its_disruption_budget() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             budget = {"minAvailable": 3, "selector": {"matchLabels": {"app": "web"}}}
@@ -54,7 +54,7 @@ async def protect(world: ServedWorld) -> None:
     await world.client.create(BUDGETS, {"metadata": {"name": "web"}, "spec": budget}, NAMESPACE)
 
 
-def test_a_budget_holds_while_its_status_is_stale() -> None:
+def test_disruption_budget_holds_while_its_status_is_stale() -> None:
     async def main() -> None:
         async with serving() as world:
             async with world.reign("m1"):
@@ -87,15 +87,15 @@ async def define_herds(world: ServedWorld, *, scalable: bool = False) -> Resourc
 
 
 @pytest.mark.parametrize("scalable", [True, False])
-def test_a_budget_goes_by_the_scale_of_a_custom_owner(scalable: bool) -> None:
+def test_disruption_budget_uses_the_scale_of_a_custom_owner(scalable: bool) -> None:
     herd = {"apiVersion": "a.test/v1", "kind": "Herd"}
 
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             herds = await define_herds(world, scalable=scalable)
             document = {**herd, "metadata": {"name": "h"}, "spec": {"replicas": 3}}
-            made = json.loads(await world.client.create(herds, document, NAMESPACE))
-            owner = {**herd, "name": "h", "uid": made["metadata"]["uid"], "controller": True}
+            created = json.loads(await world.client.create(herds, document, NAMESPACE))
+            owner = {**herd, "name": "h", "uid": created["metadata"]["uid"], "controller": True}
             await protect(world)
             for name in "abc":
                 assert allowed(world) <= 0

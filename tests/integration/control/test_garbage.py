@@ -21,14 +21,14 @@ def config_map(name: str, *owners: dict[str, Any]) -> dict[str, Any]:
 
 
 def names(world: ServedWorld) -> set[str]:
-    found = {c["metadata"]["name"] for c in world.client.all(resources.CONFIG_MAPS)}
-    return found - {"kube-root-ca.crt"}
+    all_names = {c["metadata"]["name"] for c in world.client.all(resources.CONFIG_MAPS)}
+    return all_names - {"kube-root-ca.crt"}
 
 
 def read(world: ServedWorld, name: str) -> dict[str, Any]:
-    found = world.client.read(resources.CONFIG_MAPS, name, NAMESPACE)
-    assert found is not None
-    return found
+    document = world.client.read(resources.CONFIG_MAPS, name, NAMESPACE)
+    assert document is not None
+    return document
 
 
 async def create(world: ServedWorld, name: str, *owners: str) -> None:
@@ -37,7 +37,7 @@ async def create(world: ServedWorld, name: str, *owners: str) -> None:
     await world.until(lambda: name in names(world))
 
 
-def test_owners_in_a_circle_all_go() -> None:
+def test_cyclic_owner_references_are_garbage_collected() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, "a")
@@ -71,7 +71,7 @@ def test_a_dependent_with_another_living_owner_stays() -> None:
     run_virtual(main())
 
 
-def test_pods_of_a_namespace_go_first() -> None:
+def test_namespace_deletion_deletes_pods_first() -> None:
     async def main() -> None:
         async with serving(stop=5.0) as world, world.reign("m1"):
             await world.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})

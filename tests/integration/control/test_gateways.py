@@ -70,15 +70,15 @@ async def make(world: ServedWorld, resource: Resource, name: str, namespace: str
 
 
 async def table(world: ServedWorld) -> RoutingTable:
-    found = await read(world, resources.CONFIG_MAPS, TABLE.name, TABLE.namespace)
-    return msgspec.json.decode(found["data"][ENTRY], type=RoutingTable)
+    config_map = await read(world, resources.CONFIG_MAPS, TABLE.name, TABLE.namespace)
+    return msgspec.json.decode(config_map["data"][ENTRY], type=RoutingTable)
 
 
 def problems(status: Any) -> list[str]:
     return [c["reason"] for c in status["conditions"] if c["status"] != "True"]
 
 
-def test_a_route_is_attached_or_told_why_not() -> None:
+def test_route_is_attached_or_reports_the_reason() -> None:
     web = {"name": "web", "port": 80}
     cases: list[tuple[str, dict[str, Any], list[str]]] = [
         ("default", {"hostnames": ["a.b.example", "else.where"], "rules": [{"backendRefs": [web]}]}, []),
@@ -139,7 +139,7 @@ def test_nodes_get_a_certificate_only_while_a_gateway_may_use_it() -> None:
             sources = {"from": [{"group": GROUP, "kind": "Gateway", "namespace": "default"}]}
             await make(world, GRANTS, "grant", OTHER, to=[{"group": "", "kind": "Secret"}], **sources)
             await refused("InvalidCertificateRef")
-            pair = pki.new_authority("shop", pki.utc_now())
+            pair = pki.new_ca("shop", pki.utc_now())
             data = {"tls.crt": b64encode(pair.cert_pem).decode(), "tls.key": b64encode(pair.key_pem).decode()}
             await world.client.patch(resources.SECRETS, "cert", {"data": data}, OTHER)
             assert len((await table(world)).listeners) == 2

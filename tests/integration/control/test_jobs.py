@@ -47,9 +47,9 @@ async def end(world: ServedWorld, index: int, code: int, *conditions: dict[str, 
 
 
 def status(world: ServedWorld) -> dict[str, Any]:
-    found = world.client.read(JOBS, "job", NAMESPACE)
-    assert found is not None
-    return dict(found["status"])
+    document = world.client.read(JOBS, "job", NAMESPACE)
+    assert document is not None
+    return dict(document["status"])
 
 
 def outcome(world: ServedWorld) -> dict[str, str]:
@@ -70,7 +70,7 @@ def test_a_job_pinned_to_a_node_outlasts_its_reboot() -> None:
     run_virtual(main())
 
 
-def test_each_index_has_failures_of_its_own() -> None:
+def test_backoff_limit_per_index() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, 3, backoffLimitPerIndex=1)
@@ -84,13 +84,17 @@ def test_each_index_has_failures_of_its_own() -> None:
             await end(world, 0, 0)
             await end(world, 2, 0)
             await world.until(lambda: outcome(world).get("Failed") == "FailedIndexes")
-            found = status(world)
-            assert (found["completedIndexes"], found["failedIndexes"], found["failed"]) == ("0,2", "1", 2)
+            job_status = status(world)
+            assert (job_status["completedIndexes"], job_status["failedIndexes"], job_status["failed"]) == (
+                "0,2",
+                "1",
+                2,
+            )
 
     run_virtual(main())
 
 
-def test_too_many_failed_indexes_end_the_job() -> None:
+def test_max_failed_indexes_ends_the_job() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, 4, backoffLimitPerIndex=0, maxFailedIndexes=1)
@@ -218,7 +222,7 @@ def test_a_deleted_pod_that_never_had_a_node_is_replaced() -> None:
         ),
     ],
 )
-def test_policies_that_cannot_work_are_refused(spec: dict[str, Any], field: str) -> None:
+def test_invalid_job_policies_are_rejected(spec: dict[str, Any], field: str) -> None:
     async def main() -> None:
         async with serving(nodes=0) as world:
             with pytest.raises(StatusError, match=field):
@@ -227,7 +231,7 @@ def test_policies_that_cannot_work_are_refused(spec: dict[str, Any], field: str)
     run_virtual(main())
 
 
-def test_suspension_deadline_and_time_to_live() -> None:
+def test_suspend_active_deadline_and_ttl() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, 2, activeDeadlineSeconds=10, ttlSecondsAfterFinished=5)

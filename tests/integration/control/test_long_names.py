@@ -55,7 +55,7 @@ def test_the_pods_of_an_indexed_job_keep_the_index_in_their_names():
     run_virtual(main())
 
 
-def test_a_claim_gets_a_folder_that_a_file_system_accepts(tmp_path):
+def test_pvc_directory_name_fits_the_file_system(tmp_path):
     async def main():
         async with serving() as world, world.reign("m1"):
             at_once = {"metadata": {"name": "at-once"}, "provisioner": "kybern.io/local"}

@@ -33,7 +33,7 @@ def phase(world: ServedWorld) -> str:
     return str(((world.client.read(CLAIMS, "data", NAMESPACE) or {}).get("status") or {}).get("phase"))
 
 
-def test_they_go_when_nobody_uses_them() -> None:
+def test_protected_pvc_and_pv_are_deleted_once_unused() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await world.client.create(VOLUMES, DISK)
@@ -53,7 +53,7 @@ def test_they_go_when_nobody_uses_them() -> None:
     run_virtual(main())
 
 
-def test_those_without_users_go_at_once() -> None:
+def test_protection_does_not_delay_deletion_of_unused_objects() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await world.client.create(CLAIMS, {"metadata": {"name": "data"}, "spec": SPEC}, NAMESPACE)

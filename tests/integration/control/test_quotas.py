@@ -9,11 +9,11 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.kinds.core_limits import RESOURCE_QUOTAS
-from kybern.api.kinds.kind import Resource
+from kybern.api.kind import Resource
+from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.clock import run_virtual
-from kybern.explain.answer import Ref
-from kybern.explain.refusals import refused
+from kybern.explain.kinds.admission import refused
+from kybern.explain.model import Ref
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.control.test_evictions import define_herds
 from tests.integration.control.test_workloads import kind
@@ -24,8 +24,8 @@ TEMPLATE = {"metadata": {"labels": LABELS}, "spec": {"containers": [{"name": "c"
 
 
 def used(world: ServedWorld, quota: str = "q") -> dict[str, str]:
-    found = world.client.read(RESOURCE_QUOTAS, quota, NAMESPACE) or {}
-    return dict((found.get("status") or {}).get("used") or {})
+    document = world.client.read(RESOURCE_QUOTAS, quota, NAMESPACE) or {}
+    return dict((document.get("status") or {}).get("used") or {})
 
 
 async def limit(world: ServedWorld, name: str, hard: dict[str, str], *scopes: str) -> None:
@@ -55,7 +55,7 @@ OBJECTS: list[tuple[Resource, str, dict[str, Any]]] = [
 ]  # fmt: skip
 
 
-def test_objects_are_counted_from_their_creation_to_their_end() -> None:
+def test_quota_usage_follows_creation_and_deletion() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             counted = {key: "5" for _, key, _ in OBJECTS}
@@ -64,13 +64,13 @@ def test_objects_are_counted_from_their_creation_to_their_end() -> None:
             assert (before["services"], before["pods"]) == ("1", "0"), "the Service of the API server is there"
             for resource, _, document in OBJECTS:
                 await world.client.create(resource, {"metadata": {"name": "x"}, **document}, NAMESPACE)
-            asked = {"cpu": "600m", "example.com/gpu": "2"}
-            await world.client.create(resources.PODS, pod("x", asked), NAMESPACE)
+            cpu_and_gpu = {"cpu": "600m", "example.com/gpu": "2"}
+            await world.client.create(resources.PODS, pod("x", cpu_and_gpu), NAMESPACE)
             more = {key: str(int(before[key]) + 1) for key in counted}
             full = {**more, "pods": "1", "requests.cpu": "600m", "requests.example.com/gpu": "2"}
             await world.until(lambda: used(world) == full)
             with pytest.raises(StatusError, match=r"exceeded quota: q, requested: .*used: .*limited: "):
-                await world.client.create(resources.PODS, pod("y", asked), NAMESPACE)
+                await world.client.create(resources.PODS, pod("y", cpu_and_gpu), NAMESPACE)
             for resource in (*(o[0] for o in OBJECTS), resources.PODS):
                 await world.client.delete(resource, "x", NAMESPACE)
             await world.until(lambda: used(world) == before)
@@ -78,7 +78,7 @@ def test_objects_are_counted_from_their_creation_to_their_end() -> None:
     run_virtual(main())
 
 
-def test_scopes_tell_pods_apart() -> None:
+def test_quota_scopes_select_pods() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             scopes = {"best": "BestEffort", "other": "NotBestEffort", "short": "Terminating", "long": "NotTerminating"}
@@ -98,7 +98,7 @@ def test_scopes_tell_pods_apart() -> None:
     run_virtual(main())
 
 
-def test_a_pod_must_state_what_is_limited_and_its_sidecars_count() -> None:
+def test_quota_requires_pod_resources_and_counts_sidecars() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await limit(world, "q", {"memory": "4Gi"})

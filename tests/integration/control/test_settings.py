@@ -33,9 +33,9 @@ class Switch:
 
 @pytest.fixture
 def switch(monkeypatch: pytest.MonkeyPatch) -> Switch:
-    made = Switch()
-    monkeypatch.setattr(power_off, "run_hook", made)
-    return made
+    power_switch = Switch()
+    monkeypatch.setattr(power_off, "run_hook", power_switch)
+    return power_switch
 
 
 async def stateful_pod(world: ServedWorld) -> str:
@@ -60,7 +60,7 @@ def test_a_disabled_controller_does_nothing() -> None:
     run_virtual(main())
 
 
-def test_wrong_settings_are_named() -> None:
+def test_invalid_settings_are_reported() -> None:
     check_controllers(HOOKED)
     with pytest.raises(ValueError, match=r"no controller 'cron'; there are .*cronjob-controller"):
         check_controllers(ControllersConfig(disabled=["cron"]))
@@ -79,7 +79,7 @@ def test_without_a_hook_a_stateful_pod_waits_for_its_node() -> None:
     run_virtual(main())
 
 
-def test_a_stateful_pod_moves_only_once_its_machine_is_off(switch: Switch) -> None:
+def test_stateful_pod_moves_only_after_fencing(switch: Switch) -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1", HOOKED):
             node = await stateful_pod(world)
@@ -99,7 +99,7 @@ def test_a_stateful_pod_moves_only_once_its_machine_is_off(switch: Switch) -> No
     run_virtual(main())
 
 
-def test_no_machine_is_switched_off_without_need(switch: Switch) -> None:
+def test_no_machine_is_fenced_without_need(switch: Switch) -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1", HOOKED):
             node, both = await stateful_pod(world), {"n1", "n2"}
@@ -124,5 +124,5 @@ def test_no_machine_is_switched_off_without_need(switch: Switch) -> None:
         (["/no/such"], 60, "cannot run /no/such: No such file or directory"),
     ],
 )
-def test_only_exit_code_zero_means_off(command: list[str], seconds: float, result: str) -> None:
+def test_power_off_hook_succeeds_only_with_exit_code_zero(command: list[str], seconds: float, result: str) -> None:
     assert asyncio.run(power_off.run_hook(PowerOffHook(command, timeout=seconds), "n1")) == result

@@ -9,12 +9,13 @@ from typing import Any
 import pytest
 
 from kybern.api.errors import StatusError
-from kybern.api.kinds.admission import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
-from kybern.api.kinds.migration import MIGRATIONS
+from kybern.api.kinds.admissionregistration import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
+from kybern.api.kinds.storagemigration import MIGRATIONS
 from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS, Resource
 from kybern.client.interface import EventType
 from kybern.clock import run_virtual
-from tests.integration.apiserver.api import Api, Document, read
+from kybern.document import Document
+from tests.integration.apiserver.api import Api, read
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.control.test_custom_resources import conditions
 from tests.integration.control.test_webhooks import answers, hook, register
@@ -44,7 +45,7 @@ class Shop(Api):
         self.admitting()
 
     def admitting(self, patch: list[Document] | None = None) -> list[Document]:
-        asked = answers(self.world, patch)
+        reviews = answers(self.world, patch)
         admit = self.server.webhooks.post
         assert admit is not None
 
@@ -52,15 +53,19 @@ class Shop(Api):
             if body["kind"] != "ConversionReview":
                 return await admit(config, body, seconds)
             request = body["request"]
-            wanted = request["desiredAPIVersion"]
+            desired_version = request["desiredAPIVersion"]
             objects = [
-                {**it, "apiVersion": wanted, "spec": {FIELD[wanted]: it["spec"][FIELD[it["apiVersion"]]]}}
-                for it in request["objects"]
+                {
+                    **document,
+                    "apiVersion": desired_version,
+                    "spec": {FIELD[desired_version]: document["spec"][FIELD[document["apiVersion"]]]},
+                }
+                for document in request["objects"]
             ]
             return {"response": {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": objects}}
 
         self.server.webhooks.post = post
-        return asked
+        return reviews
 
     async def define(self, *versions: Document) -> list[Resource]:
         webhook = {"clientConfig": {"url": "https://hooks.example/"}, "conversionReviewVersions": ["v1"]}
@@ -100,7 +105,7 @@ def test_objects_outlive_a_change_of_the_storage_version() -> None:
     run_virtual(main())
 
 
-def test_a_write_keeps_the_rules_of_its_own_version() -> None:
+def test_write_is_validated_by_the_schema_of_its_version() -> None:
     async def main() -> None:
         async with opened() as shop:
             small = version("v1", False, "self.size < 5", size=NUMBER)
@@ -120,17 +125,17 @@ def test_webhooks_get_the_version_that_they_name() -> None:
             of_v1["rules"][0]["apiVersions"] = ["v1"]
             await register(shop.world, MUTATING_WEBHOOKS, of_v1)
             await register(shop.world, VALIDATING_WEBHOOKS, {**of_v1, "matchPolicy": "Exact"})
-            asked = shop.admitting([{"op": "replace", "path": "/spec/size", "value": 7}])
+            reviews = shop.admitting([{"op": "replace", "path": "/spec/size", "value": 7}])
             assert (await shop.create(v2, box(litres=1)))["spec"] == {"litres": 7}
-            assert [(a["kind"]["version"], a["requestKind"]["version"]) for a in asked] == [("v1", "v2")]
-            asked.clear()
+            assert [(a["kind"]["version"], a["requestKind"]["version"]) for a in reviews] == [("v1", "v2")]
+            reviews.clear()
             await shop.delete(v1, "a")
-            assert [a["oldObject"]["spec"] for a in asked] == [{"size": 7}] * 2
+            assert [a["oldObject"]["spec"] for a in reviews] == [{"size": 7}] * 2
 
     run_virtual(main())
 
 
-def test_a_stricter_schema_applies_to_what_changes() -> None:
+def test_stricter_schema_uses_validation_ratcheting() -> None:
     async def main() -> None:
         async with opened() as shop:
             ports = {"type": "array", "items": NUMBER}
@@ -145,7 +150,7 @@ def test_a_stricter_schema_applies_to_what_changes() -> None:
     run_virtual(main())
 
 
-def test_a_migration_rewrites_what_is_stored() -> None:
+def test_storage_version_migration_rewrites_objects() -> None:
     async def main() -> None:
         async with opened() as shop:
             (v1,) = await shop.define(version("v1", True, size=NUMBER))
@@ -154,7 +159,7 @@ def test_a_migration_rewrites_what_is_stored() -> None:
             await shop.create(MIGRATIONS, box("secrets", resource={"group": "", "resource": "secrets"}))
             await shop.create(MIGRATIONS, box("boxes", resource={"group": GROUP, "resource": "boxes"}))
             await shop.world.until(lambda: conditions(shop.world, "boxes", MIGRATIONS) == {"Succeeded": "True"})
-            assert [it["spec"] for it in shop.world.client.all(v1)] == [{"litres": 1}]
+            assert [document["spec"] for document in shop.world.client.all(v1)] == [{"litres": 1}]
             assert (await shop.get(CUSTOM_RESOURCE_DEFINITIONS, NAME))["status"]["storedVersions"] == ["v2"]
             await shop.world.until(lambda: conditions(shop.world, "secrets", MIGRATIONS) == {"Failed": "True"})
 

@@ -11,9 +11,9 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError, unavailable
-from kybern.api.kinds.admission import MUTATING_WEBHOOKS, VALIDATING_POLICIES, VALIDATING_WEBHOOKS
-from kybern.client.fake import Document
+from kybern.api.kinds.admissionregistration import MUTATING_WEBHOOKS, VALIDATING_POLICIES, VALIDATING_WEBHOOKS
 from kybern.clock import run_virtual
+from kybern.document import Document
 from master.interface import Target, User
 from tests.integration.apiserver import api as objects
 from tests.integration.apiserver.api import Api
@@ -47,23 +47,23 @@ async def register(world: ServedWorld, resource: resources.Resource, *hooks: dic
 
 def answers(world: ServedWorld, patch: list[dict[str, Any]] | None = None, *, allowed: bool = True) -> list[Document]:
     """Webhooks answer so; what they are asked."""
-    asked: list[Document] = []
+    reviews: list[Document] = []
 
     async def post(config: Mapping[str, Any], body: Document, seconds: float) -> Document:
-        asked.append(body["request"])
+        reviews.append(body["request"])
         response: Document = {"uid": body["request"]["uid"], "allowed": allowed}
         if patch is not None:
             response |= {"patchType": "JSONPatch", "patch": base64.b64encode(msgspec.json.encode(patch)).decode()}
         return {"response": response}
 
     world.server.webhooks.post = post
-    return asked
+    return reviews
 
 
 def test_custom_resources_definitions_and_attaching() -> None:
     async def main() -> None:
         async with defined() as world:
-            asked = answers(world, allowed=False)
+            reviews = answers(world, allowed=False)
             await register(
                 world, VALIDATING_WEBHOOKS, hook("crontabs", "customresourcedefinitions", "pods/attach", "pods/exec")
             )
@@ -77,13 +77,13 @@ def test_custom_resources_definitions_and_attaching() -> None:
             await addressed(world)
             pod = {"metadata": {"name": "p"}, "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]}}
             await world.client.create(resources.PODS, pod, NAMESPACE)
-            asked.clear()
+            reviews.clear()
             target = Target(resources.PODS, NAMESPACE, "p", "attach")
             with pytest.raises(StatusError, match="denied the request"):
                 await world.server.handlers.locate(
                     ADMIN, target, "c", verb="create", asked={"kind": "PodAttachOptions", "stdin": True}
                 )
-            (request,) = asked
+            (request,) = reviews
             assert (request["operation"], request["subResource"], request["name"]) == ("CONNECT", "attach", "p")
             assert request["object"] == {"apiVersion": "v1", "kind": "PodAttachOptions", "stdin": True}
             assert request["userInfo"]["username"] == ADMIN.name
@@ -93,7 +93,7 @@ def test_custom_resources_definitions_and_attaching() -> None:
     run_virtual(main())
 
 
-def test_a_policy_keeps_people_out_of_containers() -> None:
+def test_admission_policy_denies_pod_exec() -> None:
     async def main() -> None:
         async with serving(nodes=1) as world, world.reign("m1"):
             await addressed(world)
@@ -113,15 +113,17 @@ def test_a_policy_keeps_people_out_of_containers() -> None:
             await world.client.create(resources.PODS, pod, NAMESPACE)
             await world.until(lambda: world.client.read(bindings, "calm") is not None)
             target = Target(resources.PODS, NAMESPACE, "p", "exec")
-            asked = {"kind": "PodExecOptions", "command": ["sh"]}
+            exec_options = {"kind": "PodExecOptions", "command": ["sh"]}
             with pytest.raises(StatusError, match="no shells"):
-                await world.server.handlers.locate(ADMIN, target, "c", verb="create", asked=asked)
-            await world.server.handlers.locate(ADMIN, target, "c", verb="create", asked={**asked, "command": ["date"]})
+                await world.server.handlers.locate(ADMIN, target, "c", verb="create", asked=exec_options)
+            await world.server.handlers.locate(
+                ADMIN, target, "c", verb="create", asked={**exec_options, "command": ["date"]}
+            )
 
     run_virtual(main())
 
 
-def test_what_a_webhook_adds_is_pruned_and_completed() -> None:
+def test_webhook_mutations_are_pruned_and_defaulted() -> None:
     async def main() -> None:
         async with defined() as world:
             answers(
@@ -141,7 +143,7 @@ def test_what_a_webhook_adds_is_pruned_and_completed() -> None:
     run_virtual(main())
 
 
-def test_a_slow_webhook_is_given_up() -> None:
+def test_slow_webhook_times_out() -> None:
     async def main() -> None:
         async with serving(nodes=0) as world, world.reign("m1"):
 
@@ -164,13 +166,13 @@ def test_a_slow_webhook_is_given_up() -> None:
     run_virtual(main())
 
 
-def test_nobody_keeps_webhook_configurations_from_being_deleted() -> None:
+def test_webhooks_cannot_block_deletion_of_webhook_configurations() -> None:
     async def main() -> None:
         async with serving(nodes=0) as world, world.reign("m1"):
-            asked = answers(world, allowed=False)
+            reviews = answers(world, allowed=False)
             await register(world, VALIDATING_WEBHOOKS, hook("*", "*/*"))
             await world.client.delete(VALIDATING_WEBHOOKS, "hooks")
-            assert not [a for a in asked if a["resource"]["group"] == "admissionregistration.k8s.io"]
+            assert not [a for a in reviews if a["resource"]["group"] == "admissionregistration.k8s.io"]
 
     run_virtual(main())
 
@@ -188,14 +190,14 @@ def test_a_condition_that_does_not_compile_is_refused() -> None:
     run_virtual(main())
 
 
-def test_subresources_are_admitted_as_what_they_are() -> None:
+def test_subresources_are_admitted_with_their_own_kind() -> None:
     async def main() -> None:
         async with serving(nodes=0) as world:
             api = Api(world.server)
             await api.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}})
             await api.create(resources.DEPLOYMENTS, objects.deployment("web"))
             await api.create(resources.PODS, objects.pod("p"))
-            asked = answers(world, allowed=False)
+            reviews = answers(world, allowed=False)
             await register(world, VALIDATING_WEBHOOKS, hook("*/scale", "*/eviction", "*/binding", "*/token"))
             for attempt in (
                 api.patch(resources.DEPLOYMENTS, "web", {"spec": {"replicas": 3}}, sub="scale"),
@@ -205,22 +207,22 @@ def test_subresources_are_admitted_as_what_they_are() -> None:
             ):
                 with pytest.raises(StatusError, match="denied the request"):
                     await attempt
-            assert [a["kind"]["kind"] for a in asked] == ["Scale", "Eviction", "Binding", "TokenRequest"]
-            assert [asked[0][state]["spec"]["replicas"] for state in ("oldObject", "object")] == [1, 3]
+            assert [a["kind"]["kind"] for a in reviews] == ["Scale", "Eviction", "Binding", "TokenRequest"]
+            assert [reviews[0][state]["spec"]["replicas"] for state in ("oldObject", "object")] == [1, 3]
 
     run_virtual(main())
 
 
-def test_what_a_patch_of_a_webhook_can_do() -> None:
+def test_limits_of_mutating_webhook_patches() -> None:
     async def main() -> None:
         async with serving(nodes=0) as world:
             api = Api(world.server)
             later = hook("configmaps", name="b.hooks.example", objectSelector={"matchLabels": {"a": "b"}})
             await register(world, MUTATING_WEBHOOKS, hook("configmaps"), later)
             label = {"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}
-            asked = answers(world, [label, {"op": "add", "path": "/metadata/namespace", "value": "kube-system"}])
-            made = await api.create(resources.CONFIG_MAPS, objects.config_map("a"))
-            assert (len(asked), made["metadata"]["namespace"]) == (2, "default")
+            reviews = answers(world, [label, {"op": "add", "path": "/metadata/namespace", "value": "kube-system"}])
+            created = await api.create(resources.CONFIG_MAPS, objects.config_map("a"))
+            assert (len(reviews), created["metadata"]["namespace"]) == (2, "default")
             answers(world, [{"op": "add", "path": "/data", "value": {"a": 1}}])
             with pytest.raises(StatusError, match="its patch cannot be applied: data"):
                 await api.create(resources.CONFIG_MAPS, objects.config_map("b"))

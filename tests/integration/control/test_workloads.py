@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.api.kinds.kind import Resource
+from kybern.api.kind import Resource
 from kybern.client.interface import Propagation
 from kybern.clock import run_virtual
 from tests.integration.control.served import ServedWorld, serving
@@ -53,7 +53,7 @@ async def fail(world: ServedWorld, name: str) -> None:
     await world.client.patch(resources.PODS, name, status, NAMESPACE, subresource="status")
 
 
-def test_a_failed_daemon_is_made_again() -> None:
+def test_failed_daemon_set_pod_is_recreated() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, DAEMONS, template=template())
@@ -118,7 +118,7 @@ def test_pods_pinned_to_a_missing_node_are_replaced_slowly(resource: Resource) -
     run_virtual(main())
 
 
-def test_a_parallel_set_does_not_wait() -> None:
+def test_parallel_stateful_set_does_not_wait() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, SETS, replicas=3, podManagementPolicy="Parallel", template=template("broken"))
@@ -129,7 +129,7 @@ def test_a_parallel_set_does_not_wait() -> None:
     run_virtual(main())
 
 
-def test_a_failed_pod_of_a_set_comes_back_under_its_name() -> None:
+def test_failed_stateful_set_pod_is_recreated_under_its_name() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, SETS, replicas=2, template=template())
@@ -144,7 +144,7 @@ def test_a_failed_pod_of_a_set_comes_back_under_its_name() -> None:
     run_virtual(main())
 
 
-def test_sets_and_jobs_adopt_and_release() -> None:
+def test_sets_and_jobs_adopt_and_release_pods() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             for resource in (resources.REPLICA_SETS, kind("ReplicationController")):
@@ -158,7 +158,7 @@ def test_sets_and_jobs_adopt_and_release() -> None:
                 await world.until(lambda: len(world.ready(app="web")) == 2)
                 assert "orphan" in names(world)
                 await _release(world, "orphan", 3)
-                await world.client.delete(resource, "set", NAMESPACE)
+                await world.client.delete(resource, "set", NAMESPACE, propagation=Propagation.BACKGROUND)
                 await world.until(lambda: names(world) == ["orphan"])
                 await world.client.delete(resources.PODS, "orphan", NAMESPACE)
                 await world.until(lambda: not world.client.all(resources.PODS))
@@ -182,7 +182,7 @@ async def _release(world: ServedWorld, name: str, pods: int) -> None:
     assert not pod["metadata"].get("ownerReferences")
 
 
-def test_what_a_cron_job_does_while_one_runs() -> None:
+def test_cron_job_concurrency_policy() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             for policy in ("Allow", "Forbid", "Replace"):
@@ -193,8 +193,10 @@ def test_what_a_cron_job_does_while_one_runs() -> None:
             await create(world, CRON_JOBS, "idle", schedule="* * * * *", suspend=True, jobTemplate=job)
 
             def jobs(policy: str) -> list[str]:
-                found = [j["metadata"] for j in world.client.all(JOBS)]
-                return sorted(m["name"] for m in found if m["name"].startswith(policy) and "deletionTimestamp" not in m)
+                job_metadata = [j["metadata"] for j in world.client.all(JOBS)]
+                return sorted(
+                    m["name"] for m in job_metadata if m["name"].startswith(policy) and "deletionTimestamp" not in m
+                )
 
             await world.until(lambda: len(jobs("allow")) == 1, within=70)
             await world.until(lambda: len(jobs("forbid")) == len(jobs("replace")) == 1)
@@ -246,7 +248,7 @@ def test_a_pending_pod_gets_its_deleted_claim_back() -> None:
 
 
 @pytest.mark.parametrize("resource", [SETS, DAEMONS], ids=lambda r: r.kind)
-def test_a_recreated_set_adopts_its_pods_and_revisions(resource: Resource) -> None:
+def test_recreated_set_adopts_its_pods_and_controller_revisions(resource: Resource) -> None:
     async def main() -> None:
         async with serving(nodes=1) as world, world.reign("m1"):
             await create(world, resource, template=template())
@@ -263,7 +265,7 @@ def test_a_recreated_set_adopts_its_pods_and_revisions(resource: Resource) -> No
     run_virtual(main())
 
 
-def test_an_ordered_set_waits_for_an_unready_pod_of_an_old_revision() -> None:
+def test_ordered_stateful_set_waits_for_an_unready_pod_of_an_old_revision() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, SETS, replicas=3, template=template("broken"), updateStrategy={"type": "OnDelete"})
@@ -277,7 +279,7 @@ def test_an_ordered_set_waits_for_an_unready_pod_of_an_old_revision() -> None:
     run_virtual(main())
 
 
-def test_a_daemon_that_keeps_failing_is_replaced_less_and_less_often() -> None:
+def test_failing_daemon_set_pod_is_recreated_with_backoff() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await create(world, DAEMONS, template=template("dies", nodeName="n2"))
@@ -317,7 +319,7 @@ def test_an_owner_in_another_namespace_counts_as_gone_and_is_reported() -> None:
     run_virtual(main())
 
 
-def test_an_ephemeral_volume_waits_until_the_claim_of_its_name_is_its_own() -> None:
+def test_ephemeral_volume_waits_until_its_pod_owns_the_pvc() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):
             await world.client.create(CLAIMS, {**DATA, "metadata": {"name": "web-0-tmp"}}, NAMESPACE)

@@ -19,18 +19,19 @@ from kybern.api import resources
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import SystemClock
+from kybern.config.dns import name_server
 from node.dns import server as server_module
 from node.dns import upstream as upstream_module
-from node.dns.directory import InformerDirectory
 from node.dns.records import Rcode
 from node.dns.responder import Responder
 from node.dns.server import DnsServer
+from node.dns.services import InformerDirectory
 from node.dns.upstream import Forwarder, Upstreams
 from node.dns.zone import Zone
 from node.network.informers import NetworkInformers
 from tests.ports import free_port
-from tests.unit.dns.cluster import SERVICES, SLICES, pod
-from tests.unit.proxy.objects import SETTINGS, slice_document
+from tests.unit.node.dns.cluster import SERVICES, SLICES, pod
+from tests.unit.node.proxy.objects import SETTINGS, slice_document
 
 HOST = "127.0.0.1"
 
@@ -152,22 +153,22 @@ class World:
     async def ask_tcp(self, *names: str) -> list[dnslib.DNSRecord]:
         """Several questions over one connection."""
         reader, writer = await asyncio.open_connection(HOST, self.port)
-        found = []
+        responses = []
         for name in names:
             data = bytes(dnslib.DNSRecord.question(name).pack())
             writer.write(struct.pack("!H", len(data)) + data)
             (length,) = struct.unpack("!H", await reader.readexactly(2))
-            found.append(dnslib.DNSRecord.parse(await reader.readexactly(length)))
+            responses.append(dnslib.DNSRecord.parse(await reader.readexactly(length)))
         writer.close()
         await writer.wait_closed()
-        return found
+        return responses
 
 
 @pytest.fixture
 async def world() -> AsyncIterator[World]:
-    made = World()
-    async with made.running():
-        yield made
+    dns_world = World()
+    async with dns_world.running():
+        yield dns_world
 
 
 def texts(record: dnslib.DNSRecord) -> list[str]:
@@ -177,15 +178,15 @@ def texts(record: dnslib.DNSRecord) -> list[str]:
 WEB = "web.default.svc.cluster.local"
 
 
-async def test_both_transports_answer_for_the_cluster_and_for_the_rest(world: World) -> None:
+async def test_udp_and_tcp_resolve_cluster_and_external_names(world: World) -> None:
     assert texts(await world.ask(WEB)) == ["10.96.0.20"]
     assert texts(await world.ask("www.example.org")) == ["192.0.2.1"]
-    here, there, nowhere = await world.ask_tcp(WEB, "www.example.com", "x.cluster.local")
-    assert (texts(here), texts(there), nowhere.header.rcode) == (["10.96.0.20"], ["192.0.2.1"], Rcode.NXDOMAIN)
+    here, external, nowhere = await world.ask_tcp(WEB, "www.example.com", "x.cluster.local")
+    assert (texts(here), texts(external), nowhere.header.rcode) == (["10.96.0.20"], ["192.0.2.1"], Rcode.NXDOMAIN)
     assert world.upstreams[0].asked == [("www.example.org.", False), ("www.example.com.", True)]
 
 
-async def test_many_endpoints_over_udp_are_cut_and_over_tcp_are_all_there(world: World) -> None:
+async def test_large_response_is_truncated_over_udp_and_complete_over_tcp(world: World) -> None:
     world.client.put(
         resources.ENDPOINT_SLICES,
         slice_document([pod(f"10.244.3.{n}") for n in range(1, 201)], service="db", namespace="prod"),
@@ -199,7 +200,7 @@ async def test_many_endpoints_over_udp_are_cut_and_over_tcp_are_all_there(world:
     assert (whole.header.tc, len(whole.rr)) == (0, 200)
 
 
-async def test_a_truncated_answer_of_an_upstream_is_asked_again_over_tcp_by_the_client(world: World) -> None:
+async def test_truncated_upstream_response_is_retried_over_tcp_by_the_client(world: World) -> None:
     world.upstreams[0].records = 40
     first = await world.ask("large.example.org")
     assert (first.header.tc, len(first.rr)) == (1, 0)
@@ -207,7 +208,7 @@ async def test_a_truncated_answer_of_an_upstream_is_asked_again_over_tcp_by_the_
     assert len(second.rr) == 40
 
 
-async def test_an_answer_is_kept_and_questions_that_wait_are_asked_once(world: World) -> None:
+async def test_upstream_queries_are_cached_and_coalesced(world: World) -> None:
     world.upstreams[0].delay = 0.2
     answers = await asyncio.gather(*(world.ask("www.example.org") for _ in range(50)))
     assert all(texts(a) == ["192.0.2.1"] for a in answers)
@@ -215,14 +216,12 @@ async def test_an_answer_is_kept_and_questions_that_wait_are_asked_once(world: W
     assert len(world.upstreams[0].asked) == 1
 
 
-async def test_a_guessed_answer_is_not_believed(world: World) -> None:
+async def test_spoofed_upstream_response_is_ignored(world: World) -> None:
     world.upstreams[0].forge = True
     assert texts(await world.ask("www.example.org")) == ["192.0.2.1"]
 
 
-async def test_the_next_server_is_asked_when_one_is_silent_or_fails(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_next_upstream_is_tried_on_timeout_or_failure(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upstream_module, "UDP_TIMEOUT", 0.1)
     first, second = world.upstreams
     first.silent, second.address = True, "192.0.2.2"
@@ -234,7 +233,7 @@ async def test_the_next_server_is_asked_when_one_is_silent_or_fails(
     assert texts(await world.ask("c.example.org")) == ["192.0.2.1"]
 
 
-async def test_servfail_when_nobody_answers_and_the_cluster_is_not_affected(
+async def test_servfail_without_upstreams_does_not_affect_cluster_names(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(upstream_module, "UDP_TIMEOUT", 0.05)
@@ -249,13 +248,13 @@ async def test_servfail_when_nobody_answers_and_the_cluster_is_not_affected(
     assert texts(await world.ask("www.example.org")) == ["192.0.2.1"]
 
 
-async def test_the_failure_of_all_servers_is_handed_on(world: World) -> None:
+async def test_failure_of_all_upstreams_is_forwarded(world: World) -> None:
     for upstream in world.upstreams:
         upstream.rcode = Rcode.REFUSED
     assert (await world.ask("www.example.org")).header.rcode == Rcode.REFUSED
 
 
-async def test_strange_packets_do_no_harm(world: World) -> None:
+async def test_malformed_packets_do_no_harm(world: World) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for data in (b"", b"x", b"\0" * 11, b"\xff" * 100, bytes(range(256)) * 8):
             sock.sendto(data, (HOST, world.port))
@@ -270,7 +269,7 @@ async def test_strange_packets_do_no_harm(world: World) -> None:
 
 
 async def test_idle_connections_end_and_their_number_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_module, "IDLE", 0.3)
+    monkeypatch.setattr(server_module, "IDLE_TIMEOUT", 0.3)
     monkeypatch.setattr(server_module, "MAX_CONNECTIONS", 2)
     idle = [await asyncio.open_connection(HOST, world.port) for _ in range(2)]
     await asyncio.sleep(0.05)
@@ -285,7 +284,7 @@ async def test_idle_connections_end_and_their_number_is_bounded(world: World, mo
     assert texts(answer) == ["10.96.0.20"]
 
 
-async def test_a_port_that_is_taken_is_tried_again() -> None:
+async def test_port_in_use_is_retried() -> None:
     world = World()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind((HOST, world.port))
@@ -306,19 +305,19 @@ def clock_at(seconds: Callable[[], float]) -> Any:
     return Clock()
 
 
-def test_resolv_conf_is_read_again_and_never_leads_back(tmp_path: Path) -> None:
+def test_resolv_conf_is_reloaded_and_causes_no_forwarding_loop(tmp_path: Path) -> None:
     path = tmp_path / "resolv.conf"
     path.write_text("# comment\nnameserver 10.96.0.10\nnameserver 192.0.2.1\nnameserver nonsense\noptions ndots:5\n")
     now = time.monotonic()
-    found = Upstreams([], IPv4Address("10.96.0.10"), clock_at(lambda: now), path)
-    assert [s.host for s in found.current()] == ["192.0.2.1"]
+    upstreams = Upstreams([], IPv4Address("10.96.0.10"), clock_at(lambda: now), path)
+    assert [s.host for s in upstreams.current()] == ["192.0.2.1"]
     path.write_text("nameserver 2001:db8::1\n")
-    assert [s.host for s in found.current()] == ["192.0.2.1"]
+    assert [s.host for s in upstreams.current()] == ["192.0.2.1"]
     now += 10
-    assert [str(s) for s in found.current()] == ["[2001:db8::1]:53"]
+    assert [str(s) for s in upstreams.current()] == ["[2001:db8::1]:53"]
     path.unlink()
     now += 10
-    assert found.current() == []
+    assert upstreams.current() == []
 
 
 @pytest.mark.parametrize(
@@ -330,11 +329,11 @@ def test_resolv_conf_is_read_again_and_never_leads_back(tmp_path: Path) -> None:
         ("[2001:db8::1]:5353", ("2001:db8::1", 5353)),
     ],
 )
-def test_addresses_of_name_servers(text: str, want: tuple[str, int]) -> None:
-    assert tuple(upstream_module.parse_server(text)) == want
+def test_nameserver_addresses_are_parsed(text: str, want: tuple[str, int]) -> None:
+    assert name_server(text) == want
 
 
 @pytest.mark.parametrize("text", ["", "dns.example.org", "192.0.2.1:0", "192.0.2.1:x", "192.0.2.256"])
-def test_what_is_no_address_of_a_name_server(text: str) -> None:
+def test_invalid_nameserver_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
-        upstream_module.parse_server(text)
+        name_server(text)

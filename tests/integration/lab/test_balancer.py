@@ -12,10 +12,11 @@ import pytest
 
 from kybern.cli.main import run
 from kybern.daemon import Daemon
-from lab.balancer import Balancer, Config
+from lab.cluster.load_balancer import Balancer, Config
 from tests.ports import free_port
+from tests.waiting import eventually_async
 
-PATIENCE = 15.0
+TIMEOUT = 15.0
 
 
 class Master:
@@ -93,9 +94,7 @@ class Setting:
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait for the balancer to notice something."""
-        async with asyncio.timeout(PATIENCE):
-            while not condition():  # noqa: ASYNC110 - the balancer tells nobody
-                await asyncio.sleep(0.02)
+        await eventually_async(condition, timeout=TIMEOUT, interval=0.02)
 
     def serving(self) -> set[str]:
         """Those that the balancer takes for serving."""
@@ -104,7 +103,7 @@ class Setting:
 
 async def ask(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> str:
     writer.write(b"who\n")
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         return (await reader.readline()).decode().strip()
 
 
@@ -130,10 +129,10 @@ async def setting(tmp_path: Path) -> AsyncIterator[Setting]:
         await master.start()
     balancer, daemon = Balancer(config), Daemon("balancer")
     task = asyncio.create_task(balancer.run(daemon))
-    made = Setting(balancer, masters, port, context)
+    fixture = Setting(balancer, masters, port, context)
     try:
-        await made.until(lambda: made.serving() == {"m1", "m2"})
-        yield made
+        await fixture.until(lambda: fixture.serving() == {"m1", "m2"})
+        yield fixture
     finally:
         daemon.stop()
         await task
@@ -156,18 +155,18 @@ async def test_the_loss_of_a_master_costs_no_new_connection(setting: Setting) ->
     await setting.until(lambda: setting.serving() == {"m1", "m2"})
 
 
-async def test_a_kept_connection_to_a_master_that_went_silent_is_ended(setting: Setting) -> None:
-    kept = [await setting.connect(), await setting.connect()]
-    names = [await ask(*connection) for connection in kept]
+async def test_keepalive_connection_to_an_unresponsive_master_is_closed(setting: Setting) -> None:
+    connections = [await setting.connect(), await setting.connect()]
+    names = [await ask(*connection) for connection in connections]
     lost = setting.masters[0]
     await lost.stop(connections=False)
     await lost.start(silent=True)
     await setting.until(lambda: setting.serving() == {"m2"})
-    reader, writer = kept[names.index("m1")]
-    async with asyncio.timeout(PATIENCE):
+    reader, writer = connections[names.index("m1")]
+    async with asyncio.timeout(TIMEOUT):
         assert await reader.read() == b""
-    assert await ask(*kept[names.index("m2")]) == "m2"
-    for _, writer in kept:
+    assert await ask(*connections[names.index("m2")]) == "m2"
+    for _, writer in connections:
         writer.transport.abort()
 
 
@@ -177,7 +176,7 @@ async def test_a_master_that_is_not_ready_gets_no_new_connections(setting: Setti
     assert [await setting.who() for _ in range(4)] == ["m1"] * 4
 
 
-async def test_without_any_that_serves_the_last_ones_are_still_tried(setting: Setting) -> None:
+async def test_balancer_still_tries_masters_when_none_is_ready(setting: Setting) -> None:
     for master in setting.masters:
         master.ready = False
     await setting.until(lambda: setting.serving() == set())

@@ -12,16 +12,16 @@ import msgspec
 import pytest
 
 from kybern.api import resources
-from kybern.api.kinds.core_volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.storage import CSI_DRIVERS, CSI_NODES, VOLUME_ATTACHMENTS
 from kybern.api.types import Pod
 from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
-from node.agent.sources import ApiSources
+from node.agent.api_sources import ApiSources
 from node.volumes.csi import CsiVolumes, attachment_name
-from node.volumes.csi_drivers import Drivers
+from node.volumes.csi_drivers import DriverRegistry
+from node.volumes.fs.mounts import LinuxMounter
 from node.volumes.interface import VolumeError, run_in_thread
-from node.volumes.mounts import LinuxMounter
 from node.volumes.persistent import PersistentVolumes
 from tests.csi_driver import NAME, Driver, serving
 
@@ -34,7 +34,7 @@ class Node:
         self.driver = driver
         self.root = root
         sources = ApiSources(client)
-        self.drivers = Drivers(client, lambda: ("n1", "uid-n1"), root, run_in_thread)
+        self.drivers = DriverRegistry(client, lambda: ("n1", "uid-n1"), root, run_in_thread)
         self.csi = CsiVolumes(self.drivers, sources, sources.document, run_in_thread, root, "n1")
         self._persistent = PersistentVolumes(sources.document, LinuxMounter(), run_in_thread, self.csi)
 
@@ -55,8 +55,8 @@ class Node:
             "spec": {"volumeName": "pv"},
             "status": {"phase": "Bound"},
         }
-        made = self.client.put(PERSISTENT_VOLUME_CLAIMS, claim)
-        reference = {"namespace": "default", "name": "data", "uid": made["metadata"]["uid"]}
+        stored_claim = self.client.put(PERSISTENT_VOLUME_CLAIMS, claim)
+        reference = {"namespace": "default", "name": "data", "uid": stored_claim["metadata"]["uid"]}
         self.client.put(
             PERSISTENT_VOLUMES, {"metadata": {"name": "pv"}, "spec": {"csi": csi, "claimRef": reference, **spec}}
         )
@@ -72,6 +72,10 @@ def pod(name: str, source: dict[str, Any]) -> Pod:
     return msgspec.convert({"metadata": meta, "spec": spec}, Pod)
 
 
+def in_use(node: Node) -> list[str]:
+    return list((node.client.read(resources.NODES, "n1", "") or {})["status"].get("volumesInUse", ()))
+
+
 CLAIMED = {"persistentVolumeClaim": {"claimName": "data"}}
 
 
@@ -84,19 +88,19 @@ async def node() -> AsyncIterator[Node]:
         client.put(resources.NODES, {"metadata": {"name": "n1"}})
         (root / "kubelet/plugins_registry").mkdir(parents=True)
         async with serving(root / "driver", root / "kubelet") as driver:
-            made = Node(client, driver, root / "kubelet")
-            made.secret("b3Blbg==")
-            running = asyncio.create_task(made.drivers.run())
+            csi_node = Node(client, driver, root / "kubelet")
+            csi_node.secret("b3Blbg==")
+            running = asyncio.create_task(csi_node.drivers.run())
             try:
                 async with asyncio.timeout(30):
                     await driver.told.wait()
-                yield made
+                yield csi_node
             finally:
                 running.cancel()
                 await asyncio.wait({running})
 
 
-async def test_a_driver_registers_and_the_api_knows_it(node: Node) -> None:
+async def test_csi_driver_registration_reaches_the_api(node: Node) -> None:
     assert [(s.plugin_registered, s.error) for s in node.driver.registered] == [(True, "")]
     (entry,) = (node.client.read(CSI_NODES, "n1", "") or {})["spec"]["drivers"]
     keys = ["topology.example.com/rack"]
@@ -107,7 +111,7 @@ async def test_a_driver_registers_and_the_api_knows_it(node: Node) -> None:
         node.drivers.get("other.example.com")
 
 
-async def test_a_volume_is_attached_staged_and_published_and_taken_away_again(node: Node) -> None:
+async def test_volume_attach_stage_publish_and_teardown(node: Node) -> None:
     await node.volume("vol-1")
     first, second = pod("a", CLAIMED), pod("b", CLAIMED)
     with pytest.raises(VolumeError, match="not attached to this node yet"):
@@ -122,14 +126,16 @@ async def test_a_volume_is_attached_staged_and_published_and_taken_away_again(no
     assert (dict(staged.secrets), dict(staged.publish_context)) == ({"password": "open"}, {"lun": "3"})
     assert dict(node.driver.asked("publish").volume_context) == {"speed": "high"}
     await node.csi.tear_down(first.uid)
+    assert in_use(node) == [f"kubernetes.io/csi/{NAME}^vol-1"]
     assert [call for call, _ in node.driver.calls[-1:]] == ["unpublish"]
     await node.csi.tear_down(second.uid)
+    assert in_use(node) == []
     assert [call for call, _ in node.driver.calls[-2:]] == ["unpublish", "unstage"]
     assert not list((node.root / "pods").glob("*"))
     assert (node.driver.data / "vol-1/file").read_text() == "shared"
 
 
-async def test_what_a_driver_refuses_is_told_in_its_words(node: Node) -> None:
+async def test_csi_driver_errors_are_reported_verbatim(node: Node) -> None:
     node.client.put(CSI_DRIVERS, {"metadata": {"name": NAME}, "spec": {"attachRequired": False}})
     node.secret("d3Jvbmc=")
     await node.volume("vol-1")
@@ -137,16 +143,16 @@ async def test_what_a_driver_refuses_is_told_in_its_words(node: Node) -> None:
         await node.set_up(pod("a", CLAIMED))
 
 
-async def test_a_pod_has_a_volume_of_its_own_where_the_driver_allows_it(node: Node) -> None:
+async def test_inline_ephemeral_volume_needs_driver_support(node: Node) -> None:
     inline = pod("a", {"csi": {"driver": NAME, "volumeAttributes": {"size": "1"}}})
     with pytest.raises(VolumeError, match="volume mode Ephemeral not supported by driver"):
         await node.set_up(inline)
     spec = {"podInfoOnMount": True, "volumeLifecycleModes": ["Ephemeral"]}
     node.client.put(CSI_DRIVERS, {"metadata": {"name": NAME}, "spec": spec})
     await node.set_up(inline)
-    told = dict(node.driver.asked("publish").volume_context)
-    assert told["csi.storage.k8s.io/pod.name"] == "a"
-    assert (told["csi.storage.k8s.io/ephemeral"], told["size"]) == ("true", "1")
+    volume_context = dict(node.driver.asked("publish").volume_context)
+    assert volume_context["csi.storage.k8s.io/pod.name"] == "a"
+    assert (volume_context["csi.storage.k8s.io/ephemeral"], volume_context["size"]) == ("true", "1")
     assert "stage" not in dict(node.driver.calls)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from node.proxy.ingress.process import Haproxy
 
 
-async def test_no_reload_is_lost_when_they_follow_each_other(tmp_path: Path) -> None:
+async def test_consecutive_haproxy_reloads_are_not_lost(tmp_path: Path) -> None:
     def configure(version: int) -> Path:
         (tmp_path / "haproxy.cfg").write_text(f"frontend a\n  timeout client 1s\n  bind unix@version-{version}\n")
         return tmp_path / f"version-{version}"

@@ -16,9 +16,9 @@ from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import LifecycleHandler, Probe
 from kybern.clock import SystemClock
-from node.agent.prober import NetworkProber
-from node.agent.probes import Answer
-from node.runtime.fake import FakeRuntime
+from node.agent.prober.prober import NetworkProber
+from node.agent.prober.worker import ProbeResult
+from node.runtime.fake.runtime import FakeRuntime
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ async def port() -> AsyncIterator[int]:
     await runner.cleanup()
 
 
-async def ask(prober: NetworkProber, port: int, **action: Any) -> Answer:
+async def ask(prober: NetworkProber, port: int, **action: Any) -> ProbeResult:
     probe = msgspec.convert(action, Probe)
     spec = msgspec.convert({"name": "main", "ports": [{"name": "web", "containerPort": port}]}, ContainerSpec)
     return await prober.probe(probe, Pod(), spec, "none", "127.0.0.1")
@@ -77,22 +77,22 @@ async def ask(prober: NetworkProber, port: int, **action: Any) -> Answer:
         ("/header", False),
     ],
 )
-async def test_http(prober: NetworkProber, port: int, path: str, ok: bool) -> None:
+async def test_http_probe(prober: NetworkProber, port: int, path: str, ok: bool) -> None:
     assert (await ask(prober, port, httpGet={"path": path, "port": "web"})).ok is ok
 
 
-async def test_http_failures_say_why(prober: NetworkProber, port: int) -> None:
+async def test_http_probe_failures_have_a_reason(prober: NetworkProber, port: int) -> None:
     bad = await ask(prober, port, httpGet={"path": "/bad", "port": port})
     assert bad.message == "HTTP probe failed with statuscode: 500"
     slow = await ask(prober, port, httpGet={"path": "/slow", "port": port})
-    assert slow == Answer(False, "no answer within 1 s")
+    assert slow == ProbeResult(False, "no answer within 1 s")
     named = await ask(prober, port, httpGet={"port": "nonsense"})
-    assert named == Answer(False, "there is no port 'nonsense'")
+    assert named == ProbeResult(False, "there is no port 'nonsense'")
     headers = [{"name": "X-Who", "value": "me"}]
     assert (await ask(prober, port, httpGet={"path": "/header", "port": port, "httpHeaders": headers})).ok
 
 
-async def test_a_redirect_to_another_host_is_an_answer_with_a_warning(prober: NetworkProber, port: int) -> None:
+async def test_http_probe_redirect_to_another_host_succeeds_with_a_warning(prober: NetworkProber, port: int) -> None:
     moved = await ask(prober, port, httpGet={"path": "/moved", "port": port})
     assert (moved.ok, moved.warning) == (True, True)
     assert moved.message.startswith("Probe terminated redirects")
@@ -107,7 +107,7 @@ async def test_a_redirect_to_another_host_is_an_answer_with_a_warning(prober: Ne
         ("no colon here\r\nContent-Length: 2\r\ncontent-length: 2", "ok"),
     ],
 )
-async def test_what_a_strict_client_refuses_is_healthy(prober: NetworkProber, head: str, body: str) -> None:
+async def test_http_probe_accepts_nonconforming_responses(prober: NetworkProber, head: str, body: str) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(f"HTTP/1.1 200 OK\r\n{head}\r\n\r\n{body}".encode())
@@ -115,10 +115,10 @@ async def test_what_a_strict_client_refuses_is_healthy(prober: NetworkProber, he
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        assert await ask(prober, port, httpGet={"port": port}) == Answer(True, "ok")
+        assert await ask(prober, port, httpGet={"port": port}) == ProbeResult(True, "ok")
 
 
-async def test_what_is_not_http_is_not_healthy(prober: NetworkProber) -> None:
+async def test_http_probe_fails_on_a_non_http_response(prober: NetworkProber) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"220 mail ready\r\n")
         writer.close()
@@ -130,14 +130,14 @@ async def test_what_is_not_http_is_not_healthy(prober: NetworkProber) -> None:
     assert 'malformed HTTP response "220 mail ready"' in answer.message
 
 
-async def test_tcp(prober: NetworkProber, port: int, unused_tcp_port: int) -> None:
+async def test_tcp_probe(prober: NetworkProber, port: int, unused_tcp_port: int) -> None:
     assert (await ask(prober, port, tcpSocket={"port": port})).ok
     refused = await ask(prober, port, tcpSocket={"port": unused_tcp_port})
     assert not refused.ok
     assert str(unused_tcp_port) in refused.message
 
 
-async def test_grpc(prober: NetworkProber, unused_tcp_port: int) -> None:
+async def test_grpc_probe(prober: NetworkProber, unused_tcp_port: int) -> None:
     server = grpc.aio.server()
     servicer = health.aio.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(servicer, server)
@@ -153,10 +153,10 @@ async def test_grpc(prober: NetworkProber, unused_tcp_port: int) -> None:
     assert not (await ask(prober, 0, grpc={"port": unused_tcp_port})).ok
 
 
-async def test_hooks(prober: NetworkProber, port: int) -> None:
+async def test_lifecycle_hooks(prober: NetworkProber, port: int) -> None:
     spec = msgspec.convert({"name": "main"}, ContainerSpec)
 
-    async def run(seconds: float = 5, **action: Any) -> Answer:
+    async def run(seconds: float = 5, **action: Any) -> ProbeResult:
         return await prober.hook(msgspec.convert(action, LifecycleHandler), spec, "none", "127.0.0.1", seconds)
 
     assert (await run(httpGet={"path": "/", "port": port})).ok

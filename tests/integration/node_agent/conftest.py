@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kybern.clock import SystemClock
-from node.runtime.fake import FakeRuntime
+from node.runtime.fake.runtime import FakeRuntime
 from tests.integration.node_agent.serving import Agent, serve
 
 
@@ -19,5 +19,5 @@ async def runtime() -> FakeRuntime:
 
 @pytest.fixture
 async def agent(runtime: FakeRuntime, tmp_path: Path) -> AsyncIterator[Agent]:
-    async with serve(runtime, tmp_path) as made:
-        yield made
+    async with serve(runtime, tmp_path) as served_agent:
+        yield served_agent

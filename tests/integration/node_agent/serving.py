@@ -20,8 +20,8 @@ from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.credentials import open_channel
 from kybern.rpc.errors import from_rpc
 from node.runtime.interface import ContainerConfig, PodIdentity, Runtime, Sandbox, SandboxConfig
-from node.runtime.service import MASTERS
-from node.serving.port import serving
+from node.serving.server import serving
+from node.serving.service import MASTERS
 from tests.ports import HOST, free_port
 
 POD = PodIdentity("shop", "web", "uid-1")
@@ -58,7 +58,7 @@ async def serve(
     runtime: Runtime, folder: Path, client: Client | None = None, clock: Clock | None = None
 ) -> AsyncIterator[Agent]:
     """A server on a free port of loopback."""
-    authority = pki.new_authority("test", pki.utc_now())
+    authority = pki.new_ca("test", pki.utc_now())
     authority.write(folder / "ca.crt", folder / "ca.key")
     address = f"{HOST}:{free_port()}"
     agent = Agent(address, folder, authority)
@@ -74,9 +74,9 @@ async def serve(
 async def run(runtime: Runtime, *args: str, sandbox: Sandbox | None = None, name: str = "main", **fields: Any) -> str:
     """A running container."""
     sandbox = sandbox or await runtime.run_sandbox(SandboxConfig(POD))
-    made = await runtime.create_container(sandbox, ContainerConfig(name, "busybox", args=args, **fields))
-    await runtime.start_container(made)
-    return made
+    container_id = await runtime.create_container(sandbox, ContainerConfig(name, "busybox", args=args, **fields))
+    await runtime.start_container(container_id)
+    return container_id
 
 
 def ref(container: str = "main", *, pod: PodIdentity = POD, uid: str = "") -> pb.ContainerRef:

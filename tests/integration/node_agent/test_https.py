@@ -16,9 +16,9 @@ from kybern.api import errors
 from kybern.api.resources import Resource
 from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
-from kybern.tls import client_context, trusting
-from node.runtime.fake import FakeRuntime
-from node.serving.access import GRANTED
+from kybern.tls import client_context, context_trusting
+from node.runtime.fake.runtime import FakeRuntime
+from node.serving.auth import ALLOWED_TTL
 from tests.integration.node_agent.serving import Agent, run, serve
 
 
@@ -58,7 +58,7 @@ async def ask(agent: Agent, context: ssl.SSLContext, path: str, token: str = "",
         return answer.status
 
 
-async def test_each_page_needs_the_right_that_a_kubelet_asks_for(runtime: FakeRuntime, tmp_path: Path) -> None:
+async def test_each_endpoint_needs_the_kubelet_permission(runtime: FakeRuntime, tmp_path: Path) -> None:
     await run(runtime, "sleep", "100")
     rights = {
         "metrics": {"metrics"},
@@ -70,7 +70,7 @@ async def test_each_page_needs_the_right_that_a_kubelet_asks_for(runtime: FakeRu
         "pods/": {"pods", "proxy"},
     }
     async with serve(runtime, tmp_path, Reviews(SystemClock())) as agent:
-        context = trusting((tmp_path / "ca.crt").read_text())
+        context = context_trusting((tmp_path / "ca.crt").read_text())
         for path, granting in rights.items():
             assert [await ask(agent, context, path, token) for token in ("", "wrong")] == [401, 401]
             for user in ("metrics", "stats", "healthz", "pods", "proxy"):
@@ -79,26 +79,26 @@ async def test_each_page_needs_the_right_that_a_kubelet_asks_for(runtime: FakeRu
         assert await ask(agent, context, "exec", "for-proxy") == 404
         certified = client_context(agent.files(pki.Identity("metrics"), "scraper"))
         assert [await ask(agent, certified, path) for path in ("metrics", "pods")] == [200, 403]
-        foreign = pki.issue(pki.new_authority("other", pki.utc_now()), pki.Identity("metrics"), pki.utc_now())
+        foreign = pki.issue(pki.new_ca("other", pki.utc_now()), pki.Identity("metrics"), pki.utc_now())
         foreign.write(tmp_path / "foreign.crt", tmp_path / "foreign.key")
         context.load_cert_chain(tmp_path / "foreign.crt", tmp_path / "foreign.key")
         with pytest.raises(aiohttp.ClientError):
             await ask(agent, context, "metrics")
 
 
-async def test_without_masters_only_recent_decisions_count(runtime: FakeRuntime, tmp_path: Path) -> None:
+async def test_without_masters_only_cached_authorization_decisions_count(runtime: FakeRuntime, tmp_path: Path) -> None:
     clock = Later()
     api = Reviews(clock)
     async with serve(runtime, tmp_path, api, clock) as agent:
-        context = trusting((tmp_path / "ca.crt").read_text())
+        context = context_trusting((tmp_path / "ca.crt").read_text())
         assert await ask(agent, context, "metrics", "for-metrics") == 200
         api.down = True
         assert await ask(agent, context, "metrics", "for-metrics") == 200
-        clock.ahead = GRANTED
+        clock.ahead = ALLOWED_TTL
         assert await ask(agent, context, "metrics", "for-metrics") == 503
 
 
-async def test_plain_http_is_told_to_use_tls(agent: Agent) -> None:
+async def test_plain_http_gets_a_hint_to_use_tls(agent: Agent) -> None:
     reader, writer = await asyncio.open_connection(*agent.address.split(":"))
     writer.write(b"GET /metrics HTTP/1.0\r\n\r\n")
     assert b"use https" in await reader.read()

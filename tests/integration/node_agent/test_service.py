@@ -14,12 +14,12 @@ from kybern.clock import SystemClock
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pki import Identity
 from kybern.rpc.credentials import open_channel
-from node.runtime.fake import FakeRuntime
-from node.runtime.interface import ExecResult, PodIdentity, RuntimeFailure, SandboxConfig
+from node.runtime.fake.runtime import FakeRuntime
+from node.runtime.interface import ContainerRuntimeError, ExecResult, PodIdentity, SandboxConfig
 from tests.integration.node_agent.serving import POD, Agent, joined, ref, refusal, run, serve, shell, stream
 
 
-async def test_logs_of_this_attempt_and_the_one_before(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_current_and_previous_container_logs(agent: Agent, runtime: FakeRuntime) -> None:
     sandbox = await runtime.run_sandbox(SandboxConfig(POD))
     first = await run(runtime, "sh", "-c", "echo old; exit 1", sandbox=sandbox)
     await asyncio.sleep(0.01)
@@ -41,7 +41,7 @@ async def test_logs_of_this_attempt_and_the_one_before(agent: Agent, runtime: Fa
     assert first != ""
 
 
-async def test_a_log_is_followed_and_let_go(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_log_follow_and_disconnect(agent: Agent, runtime: FakeRuntime) -> None:
     container = await run(runtime, "sh", "-c", "echo one; server")
     call = agent.master.Logs(pb.LogsRequest(container=ref(), follow=True))
     responses = aiter(call)
@@ -52,7 +52,7 @@ async def test_a_log_is_followed_and_let_go(agent: Agent, runtime: FakeRuntime) 
     assert [response async for response in responses] == []
 
 
-async def test_a_command_and_its_exit_code(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_exec_returns_the_exit_code(agent: Agent, runtime: FakeRuntime) -> None:
     await run(runtime, "server")
     start = pb.ExecStart(container=ref(), command=["sh", "-c", "echo hi; exit 3"], stdout=True, stderr=True)
     assert await shell(agent.master.Exec(stream(pb.ExecRequest(start=start)))) == (b"hi\n", b"", 3)
@@ -60,7 +60,7 @@ async def test_a_command_and_its_exit_code(agent: Agent, runtime: FakeRuntime) -
     assert await shell(agent.master.Exec(stream(pb.ExecRequest(start=start)))) == (b"", b"", 3)
 
 
-async def test_input_goes_to_the_command_and_its_end_as_well(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_exec_forwards_stdin_and_eof(agent: Agent, runtime: FakeRuntime) -> None:
     await run(runtime, "server")
     start = pb.ExecStart(container=ref(), command=["cat"], stdin=True, stdout=True, tty=True)
     resize = pb.TerminalSize(width=80, height=24)
@@ -81,7 +81,7 @@ async def test_attaching(agent: Agent, runtime: FakeRuntime) -> None:
     assert await shell(agent.master.Attach(requests)) == (b"over", b"", 0)
 
 
-async def test_statistics_by_pod_and_container(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_stats_by_pod_and_container(agent: Agent, runtime: FakeRuntime) -> None:
     sandbox = await runtime.run_sandbox(SandboxConfig(POD))
     for name, figures in (("a", (1_000, 2_000)), ("b", (3_000, 4_000))):
         runtime.set_usage(await run(runtime, "server", sandbox=sandbox, name=name), *figures)
@@ -95,7 +95,7 @@ async def test_statistics_by_pod_and_container(agent: Agent, runtime: FakeRuntim
     assert stats.started.seconds < pod.containers[0].started.seconds <= stats.time.seconds
 
 
-async def test_a_port_of_a_pod_with_the_hosts_network(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_port_forward_to_a_host_network_pod(agent: Agent, runtime: FakeRuntime) -> None:
     await runtime.run_sandbox(SandboxConfig(POD, host_network=True))
 
     async def shout(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -114,7 +114,7 @@ async def test_a_port_of_a_pod_with_the_hosts_network(agent: Agent, runtime: Fak
     await server.wait_closed()
 
 
-async def test_a_port_that_nobody_listens_on(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_port_forward_to_a_closed_port(agent: Agent, runtime: FakeRuntime) -> None:
     await runtime.run_sandbox(SandboxConfig(POD, host_network=True))
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -126,7 +126,7 @@ async def test_a_port_that_nobody_listens_on(agent: Agent, runtime: FakeRuntime)
     assert str(port) in error.message
 
 
-async def test_what_is_not_on_the_node_is_not_found(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_unknown_pod_or_container_is_not_found(agent: Agent, runtime: FakeRuntime) -> None:
     await run(runtime, "server")
     wrong = [
         ref(pod=PodIdentity("shop", "other", "")),
@@ -142,7 +142,7 @@ async def test_what_is_not_on_the_node_is_not_found(agent: Agent, runtime: FakeR
     assert code is grpc.StatusCode.NOT_FOUND
 
 
-async def test_a_container_that_has_ended_runs_no_command(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_exec_in_an_exited_container_fails(agent: Agent, runtime: FakeRuntime) -> None:
     container = await run(runtime, "server")
     runtime.finish(container, 1)
     start = pb.ExecStart(container=ref(), command=["true"])
@@ -151,7 +151,7 @@ async def test_a_container_that_has_ended_runs_no_command(agent: Agent, runtime:
     assert error.message == 'container "main" of pod "web" is not running'
 
 
-async def test_requests_that_make_no_sense(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_invalid_requests(agent: Agent, runtime: FakeRuntime) -> None:
     await run(runtime, "server")
     calls = [
         agent.master.Exec(stream()),
@@ -167,7 +167,7 @@ async def test_requests_that_make_no_sense(agent: Agent, runtime: FakeRuntime) -
 
 async def test_a_runtime_that_fails(agent: Agent, runtime: FakeRuntime) -> None:
     await run(runtime, "server")
-    runtime.fail("usage", RuntimeFailure("broken"))
+    runtime.fail("usage", ContainerRuntimeError("broken"))
     code, error = await refusal(agent.master.Stats(pb.StatsRequest()))
     assert (code, error.code) == (grpc.StatusCode.INTERNAL, 500)
     runtime.lose()
@@ -193,7 +193,7 @@ async def test_only_masters_are_served(agent: Agent, runtime: FakeRuntime, group
         assert "somebody" in error.message
 
 
-async def test_a_client_that_leaves_ends_its_command(tmp_path: Path) -> None:
+async def test_client_disconnect_ends_its_exec(tmp_path: Path) -> None:
     ended = asyncio.Event()
 
     class Watched(FakeRuntime):
@@ -232,7 +232,7 @@ async def test_health_is_served_to_every_certificate(agent: Agent) -> None:
     assert answer.status == health_pb2.HealthCheckResponse.SERVING
 
 
-async def test_scripted_commands(agent: Agent, runtime: FakeRuntime) -> None:
+async def test_scripted_exec_results(agent: Agent, runtime: FakeRuntime) -> None:
     await run(runtime, "server")
     runtime.on_exec = lambda container, command: ExecResult(9, b"scripted\n")
     start = pb.ExecStart(container=ref(), command=["anything"], stdout=True)

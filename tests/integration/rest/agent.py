@@ -27,7 +27,10 @@ class FakeAgent(node_agent_pb2_grpc.NodeAgentServicer):
     async def Logs(self, request: pb.LogsRequest, context: Any) -> AsyncIterator[pb.LogsResponse]:  # noqa: N802
         self.requests.append(request)
         if request.previous:
+            # A distant node: later than the master would send its headers unasked.
+            await asyncio.sleep(0.3)
             await abort(context, StatusError(400, "BadRequest", "previous terminated container not found"))
+        await context.send_initial_metadata(())
         try:
             count = request.tail_lines if request.HasField("tail_lines") else 3
             for number in range(count):
@@ -132,6 +135,9 @@ class FakeAgent(node_agent_pb2_grpc.NodeAgentServicer):
 
     async def Listening(self, request: pb.ListeningRequest, context: Any) -> pb.ListeningResponse:  # noqa: N802
         return pb.ListeningResponse()
+
+    async def Volume(self, request: pb.VolumeRequest, context: Any) -> pb.VolumeResponse:  # noqa: N802
+        return pb.VolumeResponse()
 
 
 async def _send(requests: AsyncIterator[pb.PortForwardRequest], writer: asyncio.StreamWriter) -> None:

@@ -16,6 +16,7 @@ from kybern.api.schema import load
 from kybern.client.fake import FakeClient
 from kybern.client.interface import EventType, Past, PatchType, WatchEvent
 from kybern.clock import SystemClock
+from kybern.document import Document
 from kybern.pki import identity_of_der
 from master.interface import (
     Backend,
@@ -26,14 +27,12 @@ from master.interface import (
     ListOptions,
     PodLocation,
     Target,
-    UsageQuestion,
+    UsageQuery,
     User,
     WatchOptions,
     WriteOptions,
     Written,
 )
-
-Document = dict[str, Any]
 
 
 class DoubleAuthenticator:
@@ -70,18 +69,26 @@ class DoubleHandlers:
     def registry(self) -> Registry:
         return self._registry
 
+    async def resolve(self, group: str, version: str, plural: str) -> resources.Resource:
+        resource = self._registry.find(group, version, plural)
+        if resource is None:
+            raise errors.no_such_path()
+        return resource
+
     async def get(self, user: User, target: Target, *, resource_version: str = "") -> bytes:
         data = await self.client.get(target.resource, target.name, target.namespace)
         return _scale(msgspec.json.decode(data)) if target.subresource == "scale" else data
 
     async def list(self, user: User, target: Target, options: ListOptions) -> Listed:
         self.calls.append(("list", target, options))
-        found = await self.client.list(target.resource, target.namespace, labels=options.labels, fields=options.fields)
-        items = sorted(found.items, key=_sort_key)
+        listing = await self.client.list(
+            target.resource, target.namespace, labels=options.labels, fields=options.fields
+        )
+        items = sorted(listing.items, key=_sort_key)
         start = int(options.continue_token or 0)
         page = items[start : start + options.limit] if options.limit else items[start:]
         left = len(items) - start - len(page)
-        return Listed(page, found.revision, str(start + len(page)) if left else "", left or None)
+        return Listed(page, listing.revision, str(start + len(page)) if left else "", left or None)
 
     async def watch(
         self, user: User, target: Target, options: WatchOptions
@@ -89,11 +96,11 @@ class DoubleHandlers:
         self.calls.append(("watch", target, options))
         since = int(options.resource_version or 0)
         if not since:
-            found = await self.client.list(
+            listing = await self.client.list(
                 target.resource, target.namespace, labels=options.labels, fields=options.fields
             )
-            since = found.revision
-            events = [WatchEvent(EventType.ADDED, item, since) for item in found.items]
+            since = listing.revision
+            events = [WatchEvent(EventType.ADDED, item, since) for item in listing.items]
             if options.send_initial_events:
                 events.append(_bookmark(target, since, {"k8s.io/initial-events-end": "true"}))
             yield events
@@ -105,7 +112,7 @@ class DoubleHandlers:
     async def permit(self, user: User, verb: str, target: Target) -> None:
         self.calls.append(("permit", target, verb))
 
-    async def usage(self, user: User, question: UsageQuestion) -> bytes:
+    async def usage(self, user: User, question: UsageQuery) -> bytes:
         return msgspec.json.encode(question)
 
     async def history(self, user: User, target: Target, labels: str = "") -> Sequence[Past]:

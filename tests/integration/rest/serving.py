@@ -15,9 +15,10 @@ import aiohttp
 import yaml
 
 from kybern.config.models import MasterConfig, Tls
-from kybern.pki import Identity, issue, new_authority, utc_now
+from kybern.pki import Identity, issue, new_ca, utc_now
 from master.apiserver.audit import AuditLog
 from master.interface import Authenticator, Handlers
+from master.rest.router import StatusPage
 from master.rest.server import RestServer
 from tests.ports import free_port
 
@@ -34,7 +35,7 @@ def find_kubectl() -> str | None:
 def make_config(folder: Path) -> MasterConfig:
     """A master's configuration with new certificates: its own, an administrator's, and those of a stranger."""
     now = utc_now()
-    authority = new_authority("ca", now)
+    authority = new_ca("ca", now)
     (folder / "ca.crt").write_bytes(authority.cert_pem)
     hosts = ["kubernetes", "localhost", "127.0.0.1"]
     pairs = {
@@ -42,7 +43,7 @@ def make_config(folder: Path) -> MasterConfig:
         "admin": issue(authority, Identity("kubernetes-admin", ("system:masters",)), now),
         "node": issue(authority, Identity("system:node:n1", ("system:nodes",)), now, hosts=hosts, server=True),
         "master": issue(authority, Identity("system:kybern:master:m1", ("kybern:masters",)), now),
-        "stranger": issue(new_authority("other", now), Identity("kubernetes-admin", ("system:masters",)), now),
+        "stranger": issue(new_ca("other", now), Identity("kubernetes-admin", ("system:masters",)), now),
     }
     for name, pair in pairs.items():
         pair.write(folder / f"{name}.crt", folder / f"{name}.key")
@@ -118,11 +119,15 @@ class Served:
 
 @asynccontextmanager
 async def serve(
-    handlers: Handlers, authenticator: Authenticator, folder: Path, audit: AuditLog | None = None
+    handlers: Handlers,
+    authenticator: Authenticator,
+    folder: Path,
+    audit: AuditLog | None = None,
+    pages: dict[str, StatusPage] | None = None,
 ) -> AsyncIterator[Served]:
     """A started server, stopped at the end."""
     config = make_config(folder)
-    server = RestServer(handlers, authenticator, config, audit=audit)
+    server = RestServer(handlers, authenticator, config, audit=audit, pages=pages)
     await server.start()
     try:
         yield Served(server, config, folder)

@@ -21,24 +21,24 @@ from yarl import URL
 from kybern import pki
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.kinds.registration import API_SERVICES
+from kybern.api.kinds.apiregistration import API_SERVICES
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.client.memory_store import MemoryStore
-from master.apiserver.bootstrap import Bootstrap
-from master.apiserver.front_proxy import TrustedProxy
+from master.apiserver.bootstrap.controller import BootstrapController
+from master.apiserver.bootstrap.front_proxy import ClusterAuthenticationTrustController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
-from master.controllers.namespaces import NamespaceController
-from master.rest.aggregation.sweeping import sweep
+from master.controllers.api.namespaces import NamespaceController
+from master.rest.aggregation.namespace_cleanup import sweep
 from master.rest.server import RestServer
 from tests.integration.rest.agent import FakeAgent, start_agent
 from tests.integration.rest.serving import Served, make_config, tls
 from tests.ports import free_port
 
 NOW = datetime.now(UTC)
-AUTHORITY = pki.new_authority("extensions", NOW)
+AUTHORITY = pki.new_ca("extensions", NOW)
 GROUP = "tastes.example.com"
 BASE = f"/apis/{GROUP}/v1"
 RESOURCES = [
@@ -117,8 +117,8 @@ class World:
         """Wait until the APIService says so; the condition's message."""
         async with asyncio.timeout(30):
             while True:
-                found = await self.get(f"/apis/apiregistration.k8s.io/v1/apiservices/v1.{GROUP}")
-                for condition in (found.get("status") or {}).get("conditions") or ():
+                api_service = await self.get(f"/apis/apiregistration.k8s.io/v1/apiservices/v1.{GROUP}")
+                for condition in (api_service.get("status") or {}).get("conditions") or ():
                     if condition["reason"] == reason:
                         return str(condition["message"])
                 await asyncio.sleep(0.02)
@@ -137,7 +137,7 @@ async def listening(answer: Callable[..., Any], port: int, folder: Path) -> Asyn
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(folder / "ca.crt"))
     context.load_cert_chain(folder / "x.crt", folder / "x.key")
     context.verify_mode = ssl.CERT_REQUIRED
-    runner = web.ServerRunner(web.Server(answer), shutdown_timeout=0.1)
+    runner = web.ServerRunner(web.Server(answer, handler_cancellation=True), shutdown_timeout=0.1)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", port, ssl_context=context).start()
     yield
@@ -151,8 +151,8 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     agent = await start_agent(FakeAgent(), f"127.0.0.1:{agent_port}", tls(tmp_path, "node"))
     async with ApiServer(store) as server, listening(extension.answer, port, tmp_path):
         client = LocalClient(server.handlers, users.APISERVER)
-        await Bootstrap(client, store, server.cluster).make()
-        await TrustedProxy(client, config.client_tls, server.lookup).write()
+        await BootstrapController(client, store, server.cluster).make()
+        await ClusterAuthenticationTrustController(client, config.client_tls, server.lookup).write()
         node = {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}]}
         node["daemonEndpoints"] = {"kubeletEndpoint": {"Port": agent_port}}  # type: ignore[assignment]
         await client.create(resources.NODES, {"metadata": {"name": "n1"}})
@@ -175,15 +175,15 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     await agent.stop(0)
 
 
-async def test_requests_go_on_in_the_name_of_who_asks(world: World) -> None:
+async def test_requests_are_proxied_with_identity_headers(world: World) -> None:
     await world.expose()
     await world.register()
     await world.condition("Passed")
     acting = {"Impersonate-User": "ann", "Impersonate-Group": "system:masters", "Impersonate-Extra-A%2FB": "1"}
     path = f"{BASE}/namespaces/team/fruits/kiwi/peel/deep%2Fer?x=1"
-    told = await world.get(path, headers={"X-Remote-User": "mallory", "x-remote-group": "liars", **acting})
-    assert told["path"] == path
-    assert told["headers"] == [
+    echoed = await world.get(path, headers={"X-Remote-User": "mallory", "x-remote-group": "liars", **acting})
+    assert echoed["path"] == path
+    assert echoed["headers"] == [
         ["X-Remote-User", "ann"], ["X-Remote-Group", "system:masters"], ["X-Remote-Group", "system:authenticated"],
         ["X-Remote-Extra-a%2Fb", "1"],
     ]  # fmt: skip
@@ -213,7 +213,7 @@ async def test_watches_and_upgrades_stream_through(world: World) -> None:
             assert await socket.receive_str(timeout=10) == "plain"
 
 
-async def test_discovery_tells_of_both_and_survives_a_silent_server(world: World) -> None:
+async def test_discovery_includes_extension_server_and_survives_its_outage(world: World) -> None:
     await world.register()
     assert await world.condition("EndpointsNotFound") == 'cannot find endpoints for service/taster in "team"'
     # Nobody waits for it, and everything else is as ever.
@@ -237,7 +237,7 @@ async def test_discovery_tells_of_both_and_survives_a_silent_server(world: World
     assert "Fruit" in (await world.get(where))["components"]["schemas"]
 
 
-async def test_it_takes_a_version_that_is_built_in(world: World) -> None:
+async def test_an_api_service_overrides_a_built_in_version(world: World) -> None:
     await world.expose()
     spec = {"group": "batch", "version": "v1"}
     await world.register(**spec)
@@ -249,7 +249,7 @@ async def test_it_takes_a_version_that_is_built_in(world: World) -> None:
 
 async def test_a_certificate_of_another_service(world: World) -> None:
     await world.expose()
-    other = base64.b64encode(pki.new_authority("others", NOW).cert_pem).decode()
+    other = base64.b64encode(pki.new_ca("others", NOW).cert_pem).decode()
     await world.register(caBundle=other)
     assert "certificate verify failed" in await world.condition("FailedDiscoveryCheck")
     patch = {"spec": {"caBundle": None, "insecureSkipTLSVerify": True}}
@@ -265,13 +265,13 @@ async def test_a_metrics_server_takes_over_once_it_answers(world: World) -> None
     await world.expose()
     async with asyncio.timeout(30):
         while True:
-            found = await world.get(nodes)
-            if found.get("path") == nodes:
+            node_metrics = await world.get(nodes)
+            if node_metrics.get("path") == nodes:
                 break
             await asyncio.sleep(0.02)
 
 
-async def test_the_autoscaler_asks_in_its_own_name(world: World) -> None:
+async def test_autoscaler_requests_use_its_own_identity(world: World) -> None:
     extensions = world.served.server.extensions
     assert extensions is not None
     with pytest.raises(StatusError) as refused:
@@ -287,7 +287,7 @@ async def test_the_autoscaler_asks_in_its_own_name(world: World) -> None:
     assert ["X-Remote-User", "system:serviceaccount:kube-system:horizontal-pod-autoscaler"] in answer["headers"]
 
 
-async def test_its_objects_go_with_their_namespace(world: World) -> None:
+async def test_namespace_deletion_deletes_aggregated_objects(world: World) -> None:
     assert world.served.server.extensions is not None
     await world.register()
     await world.register(group="custom.metrics.k8s.io")

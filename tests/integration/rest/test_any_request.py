@@ -29,7 +29,7 @@ from tests.integration.apiserver import test_lifecycles as valid
 from tests.integration.apiserver.api import Api
 from tests.integration.apiserver.variants import variants
 from tests.integration.rest.serving import serve
-from tests.property.api import strategies
+from tests.property.kybern.api import strategies
 
 COUNT = int(os.environ.get("KYBERN_REQUESTS", "600"))
 SEED = int(os.environ.get("KYBERN_SEED", "1"))
@@ -93,7 +93,7 @@ def requests(draw: st.DrawFn) -> Request:
 
 def generate() -> list[Request]:
     """All of them; nothing is sent while hypothesis counts."""
-    found: list[Request] = []
+    generated: list[Request] = []
 
     @seed(SEED)
     @settings(
@@ -105,10 +105,10 @@ def generate() -> list[Request]:
     )
     @given(requests())
     def collect(request: Request) -> None:
-        found.append(request)
+        generated.append(request)
 
     collect()
-    return found + list(nearly_valid(COUNT - len(found)))
+    return generated + list(nearly_valid(COUNT - len(generated)))
 
 
 def nearly_valid(count: int) -> Iterator[Request]:
@@ -139,14 +139,14 @@ def nearly_valid(count: int) -> Iterator[Request]:
 
 
 @pytest.mark.timeout(300 + COUNT // 10)
-async def test_every_request_is_answered_and_none_is_a_fault_of_the_server(tmp_path: Path) -> None:
-    wanted = await asyncio.to_thread(generate)
+async def test_fuzzed_requests_cause_no_internal_server_error(tmp_path: Path) -> None:
+    generated = await asyncio.to_thread(generate)
     store = MemoryStore()
     faults, codes = [], Counter[int]()
     async with ApiServer(store, rng=Random(1)) as server:
         await Api(server).prepare()
         async with serve(server.handlers, server.authenticator, tmp_path) as served, served.session() as session:
-            for one in wanted:
+            for one in generated:
                 before = await server.storage.revision()
                 async with (
                     asyncio.timeout(60),

@@ -21,9 +21,11 @@ from kybern.config.models import Audit
 from kybern.daemon import StartupError
 from master.apiserver.audit import AuditLog
 from master.interface import WriteOptions
+from master.rest.http.negotiation import WHOLE, accepted_without_table
 from master.rest.server import RestServer
 from tests.integration.rest.double import DoubleAuthenticator, DoubleHandlers
 from tests.integration.rest.serving import Served
+from tests.waiting import eventually_async
 
 TABLE = {"Accept": "application/json;as=Table;v=v1;g=meta.k8s.io,application/json"}
 PARTIAL = {"Accept": "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io"}
@@ -67,7 +69,7 @@ def config_map(name: str, **data: str) -> dict[str, Any]:
         ("GET", "/api/v1/namespaces/default/pods/p/log", {}, 404, "NotFound"),
     ],
 )
-async def test_every_refusal_is_a_status(
+async def test_every_error_response_is_a_status(
     served: Served, method: str, path: str, headers: dict[str, str], code: int, reason: str
 ) -> None:
     async with served.session() as session, session.request(method, path, headers=headers) as response:
@@ -80,7 +82,7 @@ async def test_every_refusal_is_a_status(
         assert "\n" not in text[:-1]
 
 
-async def test_who_may_see_what(served: Served) -> None:
+async def test_anonymous_and_authorized_paths(served: Served) -> None:
     open_paths = ["/healthz", "/livez", "/readyz", "/version", "/version/"]
     closed_paths = ["/api", "/apis", "/openapi/v3", "/metrics", MAPS, "/nowhere", "/"]
     async with served.session(None) as session:
@@ -105,7 +107,7 @@ async def test_who_may_see_what(served: Served) -> None:
         assert 'apiserver_current_inflight_requests{request_kind="mutating"} 0.0' in figures
 
 
-async def test_a_certificate_of_another_authority_is_refused_by_tls(served: Served) -> None:
+async def test_a_certificate_of_another_ca_is_refused_by_tls(served: Served) -> None:
     with pytest.raises((aiohttp.ClientError, ssl.SSLError, ConnectionError)):
         async with served.session("stranger") as session, session.get("/version") as response:
             await response.read()
@@ -194,7 +196,7 @@ async def test_discovery_and_openapi(served: Served) -> None:
             assert (response.status, response.headers["Location"]) == (301, url)
 
 
-async def test_a_resource_that_comes_and_goes_is_discovered(handlers: DoubleHandlers, served: Served) -> None:
+async def test_discovery_follows_added_and_removed_resources(handlers: DoubleHandlers, served: Served) -> None:
     async with served.session() as session:
         for count in (True, False, True):
             async with session.get("/apis/apps/v1") as response:
@@ -203,7 +205,7 @@ async def test_a_resource_that_comes_and_goes_is_discovered(handlers: DoubleHand
             (handlers.registry.remove if count else handlers.registry.add)(DEPLOYMENTS)
 
 
-async def test_lists_in_pages_and_forms(handlers: DoubleHandlers, served: Served) -> None:
+async def test_list_pagination_and_formats(handlers: DoubleHandlers, served: Served) -> None:
     for name in ("c", "a", "b"):
         handlers.client.put(CONFIG_MAPS, config_map(name, k="v"))
     async with served.session() as session:
@@ -257,7 +259,7 @@ async def test_writes(handlers: DoubleHandlers, served: Served) -> None:
             assert response.headers.getall("Warning") == ['299 - "say \\"hi\\" "']
 
 
-async def test_what_deletions_answer_with(handlers: DoubleHandlers, served: Served) -> None:
+async def test_delete_response_bodies(handlers: DoubleHandlers, served: Served) -> None:
     handlers.client.put(CONFIG_MAPS, config_map("a"))
     handlers.client.put(PODS, {"metadata": {"name": "p", "namespace": "default"}, "spec": {"nodeName": "n1"}})
     held = config_map("held")
@@ -271,7 +273,7 @@ async def test_what_deletions_answer_with(handlers: DoubleHandlers, served: Serv
             assert status["details"] == {"name": "a", "kind": "configmaps", "uid": status["details"]["uid"]}
         # Not gone yet: the object itself, so that its state can be seen.
         async with session.delete(f"{MAPS}/held?propagationPolicy=Foreground") as response:
-            assert (response.status, (await response.json())["kind"]) == (202, "ConfigMap")
+            assert (response.status, (await response.json())["kind"]) == (200, "ConfigMap")
         async with session.delete("/api/v1/namespaces/default/pods/p?gracePeriodSeconds=0") as response:
             assert (response.status, (await response.json())["kind"]) == (200, "Pod")
         async with session.delete(f"{MAPS}?labelSelector=l=held") as response:
@@ -281,14 +283,14 @@ async def test_what_deletions_answer_with(handlers: DoubleHandlers, served: Serv
             assert response.status == 409
 
 
-async def test_bodies_have_a_bound(served: Served) -> None:
+async def test_request_body_size_is_limited(served: Served) -> None:
     async with served.session() as session:
         big = b'{"data":{"k":"' + b"x" * (3 * 1024 * 1024) + b'"}}'
         async with session.post(MAPS, data=io.BytesIO(big), headers={"Content-Type": "application/json"}) as response:
             assert (response.status, (await response.json())["reason"]) == (413, "RequestEntityTooLarge")
 
 
-async def test_a_fault_of_the_server_is_a_status_and_a_line_in_the_log(
+async def test_internal_error_returns_a_status_and_is_logged(
     handlers: DoubleHandlers, served: Served, caplog: pytest.LogCaptureFixture
 ) -> None:
     handlers.client.fail_next("get", ZeroDivisionError("secret detail"))
@@ -338,7 +340,7 @@ async def test_a_watch_over_a_websocket(handlers: DoubleHandlers, served: Served
         assert [m.type async for m in socket] == [aiohttp.WSMsgType.TEXT] * 3
 
 
-async def test_a_browser_brings_its_token_as_a_subprotocol(handlers: DoubleHandlers, served: Served) -> None:
+async def test_bearer_token_in_websocket_subprotocol(handlers: DoubleHandlers, served: Served) -> None:
     def token(text: str) -> str:
         return "base64url.bearer.authorization.k8s.io." + base64.urlsafe_b64encode(text.encode()).decode().rstrip("=")
 
@@ -355,7 +357,7 @@ async def test_a_browser_brings_its_token_as_a_subprotocol(handlers: DoubleHandl
             assert caught.value.status == 401
 
 
-async def test_a_broken_request_for_a_websocket(served: Served) -> None:
+async def test_malformed_websocket_upgrade(served: Served) -> None:
     headers = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": "x"}
     async with served.session() as session, session.get(f"{MAPS}?watch=true", headers=headers) as response:
         assert (response.status, (await response.json())["reason"]) == (400, "BadRequest")
@@ -373,7 +375,7 @@ async def test_a_watch_of_tables_has_its_columns_once(handlers: DoubleHandlers, 
     assert second["object"]["metadata"]["resourceVersion"] == "3"
 
 
-async def test_a_watch_list_ends_its_beginning_with_a_bookmark(handlers: DoubleHandlers, served: Served) -> None:
+async def test_watch_list_initial_events_end_with_a_bookmark(handlers: DoubleHandlers, served: Served) -> None:
     handlers.client.put(CONFIG_MAPS, config_map("a"))
     query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
     async with served.session() as session, session.get(f"{MAPS}?{query}") as response:
@@ -383,15 +385,24 @@ async def test_a_watch_list_ends_its_beginning_with_a_bookmark(handlers: DoubleH
     assert bookmark["object"]["metadata"]["annotations"] == {"k8s.io/initial-events-end": "true"}
 
 
-async def test_a_watch_that_is_refused_has_a_status_of_its_own(handlers: DoubleHandlers, served: Served) -> None:
+async def test_a_watch_from_too_old_a_version_gets_an_error_event(handlers: DoubleHandlers, served: Served) -> None:
     handlers.client.compact()
     handlers.client.put(CONFIG_MAPS, config_map("a"))
     handlers.client.compact()
     async with served.session() as session, session.get(f"{MAPS}?watch=1&resourceVersion=1") as response:
-        assert (response.status, (await response.json())["reason"]) == (410, "Expired")
+        event = await read_event(response)
+    assert (response.status, event["type"], event["object"]["code"]) == (200, "ERROR", 410)
 
 
-async def test_a_watch_ends_cleanly_when_its_time_is_up(served: Served) -> None:
+async def test_a_review_has_no_table(served: Served) -> None:
+    path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
+    table = "application/json;as=Table;v=v1;g=meta.k8s.io"
+    async with served.session() as session, session.post(path, json={}, headers={"Accept": table}) as response:
+        assert response.status == 406
+    assert accepted_without_table(f"{table},application/json") == WHOLE
+
+
+async def test_a_watch_ends_cleanly_at_its_timeout(served: Served) -> None:
     async with served.session() as session:
         async with session.get(f"{MAPS}?watch=1&resourceVersion=1&timeoutSeconds=1") as response:
             assert (response.status, await response.read()) == (200, b"")
@@ -400,14 +411,12 @@ async def test_a_watch_ends_cleanly_when_its_time_is_up(served: Served) -> None:
             assert response.status == 200
 
 
-async def test_a_client_that_leaves_ends_its_watch(handlers: DoubleHandlers, served: Served) -> None:
+async def test_client_disconnect_ends_its_watch(handlers: DoubleHandlers, served: Served) -> None:
     async with served.session() as session:
         response = await session.get(f"{MAPS}?watch=1&resourceVersion=1")
         assert len(handlers.client._watchers) == 1
         response.close()
-        async with asyncio.timeout(10):
-            while handlers.client._watchers:  # noqa: ASYNC110 - the fake has no event for it
-                await asyncio.sleep(0.01)
+        await eventually_async(lambda: not handlers.client._watchers, "the watch ends")
 
 
 async def test_stopping_ends_watches(handlers: DoubleHandlers, served: Served) -> None:
@@ -419,7 +428,7 @@ async def test_stopping_ends_watches(handlers: DoubleHandlers, served: Served) -
     assert not handlers.client._watchers
 
 
-async def test_bytes_that_are_not_http_harm_nothing(served: Served) -> None:
+async def test_non_http_bytes_are_harmless(served: Served) -> None:
     host, _, port = served.config.rest_address.rpartition(":")
     junk = [b"\0" * 1000, os.urandom(2000), b"GET / HTTP/9.9\r\n\r\n", b"\x16\x03\x01\xff\xff" + os.urandom(300)]
     for data in junk:
@@ -440,14 +449,14 @@ async def test_bytes_that_are_not_http_harm_nothing(served: Served) -> None:
         assert response.status == 200
 
 
-async def test_a_taken_port_is_said_in_one_line(handlers: DoubleHandlers, served: Served) -> None:
+async def test_port_in_use_is_a_one_line_error(handlers: DoubleHandlers, served: Served) -> None:
     second = RestServer(handlers, DoubleAuthenticator(), served.config)
     with pytest.raises(StartupError, match="the port is taken"):
         await second.start()
 
 
 @pytest.mark.parametrize(("name", "text"), [("server.crt", "certificate"), ("ca.crt", "ca.crt"), ("server.key", "key")])
-async def test_bad_files_are_said_in_one_line(handlers: DoubleHandlers, served: Served, name: str, text: str) -> None:
+async def test_bad_files_are_a_one_line_error(handlers: DoubleHandlers, served: Served, name: str, text: str) -> None:
     await served.server.stop()
     (served.folder / name).write_text("nonsense", encoding="utf-8")
     with pytest.raises(StartupError, match=text):
@@ -457,7 +466,7 @@ async def test_bad_files_are_said_in_one_line(handlers: DoubleHandlers, served: 
         await RestServer(handlers, DoubleAuthenticator(), served.config).start()
 
 
-async def test_the_audit_log_says_who_did_what(handlers: DoubleHandlers, served: Served) -> None:
+async def test_audit_log_records_user_and_action(handlers: DoubleHandlers, served: Served) -> None:
     policy, log = served.folder / "policy.yaml", served.folder / "audit.log"
     policy.write_text(
         "rules: [{level: None, nonResourceURLs: [/version]}, {level: Request, verbs: [create]}, {level: Metadata}]"

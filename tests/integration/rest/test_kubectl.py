@@ -192,7 +192,7 @@ async def test_created_by_protobuf(cluster: Cluster) -> None:
     assert "exposed" in await kubectl("expose", "deploy", "d", "--name=e")
 
 
-async def test_refusals_name_what_is_wrong(cluster: Cluster) -> None:
+async def test_errors_name_the_cause(cluster: Cluster) -> None:
     kubectl = cluster.kubectl
     for change, text in [
         (("replicas:", "replicass:"), 'unknown field "spec.replicass"'),
@@ -229,7 +229,7 @@ async def test_pods_and_nodes(cluster: Cluster) -> None:
     assert "No resources found" in (await kubectl.run("get", "pods")).err
 
 
-async def test_a_watch_through_the_door(cluster: Cluster) -> None:
+async def test_get_with_watch(cluster: Cluster) -> None:
     kubectl = cluster.kubectl
     await kubectl("create", "cm", "first")
     process = await asyncio.create_subprocess_exec(
@@ -254,14 +254,14 @@ async def test_a_watch_through_the_door(cluster: Cluster) -> None:
     assert rows[2:] == [["ADDED", "m", "1"], ["MODIFIED", "m", "2"], ["DELETED", "m", "2"]]
 
 
-async def test_a_kind_that_nobody_serves(cluster: Cluster) -> None:
+async def test_unknown_resource_type(cluster: Cluster) -> None:
     manifest = json.dumps({"apiVersion": "example.com/v1", "kind": "Nothing", "metadata": {"name": "x"}})
     result = await cluster.kubectl.run("apply", "-f", "-", stdin=manifest)
     assert result.code == 1
     assert 'no matches for kind "Nothing" in version "example.com/v1"' in result.err
 
 
-async def test_who_may_do_what(cluster: Cluster) -> None:
+async def test_auth_can_i(cluster: Cluster) -> None:
     kubectl = cluster.kubectl
     await cluster.api.bootstrap()
     assert "kubernetes-admin" in await kubectl("auth", "whoami")
@@ -284,7 +284,7 @@ async def test_who_may_do_what(cluster: Cluster) -> None:
     assert "reconciled" in await kubectl("auth", "reconcile", "-f", "-", stdin=reconciled)
 
 
-async def test_certificates_are_approved_by_hand(cluster: Cluster) -> None:
+async def test_certificate_approve(cluster: Cluster) -> None:
     kubectl = cluster.kubectl
     for name, verb, done in (("ann", "approve", "approved"), ("eve", "deny", "denied")):
         await cluster.api.create(CERTIFICATE_REQUESTS, request(name))
@@ -294,7 +294,7 @@ async def test_certificates_are_approved_by_hand(cluster: Cluster) -> None:
 
 
 async def test_top_and_use_over_time(cluster: Cluster) -> None:
-    kubectl, meter = cluster.kubectl, cluster.api.server.meter
+    kubectl, meter = cluster.kubectl, cluster.api.server.scraper
     await running(cluster, "a")
     await running(cluster, "b")
     assert "metrics not available yet" in (await kubectl.run("top", "nodes")).err
@@ -339,7 +339,7 @@ async def test_proxy_serves_the_api(cluster: Cluster, tmp_path: Path) -> None:
             await process.wait()
 
 
-async def test_what_older_clients_ask_for(cluster: Cluster) -> None:
+async def test_requests_of_older_clients(cluster: Cluster) -> None:
     kubectl = cluster.kubectl
     assert "imagePullPolicy\t<string>" in await kubectl("explain", "pod.spec.containers", "-o=plaintext-openapiv2")
     health = await kubectl.run("get", "componentstatuses", "--no-headers")
@@ -355,4 +355,4 @@ async def test_what_older_clients_ask_for(cluster: Cluster) -> None:
         async with session.get("/api/v1/watch/namespaces/default/pods/p") as response:
             assert json.loads(await response.content.readline())["object"]["spec"]["nodeName"] == "n1"
         async with session.delete("/api/v1/namespaces/default/pods") as response:
-            assert [it["metadata"]["name"] for it in (await response.json())["items"]] == ["p"]
+            assert [item["metadata"]["name"] for item in (await response.json())["items"]] == ["p"]

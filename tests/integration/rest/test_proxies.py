@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from master.interface import Backend, PodLocation
-from master.rest.proxies import rewrite_links, rewrite_location
+from master.rest.streaming.proxy import rewrite_links, rewrite_location
 from tests.integration.rest.agent import FakeAgent
 from tests.integration.rest.double import DoubleHandlers
 from tests.integration.rest.serving import Served
@@ -34,8 +34,8 @@ async def _answer(request: web.BaseRequest) -> web.StreamResponse:
         case _:
             headers = {k: v for k, v in request.headers.items() if k.startswith(("X-", "Auth"))}
             body = (await request.read()).decode()
-            told = {"method": request.method, "path": request.rel_url.raw_path_qs, "headers": headers, "body": body}
-            return web.json_response(told, status=418, headers={"X-Own": "1"})
+            echoed = {"method": request.method, "path": request.rel_url.raw_path_qs, "headers": headers, "body": body}
+            return web.json_response(echoed, status=418, headers={"X-Own": "1"})
 
 
 @pytest.fixture
@@ -50,17 +50,17 @@ async def site(handlers: DoubleHandlers, agent: FakeAgent) -> AsyncIterator[int]
     await runner.cleanup()
 
 
-async def test_a_request_goes_on_and_its_answer_comes_back(site: int, handlers: DoubleHandlers, served: Served) -> None:
+async def test_proxy_forwards_request_and_response(site: int, handlers: DoubleHandlers, served: Served) -> None:
     async with served.session(None) as session:
         headers = {"Authorization": "Bearer good", "X-Mine": "2"}
         async with session.post(f"{BASE}/a%2Fb//c?q=%20x", data=b"text", headers=headers) as response:
             assert (response.status, response.headers["X-Own"]) == (418, "1")
-            told = await response.json()
-    assert (told["method"], told["path"], told["body"]) == ("POST", "/a%2Fb//c?q=%20x", "text")
-    assert told["headers"]["X-Mine"] == "2"
-    assert told["headers"]["X-Forwarded-Uri"] == f"{BASE}/a%2Fb//c"
+            echoed = await response.json()
+    assert (echoed["method"], echoed["path"], echoed["body"]) == ("POST", "/a%2Fb//c?q=%20x", "text")
+    assert echoed["headers"]["X-Mine"] == "2"
+    assert echoed["headers"]["X-Forwarded-Uri"] == f"{BASE}/a%2Fb//c"
     # The token is for the API server.
-    assert "Authorization" not in told["headers"]
+    assert "Authorization" not in echoed["headers"]
     assert handlers.calls[-1][2] == "create"
 
 
@@ -79,7 +79,7 @@ async def test_a_websocket_behind_the_proxy(site: int, served: Served) -> None:
         assert await socket.receive_str(timeout=10) == "HELLO"
 
 
-async def test_nobody_behind_the_proxy(site: int, handlers: DoubleHandlers, served: Served) -> None:
+async def test_unreachable_backend(site: int, handlers: DoubleHandlers, served: Served) -> None:
     location = PodLocation("n1", handlers.agent_address, "u", "")
     async with served.session() as session:
         for backend in (Backend(81, location=location, pod="p"), Backend(free_port(), host="127.0.0.1")):
@@ -90,7 +90,7 @@ async def test_nobody_behind_the_proxy(site: int, handlers: DoubleHandlers, serv
                 assert "refused" in status["message"].lower()
 
 
-async def test_an_answer_without_an_end_ends_with_its_client(handlers: DoubleHandlers, served: Served) -> None:
+async def test_endless_response_ends_on_client_disconnect(handlers: DoubleHandlers, served: Served) -> None:
     left = asyncio.Event()
 
     async def endless(request: web.BaseRequest) -> web.StreamResponse:
@@ -118,7 +118,7 @@ async def test_an_answer_without_an_end_ends_with_its_client(handlers: DoubleHan
     await runner.cleanup()
 
 
-async def test_what_a_nodes_agent_says(handlers: DoubleHandlers, agent: FakeAgent, served: Served) -> None:
+async def test_node_proxy_serves_kubelet_pages(handlers: DoubleHandlers, agent: FakeAgent, served: Served) -> None:
     handlers.backend = Backend(10250, location=PodLocation("n1", handlers.agent_address, "", ""))
     async with served.session() as session:
         async with session.get("/api/v1/nodes/n1/proxy/healthz") as response:
@@ -129,7 +129,7 @@ async def test_what_a_nodes_agent_says(handlers: DoubleHandlers, agent: FakeAgen
             assert response.status == 404
 
 
-def test_links_to_the_root_lead_below_it() -> None:
+def test_root_links_are_rewritten_to_the_proxy_path() -> None:
     page = (
         b"""<A HREF='/a'><img src="/b.png"><form action=/c><a href="//else/where"><a href="d"><a href="https://e/">"""
     )
@@ -145,3 +145,15 @@ def test_redirects() -> None:
     assert rewrite_location("http://pod:80/x", "/base", origin) == "/base/x"
     for other in ("https://elsewhere/x", "//elsewhere/x", "x"):
         assert rewrite_location(other, "/base", origin) == other
+
+
+@pytest.mark.parametrize("plural", ["pods", "services"])
+async def test_proxy_passes_every_method_on(site: int, served: Served, plural: str) -> None:
+    async with served.session() as session:
+        for path in ("", "/some/path"):
+            for method in ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"):
+                async with session.request(method, BASE.replace("services", plural) + path) as response:
+                    assert response.status == 418, method
+                    if method != "HEAD":
+                        echoed = await response.json()
+                        assert (echoed["method"], echoed["path"]) == (method, path or "/")

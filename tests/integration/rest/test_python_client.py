@@ -25,10 +25,10 @@ watch: Any = importlib.import_module("kubernetes.watch")
 @pytest.fixture
 def api(served: Served) -> Iterator[Any]:
     """The client."""
-    made = config.new_client_from_config(str(served.kubeconfig()))
-    yield made
-    made.rest_client.pool_manager.clear()
-    made.close()
+    api_client = config.new_client_from_config(str(served.kubeconfig()))
+    yield api_client
+    api_client.rest_client.pool_manager.clear()
+    api_client.close()
 
 
 async def test_objects(handlers: DoubleHandlers, api: Any) -> None:

@@ -19,6 +19,7 @@ from tests.integration.rest.agent import FakeAgent
 from tests.integration.rest.double import DoubleHandlers
 from tests.integration.rest.serving import Kubectl, Served
 from tests.ports import free_port
+from tests.waiting import eventually_async
 
 POD = "/api/v1/namespaces/default/pods/p"
 # kubectl speaks WebSocket by itself, and SPDY when it is told to.
@@ -47,9 +48,10 @@ async def test_logs(agent: FakeAgent, kubectl: Kubectl) -> None:
     assert (request.container.pod, request.container.container, request.timestamps) == ("p", "d", True)
     assert (request.tail_lines, request.limit_bytes) == (2, 100)
     assert request.HasField("since")
-    refused = await kubectl.run("logs", "p", "-c", "c", "--previous")
-    assert (refused.code, refused.out) == (1, "")
-    assert "previous terminated container not found" in refused.err
+    for follow in ("--follow=false", "--follow=true"):
+        refused = await kubectl.run("logs", "p", "-c", "c", "--previous", follow)
+        assert (refused.code, refused.out) == (1, "")
+        assert "previous terminated container not found" in refused.err
 
 
 async def test_the_log_of_one_stream(agent: FakeAgent, served: Served) -> None:
@@ -60,7 +62,7 @@ async def test_the_log_of_one_stream(agent: FakeAgent, served: Served) -> None:
     assert [request.stream for request in agent.requests] == ["stderr", ""]
 
 
-async def test_logs_are_followed_until_the_client_goes(agent: FakeAgent, served: Served) -> None:
+async def test_logs_follow_until_the_client_disconnects(agent: FakeAgent, served: Served) -> None:
     async with served.session() as session:
         response = await session.get(f"{POD}/log?follow=true")
         async with asyncio.timeout(10):
@@ -69,12 +71,12 @@ async def test_logs_are_followed_until_the_client_goes(agent: FakeAgent, served:
             await agent.ended.wait()
 
 
-async def test_logs_that_are_empty_are_an_answer(agent: FakeAgent, served: Served) -> None:
+async def test_empty_logs_are_a_valid_response(agent: FakeAgent, served: Served) -> None:
     async with served.session() as session, session.get(f"{POD}/log?tailLines=0") as response:
         assert (response.status, response.content_type, await response.read()) == (200, "text/plain", b"")
 
 
-async def test_a_node_that_does_not_answer(handlers: DoubleHandlers, served: Served) -> None:
+async def test_unreachable_node(handlers: DoubleHandlers, served: Served) -> None:
     handlers.agent_address = f"127.0.0.1:{free_port()}"
     async with served.session() as session, session.get(f"{POD}/log") as response:
         status = await response.json()
@@ -96,7 +98,7 @@ async def test_exec(agent: FakeAgent, handlers: DoubleHandlers, kubectl: Kubectl
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_what_the_node_refuses(kubectl: Kubectl, way: dict[str, str]) -> None:
+async def test_node_errors_reach_the_client(kubectl: Kubectl, way: dict[str, str]) -> None:
     result = await kubectl.run("exec", "p", "-c", "c", "--", "gone", **way)
     assert (result.code, "the container is not running" in result.err) == (1, True)
 
@@ -109,7 +111,7 @@ async def test_attach(agent: FakeAgent, kubectl: Kubectl, way: dict[str, str]) -
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_terminal_tells_its_size(agent: FakeAgent, kubectl: Kubectl, way: dict[str, str]) -> None:
+async def test_terminal_resize(agent: FakeAgent, kubectl: Kubectl, way: dict[str, str]) -> None:
     main, terminal = os.openpty()
     os.set_blocking(main, False)
     process = await asyncio.create_subprocess_exec(
@@ -121,8 +123,7 @@ async def test_a_terminal_tells_its_size(agent: FakeAgent, kubectl: Kubectl, way
     )
     try:
         async with asyncio.timeout(20):
-            while not agent.sizes:  # noqa: ASYNC110 - the size comes when kubectl has got so far
-                await asyncio.sleep(0.02)
+            await eventually_async(lambda: agent.sizes, "kubectl sends the terminal size")
             start = agent.requests[-1]
             assert (start.tty, start.stdin, start.stderr) == (True, True, False)
             os.write(main, b"\x04")
@@ -174,9 +175,7 @@ async def test_port_forward(agent: FakeAgent, kubectl: Kubectl, way: dict[str, s
 
 async def reached(agent: FakeAgent) -> None:
     """Wait until the node has been asked."""
-    async with asyncio.timeout(10):
-        while not agent.requests:  # noqa: ASYNC110 - the fake has no event for it
-            await asyncio.sleep(0.01)
+    await eventually_async(lambda: agent.requests, "the node gets a request")
 
 
 async def test_a_client_may_send_input_and_leave(agent: FakeAgent, served: Served) -> None:
@@ -219,7 +218,7 @@ async def test_a_spdy_client_may_send_input_and_leave(agent: FakeAgent, served: 
         ),
     ],
 )
-async def test_the_first_versions_of_channels(
+async def test_legacy_websocket_channel_protocols(
     served: Served, protocols: tuple[str, ...], chosen: str | None, messages: list[bytes | str]
 ) -> None:
     async with served.session() as session:
@@ -263,7 +262,7 @@ async def test_a_log_over_a_websocket(served: Served) -> None:
         assert caught.value.status == 400
 
 
-async def test_a_websocket_whose_client_goes_ends_the_process(agent: FakeAgent, served: Served) -> None:
+async def test_websocket_disconnect_ends_the_process(agent: FakeAgent, served: Served) -> None:
     async with served.session() as session:
         url = f"{POD}/exec?command=sleep&stdout=1"
         async with session.ws_connect(url, protocols=("v5.channel.k8s.io",)) as socket:
@@ -273,7 +272,7 @@ async def test_a_websocket_whose_client_goes_ends_the_process(agent: FakeAgent, 
             await agent.ended.wait()
 
 
-async def test_stopping_ends_shells(agent: FakeAgent, served: Served) -> None:
+async def test_shutdown_ends_exec_sessions(agent: FakeAgent, served: Served) -> None:
     async with served.session() as session:
         url = f"{POD}/exec?command=sleep&stdout=1"
         async with session.ws_connect(url, protocols=("v4.channel.k8s.io",)) as socket:
@@ -295,7 +294,7 @@ async def test_stopping_ends_shells(agent: FakeAgent, served: Served) -> None:
         ("command=ls&stdout=1&container=none", "v5.channel.k8s.io", 400),
     ],
 )
-async def test_shells_that_cannot_be_had(served: Served, query: str, protocol: str, code: int) -> None:
+async def test_invalid_exec_requests(served: Served, query: str, protocol: str, code: int) -> None:
     async with served.session() as session:
         with pytest.raises(aiohttp.WSServerHandshakeError) as caught:
             await session.ws_connect(f"{POD}/exec?{query}", protocols=(protocol,))

@@ -16,10 +16,10 @@ from aiohttp import web
 
 from kybern import pki
 from kybern.api.errors import StatusError
-from master.rest.webhooks import WebhookCaller
+from master.rest.webhook_client import WebhookClient
 
 NOW = datetime.now(UTC)
-AUTHORITY = pki.new_authority("webhooks", NOW)
+AUTHORITY = pki.new_ca("webhooks", NOW)
 SERVICE = {"name": "hook", "namespace": "team", "path": "/convert"}
 
 
@@ -50,6 +50,8 @@ async def hook(tmp_path: Path) -> AsyncIterator[Reached]:
         body = await request.json()
         if body.get("refuse"):
             return web.Response(status=500, text="no")
+        if body.get("query"):
+            return web.json_response(dict(request.query))
         return web.json_response({"path": request.path, "host": request.host, "body": body})
 
     leaf = pki.issue(AUTHORITY, pki.Identity("hook"), NOW, hosts=["hook.team.svc", "127.0.0.1"], server=True)
@@ -65,15 +67,35 @@ async def hook(tmp_path: Path) -> AsyncIterator[Reached]:
     await runner.cleanup()
 
 
-async def test_a_service(hook: Reached) -> None:
-    caller = WebhookCaller(hook, hook)  # type: ignore[arg-type]
-    found = await caller.post({"service": SERVICE, "caBundle": bundle(AUTHORITY)}, {"a": 1}, 10)
-    assert found == {"path": "/convert", "host": "hook.team.svc", "body": {"a": 1}}
+async def test_webhook_called_by_service(hook: Reached) -> None:
+    caller = WebhookClient(hook, hook)  # type: ignore[arg-type]
+    response = await caller.post({"service": SERVICE, "caBundle": bundle(AUTHORITY)}, {"a": 1}, 10)
+    assert response == {"path": "/convert", "host": "hook.team.svc", "body": {"a": 1}}
     assert hook.names == ["team/https:hook:443"]
 
 
-async def test_a_url(hook: Reached) -> None:
-    caller = WebhookCaller(hook, hook)  # type: ignore[arg-type]
+async def test_webhook_is_told_its_timeout(hook: Reached) -> None:
+    caller = WebhookClient(hook, hook)  # type: ignore[arg-type]
+    assert await caller.post({"service": SERVICE, "caBundle": bundle(AUTHORITY)}, {"query": 1}, 30) == {
+        "timeout": "30s"
+    }
+
+
+async def test_webhook_failures_name_the_url_and_the_cause(hook: Reached) -> None:
+    caller = WebhookClient(hook, hook)  # type: ignore[arg-type]
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        config = {"url": f"https://{address}/x", "caBundle": bundle(AUTHORITY)}
+        with pytest.raises(StatusError, match=f'timeout=30s": dial tcp {address}: connect: connection refused'):
+            await caller.post(config, {}, 30)
+        silent.listen()
+        with pytest.raises(StatusError, match=rf'Post "https://{address}/x\?timeout=1s": context deadline exceeded'):
+            await caller.post(config, {}, 0.2)
+
+
+async def test_webhook_called_by_url(hook: Reached) -> None:
+    caller = WebhookClient(hook, hook)  # type: ignore[arg-type]
     config = {"url": f"https://127.0.0.1:{hook.port}/x", "caBundle": bundle(AUTHORITY)}
     assert (await caller.post(config, {}, 10))["path"] == "/x"
     with pytest.raises(StatusError, match="it answers 500: no"):
@@ -82,9 +104,11 @@ async def test_a_url(hook: Reached) -> None:
 
 @pytest.mark.parametrize(
     ("service", "authority"),
-    [({**SERVICE, "name": "other"}, AUTHORITY), (SERVICE, pki.new_authority("others", NOW))],
+    [({**SERVICE, "name": "other"}, AUTHORITY), (SERVICE, pki.new_ca("others", NOW))],
 )
-async def test_certificates_that_are_not_the_service_s_own(hook: Reached, service: Any, authority: pki.KeyPair) -> None:
-    caller = WebhookCaller(hook, hook)  # type: ignore[arg-type]
+async def test_webhook_with_a_wrong_certificate_is_rejected(
+    hook: Reached, service: Any, authority: pki.KeyPair
+) -> None:
+    caller = WebhookClient(hook, hook)  # type: ignore[arg-type]
     with pytest.raises(StatusError, match="certificate verify failed"):
         await caller.post({"service": service, "caBundle": bundle(authority)}, {}, 10)

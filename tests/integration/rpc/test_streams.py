@@ -58,8 +58,8 @@ async def test_writing_does_not_hide_how_the_server_ended_the_stream(channel, me
     for _ in range(ROUNDS):
         call = channel.stream_stream(f"/test.Early/{method}")()
         async with asyncio.timeout(30):
-            _, seen = await asyncio.gather(keep_writing(call), outcome(call))
-        assert seen == expected
+            _, result = await asyncio.gather(keep_writing(call), outcome(call))
+        assert result == expected
 
 
 async def test_a_stream_that_ended_before_the_first_write_keeps_its_status(channel):

@@ -13,9 +13,9 @@ from store.raft.interface import (
     Member,
     MembershipError,
     MembershipReason,
-    NoLeader,
+    NoLeaderError,
     RaftStatus,
-    RaftUnavailable,
+    RaftUnavailableError,
     StateMachine,
 )
 from store.server.member import StoreMember
@@ -63,16 +63,16 @@ class SharedRaft:
     async def propose(self, command: bytes) -> object:
         await asyncio.sleep(0)
         if self.cut:
-            raise NoLeader("cut off")
+            raise NoLeaderError("cut off")
         outcome = self._log.commit(command)[self._log.rafts.index(self)]
         if self._log.lose_answers:
-            raise RaftUnavailable("leadership was lost")
+            raise RaftUnavailableError("leadership was lost")
         return outcome
 
     async def read_barrier(self) -> None:
         await asyncio.sleep(0)
         if self.cut:
-            raise NoLeader("cut off")
+            raise NoLeaderError("cut off")
 
     @property
     def is_leader(self) -> bool:

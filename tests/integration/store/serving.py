@@ -14,9 +14,9 @@ from kybern import pki
 from kybern.clock import SystemClock
 from kybern.config.models import StoreConfig, Tls
 from store.raft.interface import Member
-from store.raft.local import LocalRaft
 from store.server.core import GROUP_STORE
 from store.server.member import StoreMember
+from tests.local_raft import LocalRaft
 from tests.ports import free_port
 
 HOST = "127.0.0.1"
@@ -28,7 +28,7 @@ class Certificates:
     def __init__(self, folder: Path, age: timedelta = timedelta(0)) -> None:
         self.folder = folder
         self._since = pki.utc_now() - age
-        self.authority = pki.new_authority("store-ca", self._since)
+        self.authority = pki.new_ca("store-ca", self._since)
         self.authority.write(folder / "ca.crt", folder / "ca.key")
 
     def issue(self, name: str, *groups: str, server: bool = False, host: str = HOST) -> Tls:

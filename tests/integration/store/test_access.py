@@ -17,7 +17,7 @@ from kybern.config.models import Tls
 from kybern.pb.etcd import kv_pb2, watch_pb2
 from kybern.pb.v1 import store_pipe_pb2
 from kybern.rpc.credentials import open_channel
-from kybern.rpc.server import HANDSHAKE_SECONDS
+from kybern.rpc.server import HANDSHAKE_TIMEOUT
 from store.server.member import SERVICES
 from tests.integration.store.serving import Certificates, Endpoint
 
@@ -40,7 +40,7 @@ async def test_masters_and_members_are_served(ours: Endpoint, certificates: Cert
             assert (await range_call(channel)).header.revision == 1
 
 
-async def test_a_certificate_of_another_group_gets_nothing(ours: Endpoint, certificates: Certificates) -> None:
+async def test_certificate_of_another_group_is_denied(ours: Endpoint, certificates: Certificates) -> None:
     tls = certificates.issue("system:node:n1", "system:nodes")
     async with open_channel(ours.address, tls) as channel:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -80,10 +80,10 @@ async def test_health_and_reflection_are_for_members_and_masters_too(
         assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
 
 
-async def test_a_certificate_of_another_authority_does_not_connect(ours: Endpoint, tmp_path: Path) -> None:
+async def test_certificate_of_another_ca_does_not_connect(ours: Endpoint, tmp_path: Path) -> None:
     stranger = Certificates(tmp_path / "other").master()
-    known = Tls(cert=stranger.cert, key=stranger.key, ca=ours.tls.ca)
-    async with open_channel(ours.address, known) as channel:
+    foreign_tls = Tls(cert=stranger.cert, key=stranger.key, ca=ours.tls.ca)
+    async with open_channel(ours.address, foreign_tls) as channel:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await range_call(channel)
         assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
@@ -119,11 +119,11 @@ async def test_health_is_that_of_the_group(ours: Endpoint) -> None:
         watch.cancel()
 
 
-async def test_who_connects_and_shows_nothing_is_not_kept(ours: Endpoint) -> None:
+async def test_silent_connection_is_closed(ours: Endpoint) -> None:
     host, _, port = ours.address.rpartition(":")
     silent, babbling = [await asyncio.open_connection(host, int(port)) for _ in range(2)]
     babbling[1].write(b"\x16\x03\x01")
-    async with asyncio.timeout(2 * HANDSHAKE_SECONDS):
+    async with asyncio.timeout(2 * HANDSHAKE_TIMEOUT):
         for reader, writer in (silent, babbling):
             with contextlib.suppress(ConnectionError):
                 await reader.read()

@@ -24,7 +24,7 @@ from tests.integration.store.test_http import get
 from tests.ports import free_port
 from tests.unit.store.driver import put
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 def scheduled(config: StoreConfig, folder: Path) -> StoreConfig:
@@ -46,45 +46,45 @@ async def figures(config: StoreConfig, certificates: Certificates) -> dict[str, 
 
 
 async def until_taken(config: StoreConfig, certificates: Certificates, count: int) -> dict[str, float]:
-    async with asyncio.timeout(PATIENCE):
-        while (found := await figures(config, certificates))["backups_total"] < count:  # noqa: ASYNC110 - it is asked
+    async with asyncio.timeout(TIMEOUT):
+        while (metrics := await figures(config, certificates))["backups_total"] < count:  # noqa: ASYNC110 - it is asked
             await asyncio.sleep(0.1)
-    return found
+    return metrics
 
 
-async def test_copies_come_by_themselves_and_the_newest_stay(certificates: Certificates, tmp_path: Path) -> None:
+async def test_scheduled_backups_and_retention(certificates: Certificates, tmp_path: Path) -> None:
     config = scheduled(store_config(certificates), tmp_path / "copies")
     began = time.time()
     async with our_store(config) as (member, _):
         for number in range(4):
             await member.core.propose(StoreCommand(put=put(b"k", b"%d" % number)), PutOutcome)
-            found = await until_taken(config, certificates, number + 1)
-    kept = snapshots.backups(tmp_path / "copies")
+            metrics = await until_taken(config, certificates, number + 1)
+    kept = snapshots.list_backups(tmp_path / "copies")
     assert len(kept) == 2
     for copy in kept:
         machine, _ = read_file(Path(copy.file), check=True)
         assert (machine.keys.revision, copy.member) == (copy.revision, "s1")
-    assert found["backup_last_success_timestamp_seconds"] >= int(began)
-    assert found["backup_last_bytes"] == kept[-1].size
-    assert (found["backup_failures_total"], found["backup_last_failing"]) == (0, 0)
-    assert found["backup_last_revision"] == kept[-1].revision >= 2
+    assert metrics["backup_last_success_timestamp_seconds"] >= int(began)
+    assert metrics["backup_last_bytes"] == kept[-1].size
+    assert (metrics["backup_failures_total"], metrics["backup_last_failing"]) == (0, 0)
+    assert metrics["backup_last_revision"] == kept[-1].revision >= 2
 
 
-async def test_a_folder_that_cannot_be_written_is_told_and_the_member_goes_on(
+async def test_unwritable_backup_directory_is_reported_and_not_fatal(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     (tmp_path / "file").write_text("no folder")
     config = scheduled(store_config(certificates), tmp_path / "file" / "copies")
     async with our_store(config) as (member, _):
-        async with asyncio.timeout(PATIENCE):
-            while not (found := await figures(config, certificates))["backup_last_failing"]:  # noqa: ASYNC110 - as above
+        async with asyncio.timeout(TIMEOUT):
+            while not (metrics := await figures(config, certificates))["backup_last_failing"]:  # noqa: ASYNC110 - as above
                 await asyncio.sleep(0.1)
-        assert found["backups_total"] == 0
+        assert metrics["backups_total"] == 0
         outcome = await member.core.propose(StoreCommand(put=put(b"k")), PutOutcome)
         assert outcome.revision == 2
 
 
-def test_copies_are_not_kept_where_the_data_is(
+def test_backups_are_not_kept_in_the_data_directory(
     certificates: Certificates, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     config = store_config(certificates)
@@ -94,7 +94,7 @@ def test_copies_are_not_kept_where_the_data_is(
     assert "backup_directory must be outside of data_dir" in capsys.readouterr().err
 
 
-async def test_a_copy_is_restored_into_a_scratch_store_and_compared(
+async def test_backup_is_restored_into_a_scratch_store_and_compared(
     certificates: Certificates, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     config = scheduled(store_config(certificates), tmp_path / "copies")
@@ -104,10 +104,10 @@ async def test_a_copy_is_restored_into_a_scratch_store_and_compared(
         await member.core.propose(StoreCommand(put=put(b"k", b"kept")), PutOutcome)
         await until_taken(config, certificates, 1)
         # Elsewhere, since the schedule removes its own.
-        copy = shutil.copy(snapshots.backups(tmp_path / "copies")[-1].file, tmp_path / "copy")
+        copy = shutil.copy(snapshots.list_backups(tmp_path / "copies")[-1].file, tmp_path / "copy")
         assert await asyncio.to_thread(run, [*verify, str(copy)]) == 0
-        found = json.loads(capsys.readouterr().out)
-        assert (found["keys"], found["same"], found["changed"], found["wrong"]) == (1, 1, 0, [])
+        report = json.loads(capsys.readouterr().out)
+        assert (report["keys"], report["same"], report["changed"], report["wrong"]) == (1, 1, 0, [])
         await member.core.propose(StoreCommand(put=put(b"new")), PutOutcome)
         assert await asyncio.to_thread(run, [*verify, str(copy)]) == 0
         assert json.loads(capsys.readouterr().out)["changed"] == 1

@@ -14,14 +14,14 @@ from kybern.client.etcd import EtcdClient
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import (
     Change,
-    Compacted,
+    CompactedError,
     Compare,
     Delete,
     Get,
     KeyValue,
     Put,
     StoreClient,
-    StoreRefused,
+    StoreRefusedError,
     Target,
     WatchBatch,
     prefix_end,
@@ -76,9 +76,9 @@ async def test_a_put_makes_a_revision_and_a_read_sees_it(store: Store) -> None:
     assert result.succeeded
     assert result.revision == before + 1
     assert await client.revision() == before + 1
-    found = await client.range(key("a"))
-    assert found.items == [KeyValue(key("a"), b"1", before + 1, before + 1, 1)]
-    assert found.revision == before + 1
+    range_result = await client.range(key("a"))
+    assert range_result.items == [KeyValue(key("a"), b"1", before + 1, before + 1, 1)]
+    assert range_result.revision == before + 1
 
 
 async def test_versions_count_changes_and_begin_anew_after_a_deletion(store: Store) -> None:
@@ -103,7 +103,7 @@ async def test_a_transaction_that_changes_nothing_makes_no_revision(store: Store
     ("target", "wrong"),
     [(Target.MOD_REVISION, 1), (Target.CREATE_REVISION, 1), (Target.VERSION, 9), (Target.VALUE, b"x")],
 )
-async def test_comparisons_choose_the_branch(store: Store, target: Target, wrong: int | bytes) -> None:
+async def test_txn_compares_choose_the_branch(store: Store, target: Target, wrong: int | bytes) -> None:
     client = store.client
     revision = (await client.txn([], [Put(key("a"), b"1")])).revision
     right: dict[Target, int | bytes] = {
@@ -132,8 +132,8 @@ async def test_all_writes_of_a_transaction_share_one_revision(store: Store) -> N
     client = store.client
     await client.txn([], [Put(key("c"), b"old")])
     result = await client.txn([], [Put(key("a"), b"1"), Put(key("b"), b"2"), Delete(key("c"))])
-    found = await client.range(PREFIX, END)
-    assert [(kv.key, kv.mod_revision) for kv in found.items] == [
+    range_result = await client.range(PREFIX, END)
+    assert [(kv.key, kv.mod_revision) for kv in range_result.items] == [
         (key("a"), result.revision),
         (key("b"), result.revision),
     ]
@@ -150,15 +150,15 @@ async def test_ranges_have_an_end_a_limit_and_a_count(store: Store) -> None:
     for name in ("a", "b", "c"):
         await client.txn([], [Put(key(name), name.encode())])
     await client.txn([], [Put(b"/other", b"")])
-    found = await client.range(PREFIX, END, limit=2)
-    assert [kv.key for kv in found.items] == [key("a"), key("b")]
-    assert (found.more, found.count) == (True, 3)
+    result = await client.range(PREFIX, END, limit=2)
+    assert [kv.key for kv in result.items] == [key("a"), key("b")]
+    assert (result.more, result.count) == (True, 3)
     rest = await client.range(key("b") + b"\0", END, limit=2)
     assert [kv.key for kv in rest.items] == [key("c")]
     assert (rest.more, rest.count) == (False, 1)
 
 
-async def test_the_past_can_be_read_until_it_is_compacted(store: Store) -> None:
+async def test_old_revisions_are_readable_until_compaction(store: Store) -> None:
     client = store.client
     first = (await client.txn([], [Put(key("a"), b"1"), Put(key("b"), b"1")])).revision
     second = (await client.txn([], [Put(key("a"), b"2"), Delete(key("b"))])).revision
@@ -168,7 +168,7 @@ async def test_the_past_can_be_read_until_it_is_compacted(store: Store) -> None:
     past = await client.range(PREFIX, END, revision=second)
     assert [(kv.key, kv.value) for kv in past.items] == [(key("a"), b"2")]
     await store.compact()
-    with pytest.raises(Compacted):
+    with pytest.raises(CompactedError):
         await client.range(PREFIX, END, revision=first)
 
 
@@ -183,7 +183,7 @@ async def collect(client: StoreClient, since: int, until: int) -> list[Change]:
     raise AssertionError("a watch never ends by itself")
 
 
-async def test_a_watch_tells_the_past_and_the_present_in_order(store: Store) -> None:
+async def test_watch_delivers_past_and_new_events_in_order(store: Store) -> None:
     client = store.client
     start = await client.revision()
     first = (await client.txn([], [Put(key("a"), b"1")])).revision
@@ -238,12 +238,12 @@ async def test_a_watch_of_what_was_compacted_is_refused(store: Store) -> None:
     await client.txn([], [Put(key("a"), b"1")])
     await client.txn([], [Put(key("a"), b"2")])
     revision = await store.compact()
-    with pytest.raises(Compacted) as caught:
+    with pytest.raises(CompactedError) as caught:
         await collect(client, 1, revision)
     assert caught.value.compact_revision == revision
 
 
-async def test_keys_go_with_their_lease(store: Store) -> None:
+async def test_keys_are_deleted_with_their_lease(store: Store) -> None:
     client = store.client
     lease = await client.lease_grant(60)
     result = await client.txn([], [Put(key("a"), b"1", lease), Put(key("b"), b"1", lease), Put(key("c"), b"1")])
@@ -259,18 +259,18 @@ async def test_keys_go_with_their_lease(store: Store) -> None:
     await client.lease_revoke(lease)
 
 
-async def test_a_put_with_a_lease_that_has_ended_is_refused_whole(store: Store) -> None:
+async def test_put_with_an_expired_lease_is_rejected_atomically(store: Store) -> None:
     client = store.client
     lease = await client.lease_grant(60)
     await client.lease_revoke(lease)
     before = await client.revision()
-    with pytest.raises(StoreRefused):
+    with pytest.raises(StoreRefusedError):
         await client.txn([], [Put(key("b"), b"1"), Put(key("a"), b"1", lease)])
     assert (await client.range(PREFIX, END)).items == []
     assert await client.revision() == before
 
 
-async def test_two_clients_cannot_both_win_a_comparison(store: Store) -> None:
+async def test_only_one_concurrent_compare_and_swap_succeeds(store: Store) -> None:
     client = store.client
     claims = await asyncio.gather(
         *(
@@ -281,7 +281,7 @@ async def test_two_clients_cannot_both_win_a_comparison(store: Store) -> None:
     assert [c.succeeded for c in claims].count(True) == 1
 
 
-async def test_the_revision_is_never_older_than_a_write_before_the_question(store: Store) -> None:
+async def test_revision_read_is_linearizable(store: Store) -> None:
     client = store.client
 
     async def write_and_ask(n: int) -> bool:

@@ -16,10 +16,10 @@ import pytest
 
 from kybern import pki
 from kybern.client.etcd import EtcdClient
-from kybern.client.store import Compare, Put, StoreUnavailable, Target
+from kybern.client.store import Compare, Put, StoreUnavailableError, Target
 from kybern.config.loading import dump
 from kybern.config.models import StoreConfig, Tls
-from master.members import follow_members
+from master.store_members import follow_members
 from store.main import main
 from store.server.core import GROUP_STORE
 from tests.integration.store.daemons import Daemons, start
@@ -45,7 +45,7 @@ async def refusal(folder: Path, text: str) -> tuple[int, str]:
     return code, log.read_text()
 
 
-def test_what_cannot_work_is_said_in_one_line(
+def test_startup_failure_is_a_one_line_error(
     certificates: Certificates, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     good = store_config(certificates)
@@ -77,41 +77,39 @@ def test_what_cannot_work_is_said_in_one_line(
         file = tmp_path / "store.yaml"
         file.write_text(text)
         assert main(["--config", str(file)]) == EX_CONFIG
-        said = capsys.readouterr().err
-        assert said.startswith("kybern-store: ")
-        assert said.count("\n") == 1
-        assert words in said
+        output = capsys.readouterr().err
+        assert output.startswith("kybern-store: ")
+        assert output.count("\n") == 1
+        assert words in output
 
 
-def test_a_file_that_is_no_text_is_said_to_be_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_non_text_file_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "store.yaml").write_bytes(b"\x93\xff")
     assert main(["--config", str(tmp_path / "store.yaml")]) == EX_CONFIG
-    said = capsys.readouterr().err
-    assert (said.count("\n"), "store.yaml is not a text in UTF-8" in said) == (1, True)
+    output = capsys.readouterr().err
+    assert (output.count("\n"), "store.yaml is not valid: it is not a text in UTF-8" in output) == (1, True)
 
 
-async def test_a_data_directory_that_cannot_be_looked_into_is_said_in_one_line(
-    certificates: Certificates, tmp_path: Path
-) -> None:
-    code, said = await refusal(
+async def test_unreadable_data_directory_is_a_one_line_error(certificates: Certificates, tmp_path: Path) -> None:
+    code, output = await refusal(
         tmp_path, dump(with_changes(store_config(certificates), data_dir=tmp_path / ("x" * 300)))
     )
-    assert (code, said.count("\n")) == (EX_CONFIG, 1)
-    assert said.startswith("kybern-store: cannot use the data directory ")
+    assert (code, output.count("\n")) == (EX_CONFIG, 1)
+    assert output.startswith("kybern-store: cannot use the data directory ")
 
 
-async def test_a_taken_port_is_said_in_one_line(certificates: Certificates, tmp_path: Path) -> None:
+async def test_port_in_use_is_a_one_line_error(certificates: Certificates, tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind((HOST, 0))
         taken.listen()
         port = taken.getsockname()[1]
-        code, said = await refusal(tmp_path, dump(store_config(certificates, port=port)))
+        code, output = await refusal(tmp_path, dump(store_config(certificates, port=port)))
     assert code == 1
-    last = said.splitlines()[-1]
+    last = output.splitlines()[-1]
     assert last.startswith(f"kybern-store: cannot listen on {HOST}:{port}: the port is taken")
 
 
-async def test_who_is_not_let_in_leaves_no_line_of_another_format(
+async def test_rejected_connection_logs_no_line_in_another_format(
     certificates: Certificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """gRPC has lines of its own for them, which a daemon does not want."""
@@ -148,19 +146,19 @@ async def until_known(client: EtcdClient, count: int) -> None:
         await asyncio.sleep(0.05)
 
 
-async def test_a_client_goes_on_with_members_that_it_has_learnt_of(daemons: Daemons) -> None:
+async def test_client_fails_over_to_discovered_members(daemons: Daemons) -> None:
     client = EtcdClient([daemons.clients["s1"]], daemons.certificates.master(), timeout=30)
-    told: list[Mapping[str, str]] = []
+    member_updates: list[Mapping[str, str]] = []
 
     async def tell(members: Mapping[str, str]) -> None:
-        told.append(members)
+        member_updates.append(members)
 
     following = asyncio.create_task(follow_members(client, tell))
     try:
         assert (await client.txn([], [Put(b"a", b"1")])).succeeded
         async with asyncio.timeout(30):
             await until_known(client, len(daemons.clients))
-        assert told == [daemons.clients]
+        assert member_updates == [daemons.clients]
         gone = daemons.processes["s1"]
         gone.kill()
         await gone.wait()
@@ -173,16 +171,16 @@ async def test_a_client_goes_on_with_members_that_it_has_learnt_of(daemons: Daem
     await daemons.until_ready("s1")
 
 
-async def test_a_missing_configuration_is_said_in_one_line(tmp_path: Path) -> None:
+async def test_missing_configuration_is_a_one_line_error(tmp_path: Path) -> None:
     process = await start(tmp_path / "absent.yaml", tmp_path / "ready", tmp_path / "log")
     assert await process.wait() == EX_CONFIG
-    said = (tmp_path / "log").read_text()
-    assert said.count("\n") == 1
-    assert "absent.yaml" in said
+    output = (tmp_path / "log").read_text()
+    assert output.count("\n") == 1
+    assert "absent.yaml" in output
 
 
 @pytest.mark.parametrize("how", ["SIGKILL", "SIGSTOP"])
-async def test_a_group_goes_on_without_its_leader_and_loses_nothing(daemons: Daemons, how: str) -> None:
+async def test_leader_failover_loses_no_writes(daemons: Daemons, how: str) -> None:
     leader = await daemons.leader()
     addresses = list(daemons.clients.values())
     client = EtcdClient(addresses, daemons.certificates.master(), timeout=30)
@@ -208,8 +206,8 @@ async def test_a_group_goes_on_without_its_leader_and_loses_nothing(daemons: Dae
     else:
         daemons.processes[leader].send_signal(signal.SIGCONT)
     assert all([await claim(n) for n in range(100, 150)])
-    found = await client.range(b"k/", b"k0")
-    assert [kv.key for kv in found.items] == [b"k/%04d" % n for n in range(150)]
+    range_result = await client.range(b"k/", b"k0")
+    assert [kv.key for kv in range_result.items] == [b"k/%04d" % n for n in range(150)]
     async with asyncio.timeout(60):
         while len(seen) < 150:  # noqa: ASYNC110 - filled by the watch
             await asyncio.sleep(0.01)
@@ -219,7 +217,7 @@ async def test_a_group_goes_on_without_its_leader_and_loses_nothing(daemons: Dae
     # Every member has the same state, once it has caught up.
     for address in addresses:
         single = EtcdClient([address], daemons.certificates.master(), timeout=30)
-        assert await single.revision() == found.revision
+        assert await single.revision() == range_result.revision
         await single.close()
     everywhere = Endpoint(",https://".join(addresses), daemons.certificates.master())
     hashes = json.loads((await etcdctl(everywhere, "endpoint", "hashkv", "-w", "json")).out)
@@ -227,15 +225,15 @@ async def test_a_group_goes_on_without_its_leader_and_loses_nothing(daemons: Dae
     await client.close()
 
 
-async def test_without_a_majority_nothing_is_written(daemons: Daemons) -> None:
+async def test_no_writes_without_quorum(daemons: Daemons) -> None:
     addresses = daemons.clients
     master = daemons.certificates.master()
     for name in ("s1", "s2"):
         daemons.processes[name].send_signal(signal.SIGSTOP)
     client = EtcdClient([addresses["s3"]], master, timeout=4)
-    with pytest.raises(StoreUnavailable):
+    with pytest.raises(StoreUnavailableError):
         await client.txn([], [Put(b"k", b"")])
-    with pytest.raises(StoreUnavailable):
+    with pytest.raises(StoreUnavailableError):
         await client.range(b"k", b"l")
     for name in ("s1", "s2"):
         daemons.processes[name].send_signal(signal.SIGCONT)

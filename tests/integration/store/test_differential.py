@@ -10,9 +10,9 @@ import os
 
 import pytest
 
-from store.mvcc import keyspace, walks
-from store.server import reading
-from store.server import watch as watch_service
+from store.mvcc import keyspace, scans
+from store.server.v3rpc import range_responses
+from store.server.v3rpc import watch as watch_service
 from store.watch import hub
 from tests.integration.store.differential.play import Player
 from tests.integration.store.differential.side import side
@@ -25,26 +25,24 @@ _SEQUENCES = 100
 
 def use_small_portions(monkeypatch: pytest.MonkeyPatch) -> None:
     """Do what is few keys in the ways that are meant for many."""
-    monkeypatch.setattr(reading, "_AT_ONCE", 2)
-    monkeypatch.setattr(reading, "_PORTION", 2)
-    monkeypatch.setattr(walks, "_PORTION", 2)
-    monkeypatch.setattr(walks, "_SORTED", 2)
-    monkeypatch.setattr(keyspace, "_TOGETHER", 2)
-    monkeypatch.setattr(keyspace, "_TRIM", 2)
+    monkeypatch.setattr(range_responses, "_MAX_INLINE_KEYS", 2)
+    monkeypatch.setattr(range_responses, "_CHUNK_RECORDS", 2)
+    monkeypatch.setattr(scans, "_CHUNK_KEYS", 2)
+    monkeypatch.setattr(scans, "_SORT_RUN", 2)
+    monkeypatch.setattr(keyspace, "_MIN_BULK_DELETE", 2)
+    monkeypatch.setattr(keyspace, "_TRIM_BATCH", 2)
     monkeypatch.setattr(hub, "CHUNK", 2)
     monkeypatch.setattr(hub, "MAX_PENDING", 3)
-    monkeypatch.setattr(watch_service, "_RESPONSE", 1)
+    monkeypatch.setattr(watch_service, "_MAX_RESPONSE_BYTES", 1)
 
 
 @pytest.mark.parametrize("seed", range(_SEEDS))
-async def test_answers_are_those_of_etcd(
-    seed: int, ours: Endpoint, etcd: Endpoint, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_responses_match_etcd(seed: int, ours: Endpoint, etcd: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:
         use_small_portions(monkeypatch)
     maker = Maker(seed)
     async with side("ours", ours) as mine, side("etcd", etcd) as theirs:
         player = Player(mine, theirs)
         for number in range(_SEQUENCES):
-            found = await player.find(maker.sequence())
-            assert found is None, f"seed {seed}, sequence {number}\n{found}"
+            difference = await player.find(maker.sequence())
+            assert difference is None, f"seed {seed}, sequence {number}\n{difference}"

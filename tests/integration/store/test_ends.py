@@ -35,13 +35,13 @@ async def end_of(call: Any, requests: Sequence[bytes]) -> Any:
         return await call.code()
 
 
-async def test_a_watch_that_is_closed_as_soon_as_it_is_made_ends_well(channel: grpc.aio.Channel) -> None:
+async def test_watch_closed_right_after_creation_ends_with_ok(channel: grpc.aio.Channel) -> None:
     create = watch_pb2.WatchRequest(create_request=watch_pb2.WatchCreateRequest(key=b"k")).SerializeToString()
     for _ in range(30):
         assert await end_of(channel.stream_stream("/etcdserverpb.Watch/Watch")(), [create]) == grpc.StatusCode.OK
 
 
-async def test_a_pipe_that_is_refused_while_it_answers_says_so(channel: grpc.aio.Channel) -> None:
+async def test_pipe_rejected_while_responding_reports_the_error(channel: grpc.aio.Channel) -> None:
     for number in range(1, 31):
         requests = [pb.PipeRequest(client=client, calls=[pb.PipeCall(id=1)]) for client in (number, 0)]
         ended = await end_of(

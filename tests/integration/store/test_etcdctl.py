@@ -121,7 +121,7 @@ def comparable(result: Result) -> tuple[int, Any, str]:
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-async def test_answers_are_those_of_etcd(scenario: str, ours: Endpoint, etcd: Endpoint) -> None:
+async def test_etcdctl_output_matches_etcd(scenario: str, ours: Endpoint, etcd: Endpoint) -> None:
     for arguments, stdin in SCENARIOS[scenario]:
         for form in ("json", "simple"):
             # Writes are done once, so that both forms of a scenario do not double them.
@@ -199,7 +199,7 @@ async def test_interactive_watches_report_progress(ours: Endpoint) -> None:
         await process.wait()
 
 
-async def test_a_lease_lives_by_renewals_and_takes_its_keys_with_it(ours: Endpoint) -> None:
+async def test_lease_keep_alive_and_expiry_deletes_its_keys(ours: Endpoint) -> None:
     granted = await etcdctl(ours, "lease", "grant", "2")
     match = re.fullmatch(r"lease ([0-9a-f]+) granted with TTL\(2s\)", granted.out.strip())
     assert match is not None

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from kybern.client.etcd import EtcdClient
-from kybern.client.store import Compacted, Compare, Put, StoreUnavailable, Target, WatchBatch
+from kybern.client.store import CompactedError, Compare, Put, StoreUnavailableError, Target, WatchBatch
 from kybern.daemon import StartupError
 from kybern.pb.etcd import kv_pb2
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
@@ -67,7 +67,7 @@ class Watcher:
 
 
 @pytest.mark.parametrize("fault", ["stopped", "killed", "leaderless"])
-async def test_writes_and_watches_go_on_with_another_member(group: Group, client: EtcdClient, fault: str) -> None:
+async def test_writes_and_watches_fail_over_to_another_member(group: Group, client: EtcdClient, fault: str) -> None:
     watcher = Watcher(client, 1)
     assert all(await asyncio.gather(*(claim(client, b"k/%d" % n) for n in range(20))))
     await watcher.until(21)
@@ -85,7 +85,7 @@ async def test_writes_and_watches_go_on_with_another_member(group: Group, client
     await watcher.close()
 
 
-async def test_a_write_whose_answer_is_lost_is_done_once(group: Group, client: EtcdClient) -> None:
+async def test_write_with_a_lost_response_is_applied_once(group: Group, client: EtcdClient) -> None:
     assert await claim(client, b"k/first")
     group.log.lose_answers = True
     claiming = asyncio.create_task(claim(client, b"k/second"))
@@ -105,13 +105,13 @@ async def test_a_store_without_a_leader_is_unavailable_until_it_has_one(
     client = EtcdClient(group.endpoints, certificates.master(), timeout=1.0)
     for number in range(3):
         raft_of(group, number).cut = True
-    with pytest.raises(StoreUnavailable, match="no leader"):
+    with pytest.raises(StoreUnavailableError, match="no leader"):
         await client.txn([], [Put(b"k", b"")])
-    with pytest.raises(StoreUnavailable, match="no leader"):
+    with pytest.raises(StoreUnavailableError, match="no leader"):
         await client.range(b"a", b"z")
-    with pytest.raises(StoreUnavailable, match="no leader"):
+    with pytest.raises(StoreUnavailableError, match="no leader"):
         await client.revision()
-    with pytest.raises(StoreUnavailable):
+    with pytest.raises(StoreUnavailableError):
         await client.lease_keep_alive(1)
     for number in range(3):
         raft_of(group, number).cut = False
@@ -119,27 +119,27 @@ async def test_a_store_without_a_leader_is_unavailable_until_it_has_one(
     await client.close()
 
 
-async def test_nobody_there_is_unavailable(certificates: Certificates) -> None:
+async def test_no_reachable_member_is_unavailable(certificates: Certificates) -> None:
     relay = Relay("127.0.0.1:1")
     client = EtcdClient([relay.address], certificates.master(), timeout=0.5, watch_patience=0.5)
-    with pytest.raises(StoreUnavailable):
+    with pytest.raises(StoreUnavailableError):
         await client.txn([], [Put(b"k", b"")])
-    with pytest.raises(StoreUnavailable):
+    with pytest.raises(StoreUnavailableError):
         await client.range(b"k", b"z")
-    with pytest.raises(StoreUnavailable):
+    with pytest.raises(StoreUnavailableError):
         async for _ in client.watch(b"k", b"l", since=1):
             raise AssertionError("nobody can have served it")
     await client.close()
 
 
-def test_a_certificate_that_is_not_there_is_said_at_once(certificates: Certificates) -> None:
+def test_missing_certificate_is_reported_immediately(certificates: Certificates) -> None:
     tls = certificates.master()
     tls.key.unlink()
     with pytest.raises(StartupError, match=r"m1\.key"):
         EtcdClient(["127.0.0.1:1"], tls)
 
 
-async def test_a_watch_that_comes_back_after_a_compaction_is_told(group: Group, certificates: Certificates) -> None:
+async def test_watch_resumed_after_compaction_gets_a_compacted_error(group: Group, certificates: Certificates) -> None:
     client = EtcdClient(group.endpoints[:1], certificates.master())
     other = EtcdClient(group.endpoints[1:], certificates.master())
     assert await claim(client, b"k/1")
@@ -150,7 +150,7 @@ async def test_a_watch_that_comes_back_after_a_compaction_is_told(group: Group, 
         assert await claim(other, b"k/later/%d" % n)
     group.log.commit(StoreCommand(compact=kv_pb2.CompactionRequest(revision=6)).SerializeToString())
     await group.relays[0].listen()
-    with pytest.raises(Compacted) as caught:
+    with pytest.raises(CompactedError) as caught:
         async with asyncio.timeout(30):
             await anext(batches)
     assert caught.value.compact_revision == 6
@@ -158,7 +158,7 @@ async def test_a_watch_that_comes_back_after_a_compaction_is_told(group: Group, 
     await other.close()
 
 
-async def test_leases_can_be_kept_with_any_member(group: Group, client: EtcdClient) -> None:
+async def test_lease_keep_alive_works_with_any_member(group: Group, client: EtcdClient) -> None:
     lease = await client.lease_grant(60)
     await group.relays[0].cut()
     assert await client.lease_keep_alive(lease)
@@ -168,23 +168,23 @@ async def test_leases_can_be_kept_with_any_member(group: Group, client: EtcdClie
     assert not await client.lease_keep_alive(lease)
 
 
-async def test_callers_that_wait_share_a_question_but_none_that_was_asked_before(
+async def test_concurrent_revision_calls_share_a_read_barrier_but_no_earlier_one(
     group: Group, client: EtcdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked = 0
+    barrier_calls = 0
     original = SharedRaft.read_barrier
 
     async def counted(self: SharedRaft) -> None:
-        nonlocal asked
-        asked += 1
+        nonlocal barrier_calls
+        barrier_calls += 1
         await original(self)
 
     monkeypatch.setattr(SharedRaft, "read_barrier", counted)
     assert await client.revision() == 1
-    asked = 0
+    barrier_calls = 0
     answers = await asyncio.gather(*(client.revision() for _ in range(100)))
     assert set(answers) == {1}
-    assert asked == 2
+    assert barrier_calls == 2
 
 
 @contextlib.asynccontextmanager
@@ -200,12 +200,12 @@ async def two_ways(etcd: Endpoint) -> AsyncIterator[tuple[Relay, Relay]]:
             await relay.cut()
 
 
-async def test_on_a_real_etcd_only_what_was_not_sent_is_tried_again(etcd: Endpoint) -> None:
+async def test_only_unsent_requests_are_retried_on_real_etcd(etcd: Endpoint) -> None:
     async with two_ways(etcd) as (first, second):
         client = EtcdClient([first.address, second.address], etcd.tls)
         assert await claim(client, b"k/1")
         first.pause()
-        with pytest.raises(StoreUnavailable, match="outcome is not known"):
+        with pytest.raises(StoreUnavailableError, match="outcome is not known"):
             await claim(client, b"k/2")
         # Reads have no effect to fear, and the other way is in use by now.
         assert (await client.range(b"k/1")).count == 1

@@ -43,7 +43,7 @@ def leave(path: Path, what: str, spare: int) -> None:
 
 
 @pytest.mark.parametrize("what", ["pages", "files"])
-async def test_a_first_start_is_tried_again_until_there_is_room(
+async def test_first_start_on_a_full_disk_is_retried(
     certificates: Certificates, disk: Path, tmp_path: Path, what: str
 ) -> None:
     """Each start has a little more room than the one before, so that each step is the first that finds none."""
@@ -61,10 +61,10 @@ async def test_a_first_start_is_tried_again_until_there_is_room(
             await asyncio.sleep(0.05)
         if not ended.done():
             break
-        said = log.read_text()
-        last = said.splitlines()[-1]
-        assert (await ended, "Traceback" in said) == (EXIT_FAILURE, False), said
-        assert last.startswith(f"kybern-store: cannot use the data directory {disk}: No space left on device"), said
+        output = log.read_text()
+        last = output.splitlines()[-1]
+        assert (await ended, "Traceback" in output) == (EXIT_FAILURE, False), output
+        assert last.startswith(f"kybern-store: cannot use the data directory {disk}: No space left on device"), output
         assert "make room there: nothing is lost" in last
         refused += 1
     print(f"{refused} starts found too little room")

@@ -47,7 +47,7 @@ async def put(client: EtcdClient, key: bytes) -> None:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-async def test_the_others_go_on_and_take_over_its_clients(volume: Path, daemons: Daemons, role: str) -> None:
+async def test_clients_fail_over_from_a_member_with_a_hanging_disk(volume: Path, daemons: Daemons, role: str) -> None:
     await lead(daemons, HANGING if role == "leader" else "s2")
     master = daemons.certificates.master()
     # Its client and its watch, until it says that it is of no use.
@@ -75,11 +75,11 @@ async def test_the_others_go_on_and_take_over_its_clients(volume: Path, daemons:
         assert (await KVStub(channel).Range(old, timeout=30)).count == 1
         assert await daemons.leader() != HANGING
     # It follows the one that leads now, and has what was written without it.
-    there = EtcdClient([daemons.clients[HANGING]], master, timeout=60)
-    keys = [kv.key for kv in (await there.range(b"k/", b"k0")).items]
+    hanging_client = EtcdClient([daemons.clients[HANGING]], master, timeout=60)
+    keys = [kv.key for kv in (await hanging_client.range(b"k/", b"k0")).items]
     assert keys == [b"k/before", b"k/meanwhile"]
-    await put(there, b"k/after")
+    await put(hanging_client, b"k/after")
     assert await seen.get() == b"k/after"
     watching.cancel()
-    await there.close()
+    await hanging_client.close()
     await client.close()

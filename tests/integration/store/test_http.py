@@ -15,9 +15,9 @@ from kybern.daemon import StartupError
 from kybern.pb.etcd.maintenance_pb2 import NOSPACE, AlarmRequest
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.outcomes import AlarmOutcome, PutOutcome
-from store.raft.local import LocalRaft
 from store.server.member import StoreMember
 from tests.integration.store.serving import HOST, Certificates, our_store, store_config
+from tests.local_raft import LocalRaft
 from tests.ports import free_port
 from tests.unit.store.driver import put
 
@@ -46,22 +46,22 @@ async def get(config: StoreConfig, tls: Tls | None, path: str) -> tuple[int, str
         return response.status, await response.text()
 
 
-async def test_metrics_are_the_members_figures(running: Running, certificates: Certificates) -> None:
+async def test_metrics_report_the_members_state(running: Running, certificates: Certificates) -> None:
     config, member, _ = running
     for key in (b"a", b"b", b"a"):
         await member.core.propose(StoreCommand(put=put(key)), PutOutcome)
     status, text = await get(config, certificates.master(), "/metrics")
     assert status == 200
-    found = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
-    assert float(found["kybern_store_revision"]) == 4
-    assert float(found["kybern_store_keys"]) == 2
-    assert float(found["kybern_store_has_leader"]) == 1
-    assert float(found["kybern_store_quota_bytes"]) == config.quota_bytes
-    assert float(found["kybern_store_raft_proposals"]) == 3
-    assert float(found["process_resident_memory_bytes"]) > 0
+    metrics = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
+    assert float(metrics["kybern_store_revision"]) == 4
+    assert float(metrics["kybern_store_keys"]) == 2
+    assert float(metrics["kybern_store_has_leader"]) == 1
+    assert float(metrics["kybern_store_quota_bytes"]) == config.quota_bytes
+    assert float(metrics["kybern_store_raft_proposals"]) == 3
+    assert float(metrics["process_resident_memory_bytes"]) > 0
 
 
-async def test_delays_of_the_loop_are_told(running: Running, certificates: Certificates) -> None:
+async def test_loop_lag_is_reported(running: Running, certificates: Certificates) -> None:
     config, _, _ = running
     await get(config, certificates.master(), "/lag")
     # A turn that takes long, and then rounds enough for the timer to see it.
@@ -71,12 +71,12 @@ async def test_delays_of_the_loop_are_told(running: Running, certificates: Certi
     for _ in range(2):
         status, text = await get(config, certificates.master(), "/metrics")
     assert status == 200
-    found = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
-    assert float(found["kybern_store_loop_turn_worst_cpu_seconds"]) >= 0.06
-    assert float(found["kybern_store_loop_lag_worst_seconds"]) >= 0.05
-    count = float(found["kybern_store_loop_lag_seconds_count"])
-    assert count == float(found['kybern_store_loop_lag_seconds_bucket{le="+Inf"}'])
-    assert float(found['kybern_store_loop_lag_seconds_bucket{le="0.025"}']) < count
+    metrics = dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
+    assert float(metrics["kybern_store_loop_turn_worst_cpu_seconds"]) >= 0.06
+    assert float(metrics["kybern_store_loop_lag_worst_seconds"]) >= 0.05
+    count = float(metrics["kybern_store_loop_lag_seconds_count"])
+    assert count == float(metrics['kybern_store_loop_lag_seconds_bucket{le="+Inf"}'])
+    assert float(metrics['kybern_store_loop_lag_seconds_bucket{le="0.025"}']) < count
     status, text = await get(config, certificates.master(), "/lag")
     assert status == 200
     assert msgspec.json.decode(text)["cpu"] >= 0.06
@@ -84,7 +84,7 @@ async def test_delays_of_the_loop_are_told(running: Running, certificates: Certi
     assert set(msgspec.json.decode(text)) == {"late", "late_cpu", "late_process", "cpu"}
 
 
-async def test_health_says_what_is_wrong(running: Running, certificates: Certificates) -> None:
+async def test_health_reports_the_problem(running: Running, certificates: Certificates) -> None:
     config, member, raft = running
     tls = certificates.master()
     assert await get(config, tls, "/health") == (200, '{"health":"true","reason":""}')
@@ -107,7 +107,7 @@ async def test_members_and_masters_are_served_and_no_others(running: Running, ce
         await get(config, None, "/metrics")
 
 
-async def test_a_taken_address_is_said(running: Running, certificates: Certificates) -> None:
+async def test_address_in_use_is_reported(running: Running, certificates: Certificates) -> None:
     config, _, _ = running
     other = with_metrics(store_config(certificates, name="s2"), config.metrics_address)
     with pytest.raises(StartupError, match="the port is taken"):

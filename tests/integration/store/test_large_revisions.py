@@ -29,8 +29,8 @@ async def channel(
         endpoint = running if isinstance(running, Endpoint) else Endpoint(config.client_address, certificates.master())
         options = [("grpc.max_receive_message_length", 64 << 20)]
         credentials = channel_credentials(endpoint.tls)
-        async with grpc.aio.secure_channel(endpoint.address, credentials, options=options) as made:
-            yield made
+        async with grpc.aio.secure_channel(endpoint.address, credentials, options=options) as grpc_channel:
+            yield grpc_channel
 
 
 def key(number: int) -> bytes:
@@ -60,13 +60,13 @@ async def watched(channel: grpc.aio.Channel, begun: asyncio.Event, **options: An
     return responses
 
 
-async def test_a_deletion_of_very_many_keys_reaches_watchers_that_were_there_and_that_come_later(
+async def test_huge_delete_range_reaches_existing_and_later_watchers(
     channel: grpc.aio.Channel,
 ) -> None:
     await fill(channel)
     begun = [asyncio.Event() for _ in range(2)]
     async with asyncio.timeout(60):
-        there = [
+        early_watchers = [
             asyncio.create_task(watched(channel, event, fragment=fragment))
             for event, fragment in zip(begun, (False, True), strict=True)
         ]
@@ -75,7 +75,7 @@ async def test_a_deletion_of_very_many_keys_reaches_watchers_that_were_there_and
         delete: Any = channel.unary_unary("/etcdserverpb.KV/DeleteRange")
         request = kv_pb2.DeleteRangeRequest(key=b"/many/", range_end=b"/many0")
         revision = kv_pb2.DeleteRangeResponse.FromString(await delete(request.SerializeToString())).header.revision
-        whole, cut = await asyncio.gather(*there)
+        whole, cut = await asyncio.gather(*early_watchers)
         later = await watched(channel, asyncio.Event(), start_revision=revision)
         later_cut = await watched(channel, asyncio.Event(), start_revision=revision, fragment=True)
     for responses in (whole, later):

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kybern.client.etcd import EtcdClient
-from kybern.client.store import Compare, Put, StoreUnavailable, Target
+from kybern.client.store import Compare, Put, StoreUnavailableError, Target
 from tests.integration.store.daemons import Daemons
 from tests.integration.store.members import configure
 from tests.integration.store.serving import HOST, Certificates, Endpoint, Result, etcdctl
@@ -47,8 +47,8 @@ class Growing(Daemons):
 
     async def members(self, through: str = "") -> Mapping[str, Mapping[str, Any]]:
         """The list of members by name; those that have none yet by their peer URL."""
-        found = json.loads(await self.ok("member", "list", "-w", "json", through=through))["members"]
-        return {member.get("name") or member["peerURLs"][0]: member for member in found}
+        listed = json.loads(await self.ok("member", "list", "-w", "json", through=through))["members"]
+        return {member.get("name") or member["peerURLs"][0]: member for member in listed}
 
     async def hex_id(self, name: str) -> str:
         return f"{(await self.members())[name]['ID']:x}"
@@ -56,11 +56,11 @@ class Growing(Daemons):
     async def join(self, name: str, *options: str) -> str:
         """Add a member through etcdctl, start it and wait until it has everything; what etcdctl said."""
         self.configure(name, "existing")
-        said = await self.ok("member", "add", name, f"--peer-urls=https://{self.peers[name]}", *options)
+        output = await self.ok("member", "add", name, f"--peer-urls=https://{self.peers[name]}", *options)
         assert not (await self.members())[f"https://{self.peers[name]}"].get("clientURLs")
         await self.start(name)
         await self.until_ready(name)
-        return said
+        return output
 
     async def until_votes(self, name: str) -> None:
         async with asyncio.timeout(60):
@@ -96,9 +96,9 @@ async def ended(group: Growing, name: str) -> None:
 
 
 async def test_etcdctl_changes_members(growing: Growing) -> None:
-    said = await growing.join("s2")
-    assert 'ETCD_NAME="s2"' in said
-    assert "ETCD_INITIAL_CLUSTER_STATE" in said
+    output = await growing.join("s2")
+    assert 'ETCD_NAME="s2"' in output
+    assert "ETCD_INITIAL_CLUSTER_STATE" in output
     await growing.until_votes("s2")
     await growing.join("s3", "--learner")
     members = await growing.members()
@@ -123,7 +123,7 @@ async def test_etcdctl_changes_members(growing: Growing) -> None:
     await ended(growing, target)
 
 
-async def test_etcdctl_is_refused_in_etcds_words(growing: Growing) -> None:
+async def test_etcdctl_member_errors_match_etcd(growing: Growing) -> None:
     await growing.join("s2", "--learner")
     own, other = await growing.hex_id("s1"), await growing.hex_id("s2")
     taken = f"--peer-urls=https://{growing.peers['s1']}"
@@ -168,7 +168,7 @@ async def test_crashes_during_changes_lose_nothing(growing: Growing) -> None:
         while not resting:
             key = b"k/%06d" % number
             number += 1
-            with contextlib.suppress(StoreUnavailable):
+            with contextlib.suppress(StoreUnavailableError):
                 await client.txn([Compare(key, Target.VERSION, 0)], [Put(key, b"")])
                 written.append(key)
 
@@ -193,8 +193,8 @@ async def test_crashes_during_changes_lose_nothing(growing: Growing) -> None:
             await growing.ok("member", "remove", f"{members[url]['ID']:x}", through=through)
     resting = True
     await writing
-    found = {kv.key for kv in (await client.range(b"k/", b"k0")).items}
-    assert set(written) <= found
+    stored_keys = {kv.key for kv in (await client.range(b"k/", b"k0")).items}
+    assert set(written) <= stored_keys
     lists = [await growing.members(through=name) for name in ("s1", "s2", "s3")]
     assert lists[0] == lists[1] == lists[2]
     assert sorted(lists[0]) == ["s1", "s2", "s3"]

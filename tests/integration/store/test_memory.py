@@ -65,14 +65,14 @@ async def member(certificates: Certificates, tmp_path: Path) -> AsyncIterator[Me
     config = store_config(certificates)
     (tmp_path / "store.yaml").write_text(dump(config))
     process = await start(tmp_path / "store.yaml", tmp_path / "ready", tmp_path / "log")
-    found = Member(process, config.client_address, certificates)
+    store_member = Member(process, config.client_address, certificates)
     try:
         async with asyncio.timeout(60):
             while not (tmp_path / "ready").exists():  # noqa: ASYNC110 - another process writes it
                 await asyncio.sleep(0.05)
-        yield found
+        yield store_member
     finally:
-        await found.channel.close()
+        await store_member.channel.close()
         process.send_signal(signal.SIGTERM)
         assert await process.wait() == 0
 
@@ -95,12 +95,12 @@ async def grown(member: Member, operation: Callable[[], Awaitable[None]]) -> int
 
 
 @pytest.mark.parametrize("operation", [Member.put, Member.range, Member.txn])
-async def test_calls_leave_nothing(member: Member, operation: Callable[[Member], Awaitable[None]]) -> None:
+async def test_calls_leak_no_memory(member: Member, operation: Callable[[Member], Awaitable[None]]) -> None:
     await member.put()
     assert await grown(member, lambda: operation(member)) < BOUND
 
 
-async def test_the_pipe_leaves_nothing(member: Member) -> None:
+async def test_pipe_leaks_no_memory(member: Member) -> None:
     client = EtcdClient([member.address], member.master)
 
     async def write() -> None:
@@ -111,7 +111,7 @@ async def test_the_pipe_leaves_nothing(member: Member) -> None:
     await client.close()
 
 
-async def test_watches_leave_nothing(member: Member) -> None:
+async def test_watches_leak_no_memory(member: Member) -> None:
     seen = asyncio.Semaphore(0)
     call = WatchStub(member.channel).Watch()
     create = watch_pb2.WatchCreateRequest(key=b"k/", range_end=b"k0", prev_kv=True)

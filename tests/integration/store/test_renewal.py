@@ -9,7 +9,7 @@ import grpc.aio
 import pytest
 
 from kybern.client.etcd import EtcdClient
-from kybern.client.store import Compare, Put, StoreUnavailable, Target
+from kybern.client.store import Compare, Put, StoreUnavailableError, Target
 from kybern.config.models import Tls
 from kybern.rpc.credentials import open_channel
 from tests.integration.store.daemons import Daemons
@@ -27,9 +27,7 @@ async def served(address: str, tls: Tls) -> bool:
         return True
 
 
-async def test_a_group_changes_its_authority_without_a_restart(
-    daemons: Daemons, certificates: Certificates, tmp_path: Path
-) -> None:
+async def test_ca_rotation_needs_no_restart(daemons: Daemons, certificates: Certificates, tmp_path: Path) -> None:
     old, old_ca = certificates.master("old"), (certificates.folder / "ca.crt").read_bytes()
     client = EtcdClient(tuple(daemons.clients.values()), certificates.master("m1"))
     count = 0
@@ -83,13 +81,11 @@ async def test_a_group_changes_its_authority_without_a_restart(
     await client.close()
 
 
-async def test_a_client_whose_certificate_was_exchanged_while_it_had_no_connection(
-    certificates: Certificates, tmp_path: Path
-) -> None:
+async def test_client_certificate_rotated_while_disconnected(certificates: Certificates, tmp_path: Path) -> None:
     config = store_config(certificates)
     client = EtcdClient((config.client_address,), certificates.master("m1"), timeout=2.0)
     # From now on it tries to connect, with what it has.
-    with pytest.raises(StoreUnavailable):
+    with pytest.raises(StoreUnavailableError):
         await client.revision()
     new = Certificates(tmp_path / "new")
     new.member("s1")
@@ -100,14 +96,14 @@ async def test_a_client_whose_certificate_was_exchanged_while_it_had_no_connecti
         while True:
             try:
                 assert await client.revision() == 1
-            except StoreUnavailable:
+            except StoreUnavailableError:
                 continue
             break
         await client.close()
 
 
 @pytest.mark.parametrize("what", ["wrong key", "another's"])
-async def test_files_that_cannot_be_used_change_nothing(
+async def test_invalid_certificate_files_are_not_reloaded(
     daemons: Daemons, certificates: Certificates, tmp_path: Path, what: str
 ) -> None:
     spare = Certificates(tmp_path / "spare")

@@ -19,11 +19,13 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.kinds.batch import CRON_JOBS
-from kybern.api.kinds.core_volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS
-from kybern.client.fake import Document
 from kybern.clock import LoopClock
-from master.rest.pages import FOLDER, Pages
+from kybern.document import Document
+from kybern.explain import control_plane
+from master.control_plane_status import CONTROL_PLANE
+from master.rest.dashboard import FOLDER, Dashboard
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.rest.agent import FakeAgent, start_agent
 from tests.integration.rest.serving import Served, serve, tls
@@ -43,6 +45,8 @@ class Shown:
     served: Served
     agent: FakeAgent
     token: str
+    # The masters that the cluster is said to have; only m1 runs.
+    members: list[str]
 
     @property
     def url(self) -> str:
@@ -53,18 +57,25 @@ class Shown:
 async def shown() -> AsyncIterator[Shown]:
     """Serve a cluster of two nodes; its time is the real one, so that browsers agree about ages."""
     clock = LoopClock(datetime.now(UTC) - timedelta(seconds=asyncio.get_running_loop().time()))
+    members = ["m1"]
+
+    async def components() -> bytes:
+        return msgspec.json.encode({"components": [control_plane.masters(members, ["m1"], "m1")]})
+
     with tempfile.TemporaryDirectory() as folder:
         async with (
             serving(clock=clock, start=0.1, stop=0.1) as world,
             world.reign("m1"),
-            serve(world.server.handlers, world.server.authenticator, Path(folder)) as served,
+            serve(
+                world.server.handlers, world.server.authenticator, Path(folder), pages={CONTROL_PLANE: components}
+            ) as served,
         ):
             agent, port = FakeAgent(), free_port()
             server = await start_agent(agent, f"127.0.0.1:{port}", tls(Path(folder), "node"))
             for name in ("n1", "n2"):
                 await _reach(world, name, port)
             try:
-                yield Shown(world, served, agent, await token(world, "admin", "cluster-admin"))
+                yield Shown(world, served, agent, await token(world, "admin", "cluster-admin"), members)
             finally:
                 await server.stop(0)
 
@@ -92,10 +103,12 @@ async def token(world: ServedWorld, name: str, role: str, namespace: str = "") -
     }
     kind = ROLE_BINDINGS if namespace else CLUSTER_ROLE_BINDINGS
     await world.client.create(kind, binding, namespace)
-    asked: Document = {"spec": {"expirationSeconds": 3600}}
-    data = await world.client.create(resources.SERVICE_ACCOUNTS, asked, "kube-system", name=name, subresource="token")
-    told: str = msgspec.json.decode(data)["status"]["token"]
-    return told
+    token_request: Document = {"spec": {"expirationSeconds": 3600}}
+    data = await world.client.create(
+        resources.SERVICE_ACCOUNTS, token_request, "kube-system", name=name, subresource="token"
+    )
+    issued_token: str = msgspec.json.decode(data)["status"]["token"]
+    return issued_token
 
 
 async def fill(world: ServedWorld) -> None:
@@ -149,9 +162,9 @@ WIDGETS: Document = {
 
 async def _play() -> None:
     # Read anew after each change, which shows after a reload.
-    read = lru_cache(maxsize=1)(lambda pages, _: Pages.__dict__["_read"](pages))
+    read = lru_cache(maxsize=1)(lambda pages, _: Dashboard.__dict__["_read"](pages))
     latest = lambda: max(path.stat().st_mtime for path in FOLDER.rglob("*"))  # noqa: E731
-    Pages._files = property(lambda pages: read(pages, latest()))  # type: ignore[assignment]
+    Dashboard._files = property(lambda pages: read(pages, latest()))  # type: ignore[assignment]
     async with shown() as cluster:
         await fill(cluster.world)
         await break_things(cluster.world)

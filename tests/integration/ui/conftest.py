@@ -16,7 +16,7 @@ from tests.integration.ui.cluster import Shown, fill, shown
 from tests.integration.ui.faults import break_things
 
 # The machine may be busy; what is waited for comes much sooner.
-PATIENCE = 60_000
+TIMEOUT_MS = 60_000
 
 _AXE = Axe().axe_script
 
@@ -73,12 +73,16 @@ class Window:
         """What axe-core has to say about the page."""
         if not await self.page.evaluate("'axe' in window"):
             await self.page.evaluate(_AXE)
-        found = await self.page.evaluate("axe.run({resultTypes: ['violations']}).then((told) => told.violations)")
-        return [f"{one['id']}: {node['html'][:200]} {node['failureSummary']}" for one in found for node in one["nodes"]]
+        violations = await self.page.evaluate("axe.run({resultTypes: ['violations']}).then((told) => told.violations)")
+        return [
+            f"{one['id']}: {node['html'][:200]} {node['failureSummary']}" for one in violations for node in one["nodes"]
+        ]
 
     def take(self, message: ConsoleMessage) -> None:
         """Keep errors and warnings, unless they tell of a refusal that is meant."""
         meant = _DROPPED in message.text or any(f"status of {code}" in message.text for code in self.refusals)
+        # The overview asks about every object, also one that is deleted at that moment.
+        meant |= "status of 404" in message.text and "/kybern/v1/why?" in message.location.get("url", "")
         if message.type in ("error", "warning") and not meant:
             self.faults.append(f"{message.text} ({message.location.get('url')})")
 
@@ -94,7 +98,7 @@ async def browse(cluster: Shown, chromium: Browser) -> AsyncIterator[Opened]:
 
     async def open_window(token: str | None = cluster.token, **options: Any) -> Window:
         context = await chromium.new_context(ignore_https_errors=True, **options)
-        context.set_default_timeout(PATIENCE)
+        context.set_default_timeout(TIMEOUT_MS)
         contexts.append(context)
         if token:
             await context.add_init_script(f"sessionStorage.setItem('kybern.token', '{token}')")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kybern.api import resources
-from kybern.api.kinds.core_volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from tests.integration.control.served import ServedWorld
 from tests.unit.master.cluster import deployment
 
@@ -45,7 +45,7 @@ async def break_things(world: ServedWorld) -> None:
 
 
 def _application(name: str, **container: Any) -> dict[str, Any]:
-    made: dict[str, Any] = deployment(name, 1)
-    del made["metadata"]["namespace"]
-    made["spec"]["template"]["spec"]["containers"][0].update(container)
-    return made
+    document: dict[str, Any] = deployment(name, 1)
+    del document["metadata"]["namespace"]
+    document["spec"]["template"]["spec"]["containers"][0].update(container)
+    return document

@@ -11,17 +11,17 @@ from kybern.api import resources
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.resources import Resource
 from tests.integration.ui.cluster import Shown
-from tests.integration.ui.conftest import PATIENCE, Opened
+from tests.integration.ui.conftest import TIMEOUT_MS, Opened
 from tests.unit.master.cluster import deployment, image_patch
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
-expect.set_options(timeout=PATIENCE)
+expect.set_options(timeout=TIMEOUT_MS)
 
 
 def read(cluster: Shown, resource: Resource, name: str) -> dict[str, Any]:
-    found = cluster.world.client.read(resource, name, "default" if resource.namespaced else "")
-    assert found is not None
-    return found
+    document = cluster.world.client.read(resource, name, "default" if resource.namespaced else "")
+    assert document is not None
+    return document
 
 
 async def press(page: Page, name: str) -> None:
@@ -65,7 +65,7 @@ async def test_run_a_cron_job_once(browse: Opened, cluster: Shown) -> None:
     assert job["metadata"]["ownerReferences"][0]["uid"] == read(cluster, CRON_JOBS, "nightly")["metadata"]["uid"]
 
 
-async def test_delete_says_what_goes_along(browse: Opened, cluster: Shown) -> None:
+async def test_delete_lists_dependents(browse: Opened, cluster: Shown) -> None:
     world = cluster.world
     await world.client.create(resources.DEPLOYMENTS, deployment("old", 2), "default")
     await world.until(lambda: world.rolled_out("old"))

@@ -8,10 +8,10 @@ from playwright.async_api import expect
 from kybern.api import resources
 from kybern.api.kinds.rbac import CLUSTER_ROLES
 from tests.integration.ui.cluster import EVIL, Shown, token
-from tests.integration.ui.conftest import PATIENCE, Opened
+from tests.integration.ui.conftest import TIMEOUT_MS, Opened
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
-expect.set_options(timeout=PATIENCE)
+expect.set_options(timeout=TIMEOUT_MS)
 
 PHONE = {"viewport": {"width": 390, "height": 780}, "color_scheme": "dark", "has_touch": True}
 
@@ -84,7 +84,7 @@ async def test_logging_in_and_out(browse: Opened, cluster: Shown) -> None:
     assert await page.evaluate("sessionStorage.length") == 0
 
 
-async def test_a_certificate_is_enough(browse: Opened, cluster: Shown) -> None:
+async def test_login_with_a_client_certificate(browse: Opened, cluster: Shown) -> None:
     folder = cluster.served.folder
     shown = {"origin": cluster.served.url, "certPath": folder / "admin.crt", "keyPath": folder / "admin.key"}
     window = await browse(token=None, client_certificates=[shown])
@@ -93,7 +93,7 @@ async def test_a_certificate_is_enough(browse: Opened, cluster: Shown) -> None:
     await expect(page.locator(".who")).to_have_text("kubernetes-admin")
 
 
-async def test_who_may_only_look_is_offered_nothing_else(browse: Opened, cluster: Shown) -> None:
+async def test_read_only_user_is_offered_no_actions(browse: Opened, cluster: Shown) -> None:
     viewer = await token(cluster.world, "viewer", "view", "default")
     window = await browse(token=viewer)
     page = await window.open("/list/deployments.apps?ns=default")
@@ -106,22 +106,20 @@ async def test_who_may_only_look_is_offered_nothing_else(browse: Opened, cluster
     await expect(page.get_by_role("alert")).to_contain_text('cannot list resource "secrets"')
 
 
-async def test_a_timeline_is_offered_to_those_who_would_get_it(browse: Opened, cluster: Shown) -> None:
+async def test_timeline_is_offered_only_to_authorized_users(browse: Opened, cluster: Shown) -> None:
     rule = {"apiGroups": ["apps"], "resources": ["deployments"], "verbs": ["get", "list", "watch"]}
     await cluster.world.client.create(CLUSTER_ROLES, {"metadata": {"name": "deployments"}, "rules": [rule]})
-    offered = []
-    for name, role in (("looks", "view"), ("counts", "deployments")):
+    for name, role, links in (("looks", "view", 1), ("counts", "deployments", 0)):
         window = await browse(token=await token(cluster.world, name, role, "default"))
         # Neither may list namespaces, and the second no pods.
         window.refusals.add(403)
         page = await window.open("/show/deployments.apps/default/web")
         await expect(page.locator("main")).to_contain_text("3 of 3 ready")
         await page.wait_for_load_state("networkidle")
-        offered.append(await page.get_by_role("link", name="Timeline").count())
-    assert offered == [1, 0]
+        await expect(page.get_by_role("link", name="Timeline")).to_have_count(links)
 
 
-async def test_changes_show_by_themselves(browse: Opened, cluster: Shown) -> None:
+async def test_pages_update_live(browse: Opened, cluster: Shown) -> None:
     window = await browse()
     page = await window.open("/list/configmaps?ns=default&q=live")
     await expect(page.locator("main")).to_contain_text("Nothing matches the filter")
@@ -133,18 +131,25 @@ async def test_changes_show_by_themselves(browse: Opened, cluster: Shown) -> Non
     await expect(row).to_have_count(0)
 
 
-async def test_keys_are_enough(browse: Opened) -> None:
+async def test_keyboard_navigation(browse: Opened) -> None:
     window = await browse()
     page = await window.open("/")
     await expect(page.locator("main h1")).to_contain_text("attention")
     await page.keyboard.press(":")
+    await expect(page.get_by_label("Kind or page")).to_be_focused()
     await page.keyboard.type("deploy")
+    await expect(page.locator(".palette li").first).to_contain_text("deployments")
     await page.keyboard.press("Enter")
-    await expect(page.get_by_role("link", name="broken")).to_be_visible()
+    # The overview links to the same objects, so first see that it is gone.
+    await expect(page.locator("main h1")).to_contain_text("Deployments")
+    await expect(page.locator("dialog[open]")).to_have_count(0)
+    await expect(page.get_by_role("link", name="broken", exact=True)).to_be_visible()
     await page.keyboard.press("/")
+    await expect(page.locator("#filter")).to_be_focused()
     await page.keyboard.type("web")
-    await expect(page.get_by_role("link", name="broken")).to_have_count(0)
+    await expect(page.locator(".grid a")).to_have_text(["web"])
     await page.keyboard.press("Escape")
+    await expect(page.get_by_role("link", name="web", exact=True)).to_be_focused()
     await page.keyboard.press("Enter")
     await expect(page.locator("main h1")).to_contain_text("web")
 

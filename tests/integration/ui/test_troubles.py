@@ -10,23 +10,23 @@ from playwright.async_api import Route, expect
 
 from kybern.api import resources
 from tests.integration.ui.cluster import Shown, token
-from tests.integration.ui.conftest import PATIENCE, Opened
+from tests.integration.ui.conftest import TIMEOUT_MS, Opened
 from tests.integration.ui.faults import FAULTS, NAMESPACE
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
-expect.set_options(timeout=PATIENCE)
+expect.set_options(timeout=TIMEOUT_MS)
 
 
-async def test_the_overview_tells_causes_and_next_steps(browse: Opened, cluster: Shown) -> None:
+async def test_overview_shows_causes_and_next_steps(browse: Opened, cluster: Shown) -> None:
     window = await browse()
-    asked = most = 0
+    in_flight = most = 0
 
     async def pass_on(route: Route) -> None:
-        nonlocal asked, most
-        asked += 1
-        most = max(most, asked)
+        nonlocal in_flight, most
+        in_flight += 1
+        most = max(most, in_flight)
         answer = await route.fetch()
-        asked -= 1
+        in_flight -= 1
         await route.fulfill(response=answer)
 
     await window.page.route("**/kybern/v1/why?*", pass_on)
@@ -43,7 +43,7 @@ async def test_the_overview_tells_causes_and_next_steps(browse: Opened, cluster:
     await window.page.unroute_all(behavior="wait")
 
 
-async def test_the_page_of_the_broken_thing_says_the_same(browse: Opened, cluster: Shown) -> None:
+async def test_broken_object_page_shows_the_same_cause(browse: Opened, cluster: Shown) -> None:
     window = await browse()
     for name, texts in FAULTS.items():
         page = await window.open(f"/?ns={NAMESPACE}")
@@ -80,9 +80,9 @@ async def test_a_revoked_token_ends_the_session_of_an_idle_page(browse: Opened, 
     await expect(page.get_by_text("Your session has ended")).to_be_visible()
 
 
-async def test_all_is_well_only_after_the_whole_list_and_despite_a_long_job(browse: Opened) -> None:
+async def test_healthy_banner_waits_for_the_whole_list_and_ignores_a_long_job(browse: Opened) -> None:
     window = await browse()
-    asked, rest = asyncio.Event(), asyncio.Event()
+    requested, rest = asyncio.Event(), asyncio.Event()
     job = {
         "metadata": {"name": "nightly", "namespace": "kube-public", "creationTimestamp": "2020-01-01T00:00:00Z"},
         "spec": {},
@@ -93,13 +93,13 @@ async def test_all_is_well_only_after_the_whole_list_and_despite_a_long_job(brow
         if "continue=" not in route.request.url:
             await route.fulfill(json={"metadata": {"continue": "more"}, "items": [job]})
             return
-        asked.set()
+        requested.set()
         await rest.wait()
         await route.fulfill(json={"metadata": {}, "items": []})
 
     await window.page.route("**/jobs?*", in_two_pieces)
     page = await window.open("/?ns=kube-public")
-    await asked.wait()
+    await requested.wait()
     await expect(page.locator(".tile", has_text="Nodes")).to_contain_text("2 of 2")
     await expect(page.locator(".tile", has_text="Workloads")).to_contain_text("1 in progress")
     await expect(page.get_by_role("heading", level=1)).to_have_text("Looking…")

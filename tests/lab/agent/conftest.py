@@ -22,8 +22,9 @@ from node.runtime.interface import Runtime
 from tests.lab.containerd import containerd
 from tests.lab.engine import engine
 from tests.lab.runtime.backends import Backend, config_of, runtime_on
+from tests.waiting import eventually_async
 
-PATIENCE = 90.0
+TIMEOUT = 90.0
 WAIT = "trap 'exit 0' TERM; sleep 1000 & wait"
 
 
@@ -39,9 +40,9 @@ def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEv
 
 @pytest.fixture(scope="package", params=["docker", "containerd"])
 def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
-    with engine() if request.param == "docker" else containerd() as made:
-        made.load_busybox()
-        yield made
+    with engine() if request.param == "docker" else containerd() as runtime_backend:
+        runtime_backend.load_busybox()
+        yield runtime_backend
 
 
 class Node:
@@ -94,8 +95,8 @@ class Node:
         return str(self.client.put(resources.PODS, document)["metadata"]["uid"])
 
     def status(self, name: str) -> dict[str, Any]:
-        found = self.client.read(resources.PODS, name, "default") or {}
-        status: dict[str, Any] = found.get("status", {})
+        document = self.client.read(resources.PODS, name, "default") or {}
+        status: dict[str, Any] = document.get("status", {})
         return status
 
     def waits(self, name: str) -> str:
@@ -107,13 +108,13 @@ class Node:
         """What a script prints in the pod's first container."""
         assert self.runtime is not None
         key = self.status(name)["containerStatuses"][0]["containerID"].partition("//")[2]
-        return (await self.runtime.exec_sync(key, ["sh", "-c", script], PATIENCE)).output.decode().strip()
+        return (await self.runtime.exec_sync(key, ["sh", "-c", script], TIMEOUT)).output.decode().strip()
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        deadline = self.clock.monotonic() + PATIENCE
-        while not holds():
-            assert self.clock.monotonic() < deadline, "\n".join(e["message"] for e in self.client.all(resources.EVENTS))
-            await asyncio.sleep(0.05)
+        def events() -> str:
+            return "\n".join(event["message"] for event in self.client.all(resources.EVENTS))
+
+        await eventually_async(holds, events, timeout=TIMEOUT)
 
     async def running(self, name: str) -> dict[str, Any]:
         """Wait until a pod is ready; returns the first container's entry."""
@@ -132,11 +133,11 @@ class Node:
 
 @pytest.fixture
 async def node(backend: Backend, tmp_path: Path) -> AsyncIterator[Node]:
-    made = Node(backend, tmp_path)
+    lab_node = Node(backend, tmp_path)
     try:
-        yield made
-        if not made._tasks:
-            made.start()
-        await made.clear()
+        yield lab_node
+        if not lab_node._tasks:
+            lab_node.start()
+        await lab_node.clear()
     finally:
-        await made.kill()
+        await lab_node.kill()

@@ -38,7 +38,7 @@ def on_exit(code: int, action: str) -> dict[str, Any]:
     return {"restartPolicy": "Never", "restartPolicyRules": [rule]}
 
 
-async def test_a_pod_stops_in_order_with_its_hook_and_its_own_signal(node: Node, tmp_path: Path) -> None:
+async def test_graceful_termination_runs_the_prestop_hook_and_sends_the_stop_signal(node: Node, tmp_path: Path) -> None:
     node.start()
     lifecycle = {"stopSignal": "SIGUSR1", "preStop": {"exec": {"command": ["sh", "-c", "echo hook >> /notes/log"]}}}
     sidecar = noting("sidecar", restartPolicy="Always")

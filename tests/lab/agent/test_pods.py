@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from kybern.api import resources
-from node.volumes.mounts import mount_points
+from node.volumes.fs.mounts import mount_points
 from tests.lab.agent.conftest import WAIT, Node, shell
 
 
-async def test_what_containers_find(node: Node) -> None:
+async def test_containers_get_their_environment_and_volumes(node: Node) -> None:
     runtime = node.start()
     metadata = {"namespace": "default"}
     node.client.put(resources.SECRETS, {"metadata": {"name": "s", **metadata}, "data": {"password": "aHVudGVyMg=="}})
@@ -102,8 +102,8 @@ async def test_a_command_that_does_not_exist(node: Node) -> None:
     node.pod("bad", {**shell(""), "command": ["/no/such/program"]})
 
     def entry() -> dict[str, Any]:
-        found: dict[str, Any] = node.status("bad").get("containerStatuses", [{}])[0]
-        return found
+        container_status: dict[str, Any] = node.status("bad").get("containerStatuses", [{}])[0]
+        return container_status
 
     await node.until(lambda: bool(entry().get("state", {}).get("waiting", {}).get("message")))
     await node.until(
@@ -155,8 +155,8 @@ async def test_what_pods_ask_of_the_node(node: Node) -> None:
     key = (await node.running("web"))["containerID"].partition("//")[2]
     script = "ls /host/etc/debian_version /engine/* /files/bin/busybox >/dev/null && mkdir /x 2>/dev/null"
     script += "; echo $?; hostname; touch /files/x 2>/dev/null || echo read-only"
-    said = (await runtime.exec_sync(key, ["sh", "-c", script], 10)).output.decode()
-    assert said == "1\ndb.data.default.svc.cluster.local\nread-only\n"
+    output = (await runtime.exec_sync(key, ["sh", "-c", script], 10)).output.decode()
+    assert output == "1\ndb.data.default.svc.cluster.local\nread-only\n"
     await node.until(lambda: "cannot load seccomp profile" in node.waits("missing"))
     filters = []
     for name in ("unconfined", "runtimedefault"):

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from node.agent import eviction
-from node.agent.user_ranges import FIRST
+from node.agent.containers.user_namespaces import FIRST_HOST_ID
+from node.agent.eviction import manager
 from tests.lab.agent.conftest import WAIT, Node, shell
 from tests.lab.engine import CGROUPS
 
@@ -27,14 +27,15 @@ async def test_a_pods_limit_bounds_its_containers_together(node: Node) -> None:
     await node.until(lambda: "'exitCode': 137" in str(node.status("pair")))
 
     def groups() -> list[Path]:
-        return [*CGROUPS.glob(f"*/pod{uid}"), *CGROUPS.glob(f"*/*/pod{uid}")]
+        patterns = (f"*/pod{uid}", f"*/*/pod{uid}", f"*/*-pod{uid.replace('-', '_')}.slice")
+        return [group for pattern in patterns for group in CGROUPS.glob(pattern)]
 
     assert groups()
     await node.clear()
     assert not groups()
 
 
-async def test_a_pod_has_users_of_its_own_or_says_why_not(node: Node) -> None:
+async def test_a_pod_gets_a_user_namespace_or_says_why_not(node: Node) -> None:
     """Debian 12's runtimes refuse. With containerd 2 and runc 1.2 first on the PATH, the pods run."""
     runtime = node.start()
     for name in "ab":
@@ -47,12 +48,14 @@ async def test_a_pod_has_users_of_its_own_or_says_why_not(node: Node) -> None:
         return
     await asyncio.gather(node.running("a"), node.running("b"))
     maps = [(await node.says(name, "cat /proc/self/uid_map")).split() for name in "ab"]
-    assert sorted(maps) == [["0", str(FIRST), "65536"], ["0", str(FIRST + 65536), "65536"]]
+    assert sorted(maps) == [["0", str(FIRST_HOST_ID), "65536"], ["0", str(FIRST_HOST_ID + 65536), "65536"]]
     assert await node.says("a", "touch /scratch/file; stat -c %u /scratch/file /etc/hosts") == "0\n0"
 
 
-async def test_pods_that_exceed_their_disk_space_are_evicted(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(eviction, "INTERVAL", 0.3)
+async def test_pods_that_exceed_their_ephemeral_storage_are_evicted(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(manager, "INTERVAL", 0.3)
     node.start()
     fill = "head -c 2000000 /dev/zero >"
     limit = {"limits": {"ephemeral-storage": "1Mi"}}
@@ -70,7 +73,7 @@ async def test_pods_that_exceed_their_disk_space_are_evicted(node: Node, monkeyp
 async def test_a_node_under_pressure_evicts_the_greediest_pod_and_no_critical_one(
     node: Node, monkeypatch: pytest.MonkeyPatch, signal: str, resource: str
 ) -> None:
-    monkeypatch.setattr(eviction, "INTERVAL", 0.3)
+    monkeypatch.setattr(manager, "INTERVAL", 0.3)
     node.start()
     volumes = [{"name": "scratch", "emptyDir": {}}]
     # Within its request, it would be spared before a critical pod that has none.

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from kybern.api import resources
-from kybern.api.kinds.core_volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.storage import CSI_DRIVERS
-from node.agent import worker
-from node.volumes import csi_drivers, expansion
-from node.volumes.mounts import LinuxMounter
+from node.agent.pod import worker
+from node.volumes import csi_drivers, csi_expansion
+from node.volumes.fs.mounts import LinuxMounter
 from tests import csi_driver
 from tests.lab.agent.conftest import WAIT, Node, shell
 
@@ -40,7 +40,7 @@ async def test_files_follow_their_config_map_and_a_sub_path_does_not(
     assert await node.says("web", script) == "old web"
 
 
-async def test_mounts_of_the_host_reach_a_container_that_asks_for_them(node: Node, tmp_path: Path) -> None:
+async def test_mount_propagation_from_host_to_container(node: Node, tmp_path: Path) -> None:
     mounter, shared = LinuxMounter(), tmp_path / "shared"
     shared.mkdir()
     mounter.mount_tmpfs(shared, None, 0o755)
@@ -58,7 +58,7 @@ async def test_mounts_of_the_host_reach_a_container_that_asks_for_them(node: Nod
         mounter.unmount_below(shared)
 
 
-async def test_a_share_is_mounted_by_the_hosts_program_and_keeps_its_files(
+async def test_an_nfs_volume_is_mounted_by_the_hosts_program_and_keeps_its_files(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not every kernel has NFS, so a script stands in for `mount` and binds a directory."""
@@ -79,11 +79,9 @@ async def test_a_share_is_mounted_by_the_hosts_program_and_keeps_its_files(
     assert (export / "asked").exists()
 
 
-async def test_a_driver_gives_a_pod_an_inline_volume_and_a_device_that_grows(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_csi_inline_volumes_and_block_device_expansion(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(csi_drivers, "_INTERVAL", 0.1)
-    monkeypatch.setattr(expansion, "INTERVAL", 0.1)
+    monkeypatch.setattr(csi_expansion, "INTERVAL", 0.1)
     settings = {"attachRequired": False, "volumeLifecycleModes": ["Ephemeral", "Persistent"]}
     node.client.put(CSI_DRIVERS, {"metadata": {"name": csi_driver.NAME}, "spec": settings})
     bound = {"spec": {"volumeName": "raw"}, "status": {"phase": "Bound"}}

@@ -13,18 +13,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from lab.demo import Answers, ask_node_port, count
+from lab.cluster.state import KYBERN_STORE, Lab
+from lab.demo import Answers, count, request_node_port
 from lab.environment import environment
-from lab.state import OUR_STORE, Lab
 from tests.lab.labs import ROOT, LabCommand
+from tests.waiting import eventually
 
 # A test may wait long: what must hold is that it happens, and the time that it took is printed.
-PATIENCE = 120.0
+TIMEOUT = 120.0
 
 
 def chosen_store() -> str:
     """What the cluster's masters run on: KYBERN_TEST_STORE, or our store."""
-    return os.environ.get("KYBERN_TEST_STORE") or OUR_STORE
+    return os.environ.get("KYBERN_TEST_STORE") or KYBERN_STORE
 
 
 @dataclass
@@ -79,19 +80,19 @@ class Cluster:
 
     def unanswered(self, questions: int = 20) -> list[str]:
         """Ask likewise; why there were questions that got no answer."""
-        return [said for said in self._asked(questions) if count([said])["", ""]]
+        return [answer for answer in self._asked(questions) if count([answer])["", ""]]
 
     def _asked(self, questions: int) -> list[str]:
-        return ask_node_port([self.lab.subnet.host(n) for n in self.lab.file.nodes], questions)
+        return request_node_port([self.lab.subnet.host(n) for n in self.lab.file.nodes], questions)
 
     def containers(self, image: str) -> list[str]:
         """Ids of the running containers of an image, on both nodes' engines."""
-        found = []
+        container_ids = []
         for node in self.lab.file.nodes:
             engine = ["docker", "-H", f"unix://{self.lab.run_folder / node / 'docker.sock'}"]
             command = [*engine, "ps", "--quiet", "--no-trunc", "--filter", f"ancestor={image}"]
-            found += subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
-        return found
+            container_ids += subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
+        return container_ids
 
     def etcdctl(self, *words: str, timeout: float = 30.0) -> str:
         """Standard output of Debian's etcdctl with the lab's environment."""
@@ -102,31 +103,23 @@ class Cluster:
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def until(self, condition: Callable[[], object], what: str, seconds: float = PATIENCE) -> float:
+    def until(self, condition: Callable[[], object], what: str, seconds: float = TIMEOUT) -> float:
         """Wait until something holds; the seconds that it took. Errors of `condition` count as "not yet"."""
         began = time.monotonic()
-        problem = ""
-        while True:
-            try:
-                if condition():
-                    took = time.monotonic() - began
-                    print(f"{what}: {took:.1f} s")
-                    return took
-                problem = "it does not hold"
-            except (AssertionError, subprocess.TimeoutExpired) as error:
-                problem = str(error)
-            assert time.monotonic() - began < seconds, f"{what}: not within {seconds:.0f} s: {problem}"
-            time.sleep(0.2)
+        eventually(condition, what, timeout=seconds, interval=0.2, retry_on=(AssertionError, subprocess.TimeoutExpired))
+        took = time.monotonic() - began
+        print(f"{what}: {took:.1f} s")
+        return took
 
     def repair(self) -> None:
         """Heal every host, start what does not run, wake what is stopped, and wait until all nodes are ready."""
-        found = self.command.status()
-        for (host, daemon), one in found.items():
+        lab_status = self.command.status()
+        for (host, daemon), one in lab_status.items():
             if one["link"] == "Cut":
                 self.command("heal", host)
             if one["state"] == "Stopped":
                 self.command("kill", host, daemon, "--signal", "CONT")
-        if not found or any(one["link"] != "Up" or one["state"] != "Ready" for one in found.values()):
+        if not lab_status or any(one["link"] != "Up" or one["state"] != "Ready" for one in lab_status.values()):
             self.command("up", timeout=300)
         self.until(lambda: set(self.ready_nodes()) == set(self.lab.file.nodes), "all nodes are ready")
 

@@ -1,6 +1,7 @@
 """One whole cluster for all tests here: three masters, two nodes, in a lab of its own name.
 
-With KYBERN_TEST_STORE=etcd the masters run on Debian's etcd, and all of it must hold as well.
+With KYBERN_TEST_STORE=etcd the masters run on Debian's etcd, and all of it must hold as well, except for the test of
+`kybern store join`: leave that out with `-k "not disk_is_lost"`.
 """
 
 from __future__ import annotations
@@ -10,9 +11,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab import state
+from lab.cluster import state
+from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
-from lab.names import Names
 from tests.lab.cluster.clusters import Cluster, chosen_store
 from tests.lab.labs import LabCommand
 

@@ -50,17 +50,17 @@ def test_a_compose_file_answers_and_goes_again(cluster: Cluster, tmp_path: Path)
     first, second = tmp_path / "compose.yaml", tmp_path / "once.yaml"
     first.write_text(FILE)
     second.write_text(ONCE)
-    asked = ("--project-name", "cellar", "--compose", str(first))
+    compose_args = ("--project-name", "cellar", "--compose", str(first))
     try:
-        assert "deployment/front created" in kybern(cluster, "apply", *asked, "--compose", str(second))
+        assert "deployment/front created" in kybern(cluster, "apply", *compose_args, "--compose", str(second))
         address = cluster.lab.subnet.host(cluster.lab.file.nodes[0])
         ask = ["curl", "--silent", "--fail", "--max-time", "5", f"http://{address}:8097/"]
         cluster.until(
             lambda: subprocess.run(ask, capture_output=True, check=False).stdout == b"a vintage", "it answers"
         )
-        again = kybern(cluster, "apply", *asked, "--compose", str(second))
+        again = kybern(cluster, "apply", *compose_args, "--compose", str(second))
         assert {line.split()[1] for line in again} == {"unchanged"}
-        assert "job/prepare removed" in kybern(cluster, "apply", *asked, "--prune")
+        assert "job/prepare removed" in kybern(cluster, "apply", *compose_args, "--prune")
     finally:
         kybern(cluster, "delete", "--project-name", "cellar", "--volumes")
     cluster.until(lambda: cluster.try_kubectl("get", "namespace", "cellar").returncode, "nothing is left")

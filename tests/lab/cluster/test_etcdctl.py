@@ -20,10 +20,10 @@ def test_keys_of_pods_are_listed(hello: Cluster) -> None:
 
 
 def test_every_member_tells_its_status(cluster: Cluster) -> None:
-    found = json.loads(cluster.etcdctl("endpoint", "status", "--write-out=json"))
-    assert len(found) == 3
-    leaders = {one["Status"]["leader"] for one in found}
-    members = {one["Status"]["header"]["member_id"] for one in found}
+    statuses = json.loads(cluster.etcdctl("endpoint", "status", "--write-out=json"))
+    assert len(statuses) == 3
+    leaders = {one["Status"]["leader"] for one in statuses}
+    members = {one["Status"]["header"]["member_id"] for one in statuses}
     assert len(members) == 3
     assert len(leaders) == 1
     assert leaders < members

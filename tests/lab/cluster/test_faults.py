@@ -27,8 +27,8 @@ def names(cluster: Cluster) -> set[str]:
 @pytest.fixture
 def kept(cluster: Cluster) -> set[str]:
     """Names of objects that must not be lost."""
-    wanted = {f"kept-{next(_numbers)}" for _ in range(5)}
-    for name in wanted:
+    kept_names = {f"kept-{next(_numbers)}" for _ in range(5)}
+    for name in kept_names:
         cluster.kubectl("create", "configmap", name, "--from-literal=a=1")
         cluster.kubectl("label", "configmap", name, "kept=yes")
     return names(cluster)
@@ -36,8 +36,8 @@ def kept(cluster: Cluster) -> set[str]:
 
 @pytest.mark.parametrize("daemon", ["store", "master"])
 def test_the_loss_of_a_leader_loses_no_object(cluster: Cluster, kept: set[str], daemon: str) -> None:
-    said = cluster.command("kill", f"leader:{daemon}")
-    lost = said.split(" on ")[1].split()[0]
+    output = cluster.command("kill", f"leader:{daemon}")
+    lost = output.split(" on ")[1].split()[0]
     cluster.until(lambda: write(cluster), f"writes after the loss of the {daemon}'s leader")
     assert names(cluster) == kept
 
@@ -82,9 +82,9 @@ def test_a_killed_agent_adopts_what_runs(hello: Cluster) -> None:
     assert {c["restartCount"] for p in hello.pods("app=hello") for c in p["status"]["containerStatuses"]} == {0}
 
 
-def test_a_master_that_was_stopped_and_wakes_does_no_harm(hello: Cluster) -> None:
-    said = hello.command("kill", "leader:master", "--signal", "STOP")
-    stopped = said.split(" on ")[1].split()[0]
+def test_a_paused_leader_is_fenced_when_it_resumes(hello: Cluster) -> None:
+    output = hello.command("kill", "leader:master", "--signal", "STOP")
+    stopped = output.split(" on ")[1].split()[0]
     hello.until(lambda: write(hello), "writes while the leading master is stopped")
     hello.kubectl("scale", "deployment", "hello", "--replicas=6", "--request-timeout=10s")
     hello.until(lambda: sum(hello.placed("app=hello").values()) == 6, "six replicas")

@@ -13,8 +13,8 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from kybern.cli.cluster import Layout
-from lab.state import ETCD
+from kybern.bootstrap.cluster_file import Layout
+from lab.cluster.state import ETCD
 from tests.lab.cluster.clusters import Cluster, chosen_store
 
 pytestmark = pytest.mark.lab
@@ -44,8 +44,8 @@ def test_daemons_list_their_services(
     cluster: Cluster, host: str, port: int, cert: str, ca: str, expected: set[str]
 ) -> None:
     with channel(cluster, f"{cluster.lab.subnet.host(host)}:{port}", cert, ca) as opened:
-        found = set(ProtoReflectionDescriptorDatabase(opened).get_services())
-    assert expected | {"grpc.health.v1.Health", "grpc.reflection.v1alpha.ServerReflection"} <= found
+        service_names = set(ProtoReflectionDescriptorDatabase(opened).get_services())
+    assert expected | {"grpc.health.v1.Health", "grpc.reflection.v1alpha.ServerReflection"} <= service_names
 
 
 def test_a_pod_is_readable_with_nothing_but_reflection(hello: Cluster) -> None:

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.state import OUR_STORE
-from tests.lab.cluster.clusters import Cluster, chosen_store
+from tests.lab.cluster.clusters import Cluster
 from tests.lab.cluster.test_faults import kept, names, write
 
 pytestmark = pytest.mark.lab
@@ -25,7 +24,6 @@ def on(cluster: Cluster, host: str, *words: str) -> str:
     return cluster.command("exec", host, "--", KYBERN, *words)
 
 
-@pytest.mark.skipif(chosen_store() != OUR_STORE, reason="a real etcd has its own way")
 def test_a_master_whose_disk_is_lost_joins_anew(cluster: Cluster, kept: set[str]) -> None:
     lab = cluster.lab
     cluster.command("kill", "m3", "store")
@@ -37,8 +35,8 @@ def test_a_master_whose_disk_is_lost_joins_anew(cluster: Cluster, kept: set[str]
     assert "with another data directory than" in lab.log("m3", "store").read_text()
     # The others are a cluster without it.
     cluster.until(lambda: write(cluster), "writes without the lost member")
-    said = on(cluster, "m3", "store", f"--config={lab.etc('m3') / 'store.yaml'}", "join", "--yes")
-    assert "m3 may join as member" in said
+    output = on(cluster, "m3", "store", f"--config={lab.etc('m3') / 'store.yaml'}", "join", "--yes")
+    assert "m3 may join as member" in output
     cluster.command("start", "m3", "store")
     assert names(cluster) == kept
 

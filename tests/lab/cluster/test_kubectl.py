@@ -27,11 +27,11 @@ def test_the_api_has_its_own_service_and_namespaces(cluster: Cluster) -> None:
 def test_an_applied_example_runs_on_both_nodes_and_answers(hello: Cluster) -> None:
     assert sum(hello.placed("app=hello").values()) == 4
     assert set(hello.placed("app=hello")) == {"n1", "n2"}
-    found = hello.ask(40)
-    assert found["", ""] == 0
-    assert {pod for pod, _ in found} == {p["metadata"]["name"] for p in hello.live("app=hello")}
-    said = hello.kubectl("apply", "-f", "examples/hello.yaml")
-    assert {line.split()[-1] for line in said.splitlines()} == {"unchanged"}
+    answers = hello.ask(40)
+    assert answers["", ""] == 0
+    assert {pod for pod, _ in answers} == {p["metadata"]["name"] for p in hello.live("app=hello")}
+    output = hello.kubectl("apply", "-f", "examples/hello.yaml")
+    assert {line.split()[-1] for line in output.splitlines()} == {"unchanged"}
 
 
 def test_scaling(hello: Cluster) -> None:
@@ -54,7 +54,7 @@ spec:
 """
 
 
-def test_use_is_told_and_workloads_scale_by_it(hello: Cluster) -> None:
+def test_resource_metrics_drive_autoscaling(hello: Cluster) -> None:
     hello.until(lambda: len(hello.try_kubectl("top", "nodes", "--no-headers").stdout.splitlines()) == 2, "both nodes")
     hello.kubectl("apply", "-f", "-", stdin=AUTOSCALER % "1Ki")
     try:
@@ -114,11 +114,11 @@ def test_a_pod_that_is_killed_comes_back(hello: Cluster) -> None:
     assert victim not in {p["metadata"]["name"] for p in hello.live("app=hello")}
 
 
-def test_a_service_is_known_by_name_in_every_pod(hello: Cluster) -> None:
+def test_service_dns_names_resolve_in_every_pod(hello: Cluster) -> None:
     pod = hello.live("app=hello")[0]["metadata"]["name"]
     for name in ("hello", "hello.default", "hello.default.svc.cluster.local"):
-        said = hello.kubectl("exec", pod, "--", "timeout", "5", "wget", "-q", "-O", "-", f"http://{name}/")
-        assert said.startswith("hello 1 from hello-"), name
+        output = hello.kubectl("exec", pod, "--", "timeout", "5", "wget", "-q", "-O", "-", f"http://{name}/")
+        assert output.startswith("hello 1 from hello-"), name
 
 
 SPEC = "{selector: {matchLabels: {a: b}}, template: {metadata: {labels: {a: b}}, spec: {containers: [%s]}}%s}"

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from lab.cluster.state import KYBERN_STORE
 from lab.environment import environment
-from lab.state import OUR_STORE
 from tests.lab.cluster.clusters import Cluster
 
 
@@ -25,9 +25,9 @@ def kybern(cluster: Cluster, *arguments: str) -> Any:
 
 
 def test_status_knows_every_daemon(cluster: Cluster) -> None:
-    found = kybern(cluster, "status")
-    assert found["problems"] == []
-    names = sorted((daemon["kind"], daemon["name"]) for daemon in found["daemons"])
+    output = kybern(cluster, "status")
+    assert output["problems"] == []
+    names = sorted((daemon["kind"], daemon["name"]) for daemon in output["daemons"])
     masters, nodes = cluster.lab.file.masters, cluster.lab.file.nodes
     assert names == sorted(
         [("store", m) for m in masters] + [("master", m) for m in masters] + [("node", n) for n in nodes]
@@ -37,7 +37,7 @@ def test_status_knows_every_daemon(cluster: Cluster) -> None:
 @pytest.mark.parametrize("command", [("store", "status"), ("store", "member", "list")])
 def test_the_store_is_found(cluster: Cluster, command: tuple[str, ...]) -> None:
     file = cluster.lab.file
-    if file.store != OUR_STORE:
+    if file.store != KYBERN_STORE:
         # etcd's members have no configuration of ours: they are named.
         named = environment(cluster.lab)
         endpoints = named["ETCDCTL_ENDPOINTS"].replace("https://", "")

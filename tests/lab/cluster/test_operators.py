@@ -21,10 +21,10 @@ ACCOUNT = "system:serviceaccount:sites:site-operator"
 def sites(cluster: Cluster, tmp_path: Path) -> Iterator[Cluster]:
     """The cluster with the operator, installed as its users would."""
     now = pki.utc_now()
-    authority = pki.new_authority("sites", now)
-    made = pki.issue(authority, pki.Identity("site-operator"), now, hosts=["site-operator.sites.svc"], server=True)
+    authority = pki.new_ca("sites", now)
+    issued = pki.issue(authority, pki.Identity("site-operator"), now, hosts=["site-operator.sites.svc"], server=True)
     certificate, key, trusted = tmp_path / "tls.crt", tmp_path / "tls.key", tmp_path / "ca.crt"
-    made.write(certificate, key)
+    issued.write(certificate, key)
     trusted.write_bytes(authority.cert_pem)
     manifests = (FILES / "manifests.yaml").read_text().replace("LIBRARIES", sysconfig.get_path("purelib"))
     cluster.kubectl("create", "namespace", "sites")

@@ -16,7 +16,7 @@ import yaml
 
 from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api
-from lab import network
+from lab.host import network
 from tests.lab.cluster.clusters import Cluster
 from tests.lab.cluster.failures import FAILURES
 from tests.lab.cluster.test_kybern import kybern
@@ -112,14 +112,14 @@ def test_the_steps_of_a_rollout_add_up(cluster: Cluster) -> None:
         cluster.kubectl("apply", "-f", "-", stdin=json.dumps(ROLLOUT))
         cluster.until(lambda: ask(cluster, "timeline", "deploy/twenty")["done"], "20 pods serve")
         outside = time.monotonic() - began
-        found = kybern(cluster, "timeline", "deploy/twenty")
-        print(f"from outside {outside:.2f} s, told {found['seconds']:.2f} s: {found['steps']}")
-        assert len(found["pods"]) == 20
+        output = kybern(cluster, "timeline", "deploy/twenty")
+        print(f"from outside {outside:.2f} s, told {output['seconds']:.2f} s: {output['steps']}")
+        assert len(output["pods"]) == 20
         assert all(
-            {"container", "readiness", "endpoints", "routes and DNS"} <= p["after"].keys() for p in found["pods"]
+            {"container", "readiness", "endpoints", "routes and DNS"} <= p["after"].keys() for p in output["pods"]
         )
-        assert sum(s["seconds"] for s in found["steps"]) == pytest.approx(found["seconds"], abs=0.02)
+        assert sum(s["seconds"] for s in output["steps"]) == pytest.approx(output["seconds"], abs=0.02)
         # What is told lies within what was measured.
-        assert 0 < found["seconds"] <= outside
+        assert 0 < output["seconds"] <= outside
     finally:
         cluster.kubectl("delete", "service/twenty", "deployment/twenty", "--wait=false")

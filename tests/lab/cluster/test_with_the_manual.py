@@ -48,14 +48,15 @@ def test_the_pages_about_daily_use(cluster: Cluster, tmp_path: Path) -> None:
         *session("docs/usage.md"),
         *session("docs/compose.md"),
         *session("docs/networking.md"),
+        *session("docs/ingress.md"),
         *session("docs/storage.md"),
     ]
     try:
         _type(cluster, commands, tmp_path)
     finally:
         cluster.kubectl("label", "node", "n1", "topology.kubernetes.io/zone-")
-        made = ("hpa/web", "deployment/web", "ingress/hello", "pod/web-1", "pvc/data", "namespace/shop")
-        cluster.kubectl("delete", *made, "--ignore-not-found")
+        created = ("hpa/web", "deployment/web", "ingress/hello", "pod/web-1", "pvc/data", "namespace/shop")
+        cluster.kubectl("delete", *created, "--ignore-not-found")
 
 
 def test_what_the_readme_suggests(hello: Cluster) -> None:

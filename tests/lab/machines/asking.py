@@ -8,6 +8,7 @@ import subprocess
 from tests.lab.machines.hosts import CHECKOUT, Host
 from tests.manual import typed
 
+ADMIN = "export KUBECONFIG=/etc/kybern/admin.kubeconfig; "
 # Written by the system, the engines (whose settings stay, as the manual says), kubectl, apt and the tests themselves.
 _OF_OTHERS = re.compile(
     rf"{CHECKOUT}|etc/docker|var/lib/(docker|containerd|dpkg|apt)|var/(cache|backups|tmp)|root/\.kube|.*__pycache__"
@@ -26,6 +27,11 @@ def answers(host: Host) -> bool:
     return subprocess.run(ask, capture_output=True, text=True, check=False).stdout.startswith("hello 1 from")
 
 
+def containers(host: Host, name: str = "kyb") -> list[str]:
+    """The IDs of the running containers with this in their name."""
+    return sorted(host(f"docker ps --quiet --no-trunc --filter name={name}").split())
+
+
 def until_serving(host: Host, daemons: int) -> None:
     """Wait until the cluster has that many daemons, and all of them serve."""
     host.insist(f'said=$({typed("sudo kybern status")}) && echo "$said" && [ $(grep -c Serving <<<$said) = {daemons} ]')
@@ -37,9 +43,9 @@ def join_line(output: str, kind: str) -> str:
         "master": typed("sudo kybern join master --master 192.168.1.11 --token ..."),
         "node": typed("sudo kybern join node --master 192.168.1.11 --token ..."),
     }
-    found = re.search(begins[kind].replace("192.168.1.11", "[0-9.]+") + ".*", output)
-    assert found is not None, output
-    return found[0]
+    match = re.search(begins[kind].replace("192.168.1.11", "[0-9.]+") + ".*", output)
+    assert match is not None, output
+    return match[0]
 
 
 def listing(host: Host) -> list[str]:
@@ -47,6 +53,6 @@ def listing(host: Host) -> list[str]:
     # Only the host's own layer: the machine below it changes while other tests run.
     layer = host.folder / "up"
     # In an overlay, a character device marks what was removed.
-    found = [path.relative_to(layer) for path in layer.rglob("*") if not path.is_char_device()]
-    made = [str(path) for path in found if not ((layer / path).is_dir() and (host.system / path).is_dir())]
-    return [path for path in made if not _OF_OTHERS.match(path)] + host.run(_LOOKS).stdout.splitlines()
+    paths = [path.relative_to(layer) for path in layer.rglob("*") if not path.is_char_device()]
+    created = [str(path) for path in paths if not ((layer / path).is_dir() and (host.system / path).is_dir())]
+    return [path for path in created if not _OF_OTHERS.match(path)] + host.run(_LOOKS).stdout.splitlines()

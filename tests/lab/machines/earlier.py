@@ -9,24 +9,37 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from kybern.cli.machine import COMMANDS
+from kybern.host.installer import COMMANDS
 from tests.lab.machines.hosts import CHECKOUT, ROOT, Host
 from tests.lab.machines.packages import build, copy_program, prepare
 
-VERSION = "c6ea0a7"
+# The oldest commit that can be upgraded from, and the latest release.
+OLDEST, LATEST = "c6ea0a7", "8ec0250"
 
 
-def install(hosts: Sequence[Host]) -> None:
-    """Put the earlier version on hosts: built and installed once, then copied."""
+class MissingCommitError(Exception):
+    """The repository lacks the commit to upgrade from."""
+
+
+def export(commit: str, folder: Path) -> None:
+    """Write the files of a commit into a folder.
+
+    Raises:
+        MissingCommitError: when the repository does not have it, as in a shallow clone.
+    """
+    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=False)
+    if archive.returncode != 0:
+        reason = archive.stderr.decode().strip()
+        raise MissingCommitError(f"cannot upgrade from {commit}: {reason}; `git fetch --unshallow` fetches the history")
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+
+
+def install(hosts: Sequence[Host], commit: str) -> None:
+    """Put an earlier version on hosts: built and installed once, then copied."""
     first, *others = hosts
     with tempfile.TemporaryDirectory() as scratch:
-        # A copy without history has no earlier version: then it is this one, which is upgraded to itself.
-        known = subprocess.run(["git", "-C", ROOT, "cat-file", "-e", VERSION], capture_output=True, check=False)
-        commit = VERSION if known.returncode == 0 else "HEAD"
-        print(f"the earlier version is {commit}")
-        source = Path(scratch) / "source"
-        source.mkdir()
-        subprocess.run(f"git -C {ROOT} archive {commit} | tar -x -C {source}", shell=True, check=True)
+        source = Path(scratch)
+        export(commit, source)
         shutil.copy(build(source), first.root / CHECKOUT)
         for unit in (source / "deploy/systemd").iterdir():
             shutil.copy(unit, first.root / "etc/systemd/system")

@@ -21,7 +21,7 @@ import time
 import tomllib
 from pathlib import Path
 
-from kybern.cli.machine import DAEMONS
+from kybern.host.installer import DAEMONS
 from lab.kubectl import ensure_kubectl
 from lab.paths import kybern_home
 from tests.lab.machines import packages
@@ -30,7 +30,7 @@ from tests.lab.machines.hosts import ROOT, Host, hosts, wait_for
 from tests.manual import session, typed
 
 ADDRESSES = {"outside": "192.168.1.1", "m1": "192.168.1.11", "m2": "192.168.1.12"}
-OFFERED = "python3-venv git docker.io '?exact-name(docker-cli)' iptables nftables conntrack apparmor ufw"
+OFFERED = "python3-venv git docker.io '?exact-name(docker-cli)' iptables nftables conntrack haproxy restic apparmor ufw"
 # Debian's installer brings busybox, and Ubuntu's brings needrestart.
 INSTALLED = "systemd-sysv,dbus,python3,iproute2,busybox,needrestart"
 KUBECTL = "kubectl --kubeconfig /etc/kybern/admin.kubeconfig"
@@ -63,14 +63,14 @@ def bootstrap(suite: str) -> Path:
 def download(version: str, folder: Path) -> None:
     """The wheels that building and running Kybern need with that version of Python."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
+    requirements = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     pip, options = [sys.executable, "-m", "pip", "-qq"], [f"--constraint={ROOT}/constraints.txt", f"-f{folder}"]
     # It is published only as source, which pip does not download for another version of Python.
     subprocess.run([*pip, "wheel", "--use-pep517", *options, "-w", folder, "pysyncobj"], check=True)
     options += [f"--python-version={version}", "--only-binary=:all:"]
     # The host's glibc may be older than this machine's.
     options += [f"--platform=manylinux_2_{minor}_{platform.machine()}" for minor in range(17, 29)]
-    subprocess.run([*pip, "download", *options, "-d", folder, *wanted], check=True)
+    subprocess.run([*pip, "download", *options, "-d", folder, *requirements], check=True)
 
 
 def idle(host: Host, seconds: float = 30) -> None:
@@ -183,13 +183,13 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryDirectory() as place:
         given = Path(scratch) / "given"
         source = provide(given, options.source, (options.python or system / "usr") / "bin/python3")
-        with hosts(Path(place), ADDRESSES, given, system) as found:
-            install(found["m1"], source, options)
-            run_the_example(found["m1"], prefix)
+        with hosts(Path(place), ADDRESSES, given, system) as by_name:
+            install(by_name["m1"], source, options)
+            run_the_example(by_name["m1"], prefix)
             if options.idle:
-                measure(found["m1"])
-            grow_behind_a_firewall(found["m1"], found["m2"], prefix)
-            print(found["m1"](f"KYBERN_PREFIX={prefix} {typed('sudo deploy/uninstall.sh --purge')}"))
+                measure(by_name["m1"])
+            grow_behind_a_firewall(by_name["m1"], by_name["m2"], prefix)
+            print(by_name["m1"](f"KYBERN_PREFIX={prefix} {typed('sudo deploy/uninstall.sh --purge')}"))
 
 
 if __name__ == "__main__":

@@ -7,18 +7,21 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from tests.waiting import eventually
+
 ROOT = Path(__file__).parents[3]
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-PATIENCE = 300.0
+TIMEOUT = 300.0
 # Where commands are typed, below a host's root.
 CHECKOUT = "usr/local/src/kybern"
 # Where hosts see the virtual environment of the tests: daemons cannot read its own path if that is in /home or /tmp.
@@ -38,6 +41,8 @@ class Host:
     # What it has in CHECKOUT, and the file system that it is a copy of.
     source: Path
     system: Path
+    # Folders of this machine, and where the host has them: like shares of a file server.
+    binds: Mapping[Path, str]
     process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -56,7 +61,7 @@ class Host:
         """Whether systemd has started what it was to start."""
         return self.run("systemctl is-system-running").stdout.strip() in ("running", "degraded")
 
-    def run(self, command: str, timeout: float = PATIENCE) -> subprocess.CompletedProcess[str]:
+    def run(self, command: str, timeout: float = TIMEOUT) -> subprocess.CompletedProcess[str]:
         """Type a command on it, as root, in the checkout."""
         enter = ["nsenter", "-t", str(self.leader), "-m", "-u", "-i", "-n", "-p", "-C", "--"]
         clean = ["env", "-i", f"PATH={PATH}", "HOME=/root", "LANG=C.UTF-8", "TERM=dumb", f"HOSTNAME={self.name}"]
@@ -71,7 +76,7 @@ class Host:
             timeout=timeout,
         )
 
-    def __call__(self, command: str, timeout: float = PATIENCE) -> str:
+    def __call__(self, command: str, timeout: float = TIMEOUT) -> str:
         """The output of a command that must succeed."""
         done = self.run(command, timeout)
         assert done.returncode == 0, self._failure(command, done)
@@ -79,14 +84,14 @@ class Host:
 
     def insist(self, command: str) -> str:
         """The output of a command that is repeated until it succeeds: the cluster may not be that far yet."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while (done := self.run(command)).returncode != 0:
             assert time.monotonic() < deadline, self._failure(command, done)
             print(f"{self.name}: trying again after: {' '.join(done.stderr.split())[-200:]}")
             time.sleep(3)
         return done.stdout
 
-    def timed(self, command: str, timeout: float = PATIENCE) -> str:
+    def timed(self, command: str, timeout: float = TIMEOUT) -> str:
         """The output of a command that must succeed; prints how long it took."""
         began = time.monotonic()
         output = self(command, timeout)
@@ -120,6 +125,7 @@ class Host:
         options += f" --network-namespace-path=/run/netns/{self.space} --link-journal=no --capability=all"
         options += " --console=pipe --system-call-filter='add_key keyctl bpf perf_event_open'"
         options += f" --bind={self.folder}/docker:/var/lib/docker --bind-ro={sys.prefix}:{ENVIRONMENT}"
+        options += "".join(f" --bind={folder}:{place}" for folder, place in self.binds.items())
         unified = {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1", "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"}
         with (self.folder / "console").open("ab") as console:
             self.process = subprocess.Popen(
@@ -182,7 +188,13 @@ class Host:
 
 
 @contextlib.contextmanager
-def hosts(folder: Path, addresses: dict[str, str], source: Path, system: Path = Path("/")) -> Iterator[dict[str, Host]]:
+def hosts(
+    folder: Path,
+    addresses: dict[str, str],
+    source: Path,
+    system: Path = Path("/"),
+    binds: Mapping[Path, str] | None = None,
+) -> Iterator[dict[str, Host]]:
     """Boot hosts, and take them away with all that was made for them."""
     prefix = f"kt{os.getpid()}"
     with contextlib.ExitStack() as stack:
@@ -191,26 +203,39 @@ def hosts(folder: Path, addresses: dict[str, str], source: Path, system: Path = 
         bridge = f"{prefix}-br"
         _sh(f"ip netns add {bridge}; ip -n {bridge} link add br0 type bridge; ip -n {bridge} link set br0 up")
         stack.callback(_sh, f"ip netns del {bridge}")
-        _sh(f"ip -n {bridge} addr add {addresses['outside']}/24 dev br0")
-        found = {
-            n: Host(n, address, folder / n, prefix, source, system)
+        _sh(f"ip -n {bridge} addr add {addresses['outside']}/24 dev br0; ip -n {bridge} link set lo up")
+        by_name = {
+            n: Host(n, address, folder / n, prefix, source, system, binds or {})
             for n, address in addresses.items()
             if n != "outside"
         }
-        for host in found.values():
+        for host in by_name.values():
             host.switch_on()
             stack.callback(host.remove)
-        for host in found.values():
+        for host in by_name.values():
             wait_for(host.booted)
-        yield found
+        yield by_name
 
 
-def wait_for(condition: Callable[[], object], seconds: float = PATIENCE) -> None:
-    """Wait until something holds."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, "not in time"
-        time.sleep(0.5)
+def make_key(folder: Path) -> Path:
+    """An ssh key for `admit`."""
+    key = folder / "id_ed25519"
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    return key
+
+
+def admit(host: Host, key: Path) -> None:
+    """Let root log in from one host to another, as `kybern upgrade` needs it."""
+    host("""set -e; mkdir -p /root/.ssh /run/sshd; mount -t tmpfs -o mode=700 tmpfs /root/.ssh
+        echo 'StrictHostKeyChecking accept-new' >/root/.ssh/config; ssh-keygen -qA; systemctl start ssh""")
+    folder = Path(f"/proc/{host.leader}/root/root/.ssh")
+    shutil.copy(key, folder)
+    shutil.copy(f"{key}.pub", folder / "authorized_keys")
+
+
+def wait_for(condition: Callable[[], object], seconds: float = TIMEOUT) -> None:
+    """`eventually`, at the pace of booting machines."""
+    eventually(condition, timeout=seconds, interval=0.5)
 
 
 def _removed(group: Path) -> bool:

@@ -9,7 +9,7 @@ import sysconfig
 import zipfile
 from pathlib import Path
 
-from kybern.cli.machine import COMMANDS
+from kybern.host.installer import COMMANDS
 from lab.kubectl import ensure_kubectl
 from tests.lab.machines.hosts import ENVIRONMENT, ROOT, Host
 

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from tests.lab.machines import earlier, packages
-from tests.lab.machines.asking import answers, join_line, listing, until_serving
-from tests.lab.machines.hosts import CHECKOUT, Host, hosts, wait_for
+from tests.lab.machines.asking import ADMIN, answers, containers, join_line, listing, until_serving
+from tests.lab.machines.hosts import CHECKOUT, Host, admit, hosts, make_key, wait_for
 from tests.manual import session, typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(1200)]
@@ -26,23 +26,21 @@ Site = dict[str, Host]
 MASTERS = {"m1": "192.168.1.11", "m2": "192.168.1.12", "m3": "192.168.1.13"}
 NODES = {"n1": "192.168.1.101", "n2": "192.168.1.102"}
 WHEEL = "dist/kybern-*.whl"
-ADMIN = "export KUBECONFIG=/etc/kybern/admin.kubeconfig; "
 
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """The hosts: those of an earlier version's cluster, and n2, which has nothing of Kybern yet."""
-    key = tmp_path_factory.mktemp("key") / "id_ed25519"
-    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    key = make_key(tmp_path_factory.mktemp("key"))
     source = packages.checkout(tmp_path_factory.mktemp("checkout"))
     packages.build(source)
-    with hosts(tmp_path_factory.mktemp("hosts"), {"outside": "192.168.1.1", **MASTERS, **NODES}, source) as found:
-        for host in found.values():
+    with hosts(tmp_path_factory.mktemp("hosts"), {"outside": "192.168.1.1", **MASTERS, **NODES}, source) as by_name:
+        for host in by_name.values():
             admit(host, key)
             equip(host)
-        earlier.install([host for name, host in found.items() if name != "n2"])
-        earlier.begin(found)
-        yield found
+        earlier.install([host for name, host in by_name.items() if name != "n2"], earlier.OLDEST)
+        earlier.begin(by_name)
+        yield by_name
 
 
 @pytest.fixture(scope="module")
@@ -57,23 +55,10 @@ def site(machines: Site, failed_before: int, request: pytest.FixtureRequest) -> 
     return machines
 
 
-def admit(host: Host, key: Path) -> None:
-    """Let root log in from one host to another, as `kybern upgrade` needs it."""
-    host("""set -e; mkdir -p /root/.ssh /run/sshd; mount -t tmpfs -o mode=700 tmpfs /root/.ssh
-        echo 'StrictHostKeyChecking accept-new' >/root/.ssh/config; ssh-keygen -qA; systemctl start ssh""")
-    folder = Path(f"/proc/{host.leader}/root/root/.ssh")
-    shutil.copy(key, folder)
-    shutil.copy(f"{key}.pub", folder / "authorized_keys")
-
-
 def equip(host: Host) -> None:
     """Give a host the clients that the manual uses, and note what it has before Kybern comes."""
     packages.add_clients(host)
     (host.folder / "before").write_text(json.dumps(listing(host)))
-
-
-def containers(host: Host, name: str = "kyb") -> list[str]:
-    return sorted(host(f"docker ps --quiet --no-trunc --filter name={name}").split())
 
 
 def test_an_upgrade_costs_no_write_and_no_container(site: Site, tmp_path: Path) -> None:
@@ -125,9 +110,9 @@ def test_a_version_that_does_not_start_is_rolled_back(site: Site) -> None:
     done = n2.run(typed("sudo kybern upgrade --here .").removesuffix(".") + "--drain kybern-*.whl", timeout=600)
     assert (done.returncode, "the old version is running again" in done.stderr) == (1, True), done.stderr
     until_serving(m1, 8)
-    found = m1.insist(ADMIN + "kubectl get nodes,pods")
-    assert "drained" not in found
-    assert "SchedulingDisabled" not in found
+    output = m1.insist(ADMIN + "kubectl get nodes,pods")
+    assert "drained" not in output
+    assert "SchedulingDisabled" not in output
 
 
 def test_daemons_that_are_killed_or_hang_are_started_again(site: Site) -> None:
@@ -229,7 +214,7 @@ def test_one_master_continues_when_the_majority_is_lost(site: Site) -> None:
     assert "/written-0" in m1.insist(ADMIN + "kubectl get configmaps --output name")
 
 
-def test_an_encrypted_copy_is_verified_and_restored(site: Site) -> None:
+def test_an_encrypted_backup_is_verified_and_restored(site: Site) -> None:
     m1 = site["m1"]
     m1(ADMIN + "kubectl create secret generic before-the-copy --from-literal=a=b")
     for command in session("docs/security.md", "Secrets in the store"):
@@ -245,11 +230,11 @@ def test_an_encrypted_copy_is_verified_and_restored(site: Site) -> None:
     assert m1.insist(ADMIN + "kubectl get secrets --output name").split() == ["secret/before-the-copy"]
 
 
-def test_a_reset_moves_the_pods_away_first(site: Site) -> None:
+def test_a_reset_drains_the_node_first(site: Site) -> None:
     m1, n1, n2 = site["m1"], site["n1"], site["n2"]
-    said = n1("echo n1 | " + typed("sudo kybern reset"))
-    assert "pods evicted" in said
-    assert said.splitlines()[-1] == "Next, where kubectl works: kubectl delete node n1"
+    output = n1("echo n1 | " + typed("sudo kybern reset"))
+    assert "pods evicted" in output
+    assert output.splitlines()[-1] == "Next, where kubectl works: kubectl delete node n1"
     assert m1.insist(ADMIN + "kubectl get pods --all-namespaces --field-selector spec.nodeName=n1") == ""
     m1(ADMIN + typed("kubectl delete node NODE", NODE="n1"))
     wait_for(lambda: answers(n2))
@@ -261,8 +246,8 @@ def test_the_same_machines_become_a_new_cluster(site: Site) -> None:
     m1, n1 = site["m1"], site["n1"]
     n1(f"{typed('sudo deploy/install.sh --node --runtime containerd')} {WHEEL}")
     n1(typed("sudo apt-get install --no-install-recommends wireguard-tools wireguard-go") + " --no-upgrade")
-    said = m1.timed(typed("sudo kybern init --name m1 --address 192.168.1.11"))
-    n1.timed(join_line(said, "node") + " --cri unix:///run/containerd/containerd.sock")
+    output = m1.timed(typed("sudo kybern init --name m1 --address 192.168.1.11"))
+    n1.timed(join_line(output, "node") + " --cri unix:///run/containerd/containerd.sock")
     until_serving(m1, 3)
     assert "containerd://" in m1.insist(ADMIN + "kubectl get nodes --output wide")
 

@@ -16,5 +16,5 @@ def network(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         pytest.fail("network namespaces need root")
     # A module may name the backend of service routing, want a router between the nodes, and settings of the cluster.
     routing, routed, cluster = (getattr(request.module, name, None) for name in ("ROUTING", "ROUTED", "CLUSTER"))
-    with lab(tmp_path_factory.mktemp("network"), routing or "iptables", cluster, routed=bool(routed)) as made:
-        yield made
+    with lab(tmp_path_factory.mktemp("network"), routing or "iptables", cluster, routed=bool(routed)) as network_lab:
+        yield network_lab

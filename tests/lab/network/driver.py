@@ -21,8 +21,8 @@ from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer, Informers
 from kybern.clock import SystemClock
 from kybern.config.models import Cluster, DockerRuntime, IngressProxy, NodeConfig, Tls
+from node.netstack import NetworkStack
 from node.network.interface import NetworkError
-from node.network.main import NetworkStack
 from node.network.policies.pods import PEER_PODS
 from node.proxy import proxier
 
@@ -109,7 +109,7 @@ def main() -> None:
     logs.setup("info")
     # A test does not wait for a minute.
     proxier.RESYNC_INTERVAL = 2.0
-    proxier.RESYNC_SHARE = 0.5
+    proxier.RESYNC_DUTY_CYCLE = 0.5
     tls = Tls(Path("none"), Path("none"), Path("none"))
     config = NodeConfig(
         name=name,

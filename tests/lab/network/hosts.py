@@ -16,14 +16,14 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from node.network.keys import ANNOTATION
-from node.network.netlink import in_namespace
+from node.network.linux.netlink import in_namespace
+from node.network.overlay.wireguard_keys import ANNOTATION
+from tests.waiting import eventually
 
 ROOT = Path(__file__).parents[3]
 NETWORK = "192.168.77"
@@ -64,11 +64,11 @@ class Namespace:
         try:
 
             def make() -> socket.socket:
-                made = socket.socket(family, kind)
+                new_socket = socket.socket(family, kind)
                 if bind is not None:
-                    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                    made.bind(bind)
-                return made
+                    new_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    new_socket.bind(bind)
+                return new_socket
 
             return in_namespace(descriptor, make)
         finally:
@@ -178,7 +178,7 @@ class Node:
                 stderr=log,
             )
         self._connection = socket.socket(socket.AF_UNIX)
-        eventually(lambda: self._connection.connect(self._socket_path), 60)  # type: ignore[union-attr]
+        retry(lambda: self._connection.connect(self._socket_path), 60)  # type: ignore[union-attr]
 
     def kill(self) -> None:
         """End the stack without a warning."""
@@ -230,8 +230,8 @@ class Node:
 
     def addresses(self) -> dict[str, str]:
         """What is wired."""
-        found: dict[str, str] = self._do("addresses")
-        return found
+        by_name: dict[str, str] = self._do("addresses")
+        return by_name
 
     def rules(self) -> str:
         """The rules without their counters and comments."""
@@ -282,9 +282,9 @@ class Lab:
 
     def namespace(self, name: str) -> Namespace:
         """Another namespace, deleted with the lab."""
-        made = Namespace(f"{self._prefix}-{name}")
-        self._namespaces.append(made)
-        return made
+        new_namespace = Namespace(f"{self._prefix}-{name}")
+        self._namespaces.append(new_namespace)
+        return new_namespace
 
     def pod(self, name: str, node: Node) -> tuple[Namespace, str]:
         """A pod with an echo server, and its address."""
@@ -316,8 +316,10 @@ class Lab:
             node.kill()
         for namespace in self._namespaces:
             # What serves on without its agent (HAProxy does) ends with its host.
-            found = subprocess.run(["ip", "netns", "pids", namespace.name], capture_output=True, text=True, check=False)
-            for pid in found.stdout.split():
+            pid_listing = subprocess.run(
+                ["ip", "netns", "pids", namespace.name], capture_output=True, text=True, check=False
+            )
+            for pid in pid_listing.stdout.split():
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(int(pid), signal.SIGKILL)
             namespace.delete()
@@ -358,7 +360,7 @@ def exchange_keys(network: Lab) -> None:
         return ANNOTATION in document["metadata"].get("annotations", {}) and document
 
     for node in network.nodes:
-        document = eventually(partial(published, node), 60)
+        document = retry(partial(published, node), 60)
         document["metadata"] = {key: document["metadata"][key] for key in ("name", "annotations")}
         network.put("nodes", document)
 
@@ -374,20 +376,14 @@ def node_document(name: str, address: str, pods: str, *, ready: bool = True) -> 
     }
 
 
-def eventually(attempt: Callable[[], Any], seconds: float = 5.0) -> Any:
-    """What `attempt` returns once it neither raises nor returns False."""
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            result = attempt()
-            if result is not False:
-                return result
-            problem: Exception = AssertionError("it stayed false")
-        except (AssertionError, OSError) as error:
-            problem = error
-        if time.monotonic() > deadline:
-            raise problem
-        time.sleep(0.02)
+def retry(attempt: Callable[[], Any], seconds: float = 5.0) -> Any:
+    """What `attempt` returns once it neither raises nor returns False. None and empty results count as success."""
+
+    def boxed() -> tuple[Any] | None:
+        result = attempt()
+        return None if result is False else (result,)
+
+    return eventually(boxed, timeout=seconds, interval=0.02, retry_on=(AssertionError, OSError))[0]
 
 
 def answers(ask: Callable[[], str], count: int) -> Sequence[str]:
@@ -400,12 +396,12 @@ def lab(
     folder: Path, routing: str = "iptables", cluster: dict[str, Any] | None = None, *, routed: bool = False
 ) -> Iterator[Lab]:
     """A lab with both nodes ready; `cluster` are settings of theirs."""
-    made = Lab(folder, routing, cluster or {}, routed=routed)
+    network_lab = Lab(folder, routing, cluster or {}, routed=routed)
     try:
-        for node in made.nodes:
+        for node in network_lab.nodes:
             node.start()
-        for node in made.nodes:
+        for node in network_lab.nodes:
             node.ready()
-        yield made
+        yield network_lab
     finally:
-        made.close()
+        network_lab.close()

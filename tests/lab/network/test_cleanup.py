@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.lab.network.hosts import ROOT, Lab, run
-from tests.unit.proxy.objects import endpoint, service_document, slice_document
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
@@ -39,7 +39,7 @@ def test_nothing_of_ours_is_left_and_everything_else_is(network: Lab) -> None:
     n1.kill()
     # As `kybern-node` would be asked to: in a process of its own, and twice.
     for _ in range(2):
-        run("nsenter", f"--net={ns.path}", "env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "node.network.cleanup")
+        run("nsenter", f"--net={ns.path}", "env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "node.netstack_cleanup")
         rules, links, routes = ns.run("iptables-save"), ns.run("ip", "link"), ns.run("ip", "route")
         assert "KYB-" not in rules
         assert "kyb0" not in links

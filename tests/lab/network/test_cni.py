@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.network.hosts import ECHO_PORT, eventually, lab
+from tests.lab.network.hosts import ECHO_PORT, lab, retry
 from tests.lab.network.test_host_ports import OUTSIDE, pod_document
-from tests.unit.proxy.objects import endpoint, service_document, slice_document
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 WEB = "10.96.7.7"
@@ -34,7 +34,7 @@ def test_pods_of_a_plugin_have_services_dns_and_policies(routing: str, tmp_path:
         network.put("services", service_document("web", WEB))
         network.put("pods", pod_document("a", a_ip, [{"containerPort": ECHO_PORT, "hostPort": 81}]))
         network.in_force()
-        eventually(lambda: b.ask(WEB, 80) == f"a {b_ip}", 60)
+        retry(lambda: b.ask(WEB, 80) == f"a {b_ip}", 60)
         for client in (a, n1.ns):
             assert client.ask(WEB, 80, timeout=30).startswith("a ")
         assert network.outside.ask(n1.address, 81, timeout=30) == f"a {OUTSIDE}"
@@ -73,7 +73,7 @@ def test_addresses_are_released_after_failures_restarts_and_lost_sandboxes(tmp_p
         n1.start()
         assert n1.addresses() == {"a": a_ip}
         assert n1.attach("a", a)[0] == a_ip
-        eventually(lambda: leased() == {a_ip}, 60)
+        retry(lambda: leased() == {a_ip}, 60)
         n1.detach("a")
         assert not leased()
         assert "eth0" not in a.run("ip", "link")

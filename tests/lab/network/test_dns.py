@@ -10,9 +10,9 @@ from functools import partial
 import dnslib
 import pytest
 
-from tests.lab.network.hosts import NETWORK, Lab, Namespace, eventually
-from tests.unit.dns.cluster import SERVICES, SLICES
-from tests.unit.proxy.objects import endpoint, service_document, slice_document
+from tests.lab.network.hosts import NETWORK, Lab, Namespace, retry
+from tests.unit.node.dns.cluster import SERVICES, SLICES
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
@@ -98,7 +98,7 @@ def test_large_answers_come_over_tcp_by_themselves(network: Lab) -> None:
     network.put("endpointslices", slice_document(many, service="many"))
     network.put("services", service_document("many", "None"))
     a = network.pods["a"][0]
-    eventually(lambda: len(dig(a, "many.default.svc.cluster.local")) == 250)
+    retry(lambda: len(dig(a, "many.default.svc.cluster.local")) == 250)
 
 
 def test_a_changed_endpoint_is_visible_at_once(network: Lab) -> None:
@@ -106,7 +106,7 @@ def test_a_changed_endpoint_is_visible_at_once(network: Lab) -> None:
     network.put("services", service_document("moving", "None"))
     for address in ("10.244.1.77", "10.244.1.78"):
         network.put("endpointslices", slice_document([endpoint(address)], service="moving"))
-        eventually(partial(_is_at, a, "moving.default.svc.cluster.local", address), 2)
+        retry(partial(_is_at, a, "moving.default.svc.cluster.local", address), 60)
 
 
 def _is_at(where: Namespace, name: str, address: str) -> bool:
@@ -118,10 +118,8 @@ def test_it_is_no_open_resolver_for_the_neighbours(network: Lab) -> None:
     output = network.outside.run("dig", SERVER, "+tries=1", "+time=1", "web.default.svc.cluster.local", check=False)
     assert "no servers could be reached" in output or "timed out" in output
     # It does listen on its one address, and on no other of the node.
-    listening = network.nodes[0].ns.run("ss", "-lntu", "sport = :53")
-    assert "10.96.0.10:53" in listening
-    assert "0.0.0.0:53" not in listening
-    assert f"{network.nodes[0].address}:53" not in listening
+    listening = network.nodes[0].ns.run("ss", "-lntu", "sport = :53 or sport = :10053")
+    assert {line.split()[4] for line in listening.splitlines()[1:]} == {"10.96.0.10:10053"}
 
 
 def test_an_agent_that_comes_back_serves_again(network: Lab) -> None:

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from kybern.config.families import second_family
+from kybern.config.dualstack import ipv6_ranges
 from kybern.config.models import Cluster
-from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, Node, eventually, lab, node_document
+from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, Node, lab, node_document, retry
 from tests.lab.network.test_host_ports import pod_document
-from tests.unit.proxy.objects import endpoint, service_document, slice_document
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
@@ -26,7 +26,7 @@ WEB = "fd00:10:96::77"
 
 
 def second(address: str) -> str:
-    family = second_family(Cluster(pod_cidr_v6=CLUSTER["pod_cidr_v6"], service_cidr_v6=CLUSTER["service_cidr_v6"]))
+    family = ipv6_ranges(Cluster(pod_cidr_v6=CLUSTER["pod_cidr_v6"], service_cidr_v6=CLUSTER["service_cidr_v6"]))
     assert family is not None
     return str(family.address(IPv4Address(address)))
 
@@ -46,7 +46,7 @@ def check(network: Lab) -> None:
         for name, (_, address) in pods.items():
             if own != address:
                 assert ask(client, address) == f"{name} {own}"
-                assert eventually(partial(ask, client, second(address)), 60) == f"{name} {second(own)}"
+                assert retry(partial(ask, client, second(address)), 60) == f"{name} {second(own)}"
     a, c = pods["a"][0], pods["c"][0]
     ports = [{"name": "http", "port": 80, "protocol": "TCP"}]
     offered = [{"name": "http", "port": ECHO_PORT, "protocol": "TCP"}]
@@ -56,7 +56,7 @@ def check(network: Lab) -> None:
         network.put("endpointslices", {**document, "addressType": "IPv6"})
         network.put("services", service_document("web", WEB, ports=ports))
         for client in (a, c):
-            eventually(partial(answered_by, name, client), 60)
+            retry(partial(answered_by, name, client), 60)
 
 
 def test_pods_and_services_are_reached_by_both_families(network: Lab) -> None:
@@ -103,7 +103,7 @@ def test_host_ports_are_served_on_both_families(network: Lab) -> None:
     network.put("pods", pod_document("ported", own, ports))
     network.in_force()
     for port in (80, 81):
-        assert eventually(partial(ask, network.outside, "fd00:77::1", port), 60) == "ported fd00:77::100"
+        assert retry(partial(ask, network.outside, "fd00:77::1", port), 60) == "ported fd00:77::100"
     for port in (80, 82):
         assert ask(network.outside, n1.address, port).startswith("ported ")
     for address, port in (("fd00:77::1", 82), (n1.address, 81)):
@@ -124,21 +124,21 @@ def test_a_load_balancers_ipv6_address_moves_to_a_healthy_node(network: Lab) -> 
     def only(healthy: Node) -> None:
         for number, node in enumerate(network.nodes, start=1):
             network.put("nodes", node_document(node.name, node.address, f"10.244.{number}.0/24", ready=node is healthy))
-        eventually(lambda: holders() == [healthy.name], 60)
+        retry(lambda: holders() == [healthy.name], 60)
 
     n1, n2 = network.nodes
     only(n1)
-    assert eventually(partial(ask, network.outside, BALANCER, 80), 60).startswith("a ")
+    assert retry(partial(ask, network.outside, BALANCER, 80), 60).startswith("a ")
     n1.ns.serve("host", 9000)
     with pytest.raises(ConnectionRefusedError):
         ask(network.outside, BALANCER, 9000)
     only(n2)
     # The client sends nothing meanwhile, so only an advertisement can update its cache.
     hardware = n2.ns.run("ip", "-brief", "link", "show", "eth0").split()[2]
-    eventually(lambda: hardware in network.outside.run("ip", "neighbour", "show", BALANCER), 60)
-    assert eventually(partial(ask, network.outside, BALANCER, 80), 60).startswith("a ")
+    retry(lambda: hardware in network.outside.run("ip", "neighbour", "show", BALANCER), 60)
+    assert retry(partial(ask, network.outside, BALANCER, 80), 60).startswith("a ")
     network.remove("services", "web", "default")
-    eventually(lambda: not holders(), 60)
+    retry(lambda: not holders(), 60)
 
 
 def test_both_families_travel_through_a_tunnel(tmp_path_factory: pytest.TempPathFactory) -> None:

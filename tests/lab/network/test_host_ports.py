@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, eventually
+from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, retry
 
 pytestmark = pytest.mark.lab
 
@@ -22,7 +22,7 @@ def pod_document(name: str, address: str, ports: list[dict[str, Any]], phase: st
     }
 
 
-def test_ports_of_the_host_lead_to_the_pod_that_asks_for_them(network: Lab) -> None:
+def test_host_ports_lead_to_their_pod(network: Lab) -> None:
     n1, n2 = network.nodes
     a, a_ip = network.pod("a", n1)
     b, b_ip = network.pod("b", n1)
@@ -53,7 +53,7 @@ def test_ports_of_the_host_lead_to_the_pod_that_asks_for_them(network: Lab) -> N
     assert network.outside.ask(n1.address, 80, udp=True, source=4111).startswith("a ")
     network.put("pods", pod_document("a", a_ip, everywhere, phase="Succeeded"), pod_document("b", b_ip, everywhere))
     network.in_force()
-    eventually(lambda: network.outside.ask(n1.address, 80, udp=True, source=4111).startswith("b "))
+    retry(lambda: network.outside.ask(n1.address, 80, udp=True, source=4111).startswith("b "))
     network.remove("pods", "b", "default")
     network.in_force()
     with pytest.raises(ConnectionRefusedError):

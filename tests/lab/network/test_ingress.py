@@ -14,8 +14,8 @@ import yaml
 
 from kybern import pki
 from kybern.api.types.gateways import ENTRY, TABLE
-from tests.lab.network.hosts import NETWORK, Lab, eventually
-from tests.unit.proxy.objects import endpoint, service_document, slice_document
+from tests.lab.network.hosts import NETWORK, Lab, retry
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
@@ -54,7 +54,7 @@ def ingress(*paths: tuple[str, str, str], host: str = "shop.example", **spec: An
 
 def secret(name: str) -> tuple[dict[str, Any], str]:
     """A Secret with a certificate, and the certificate's issuer as curl prints it."""
-    pair = pki.new_authority(name, pki.utc_now())
+    pair = pki.new_ca(name, pki.utc_now())
     data = {"tls.crt": pair.cert_pem, "tls.key": pair.key_pem}
     encoded = {key: base64.b64encode(value).decode() for key, value in data.items()}
     return {"metadata": {"namespace": "default", "name": "cert"}, "type": "kubernetes.io/tls", "data": encoded}, name
@@ -99,7 +99,7 @@ def _check_routes(network: Lab, node: str) -> None:
     def get(path: str, host: str = "shop.example", *more: str) -> str:
         return _curl(network, "-H", f"Host: {host}", *more, f"http://{node}{path}")
 
-    eventually(lambda: get("/").startswith("web /"), 20)
+    retry(lambda: get("/").startswith("web /"), 20)
     for path, server in (("/x", "web"), ("/apis", "web"), ("/api", "api"), ("/api/v1?q=1", "api"), ("/only/", "web")):
         assert get(path).startswith(f"{server} {path}\n")
     assert get("/only").startswith("api ")
@@ -128,7 +128,7 @@ def _check_certificates(network: Lab, node: str) -> None:
     for name in ("first", "second"):
         document, common_name = secret(name)
         network.put("secrets", document)
-        eventually(lambda wanted=f"CN={common_name}": wanted in issuer(), 20)  # type: ignore[misc]
+        retry(lambda wanted=f"CN={common_name}": wanted in issuer(), 20)  # type: ignore[misc]
     assert "x-forwarded-proto: https" in issuer().lower()
 
 
@@ -139,7 +139,7 @@ def _check_gateways(network: Lab, node: str) -> None:
     table = json.dumps(yaml.safe_load(Path(__file__).with_name("gateways.yaml").read_text()))
     network.put("configmaps", {"metadata": TABLE._asdict(), "data": {ENTRY: table}})
     # The old HAProxy takes a few more connections while the new one starts.
-    eventually(lambda: all(get("/").startswith("web /") for _ in range(10)), 60)
+    retry(lambda: all(get("/").startswith("web /") for _ in range(10)), 60)
     for path in ("/apis", "/only/", "/api/web/x", "/?beta=no"):
         assert get(path).startswith(f"web {path}\n")
     for path in ("/api", "/api/x", "/only", "/?a=b&beta=yes%20please", "/headless"):
@@ -184,5 +184,5 @@ def _check_restart(network: Lab) -> None:
     assert get().startswith("web /")
     n1.start()
     network.put("ingresses", ingress(("/", "Prefix", "api"), ingressClassName="kybern"))
-    eventually(lambda: get().startswith("api /"), 60)
+    retry(lambda: get().startswith("api /"), 60)
     assert listening() == before != set()

@@ -7,8 +7,8 @@ import re
 
 import pytest
 
-from tests.lab.network.hosts import NETWORK, Lab, Node, eventually, node_document
-from tests.unit.proxy.objects import endpoint, service_document, slice_document
+from tests.lab.network.hosts import NETWORK, Lab, Node, node_document, retry
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
@@ -27,15 +27,15 @@ def holders(lab: Lab) -> list[Node]:
     return [node for node in lab.nodes if f"{ADDRESS}/32" in node.ns.run("ip", "addr", "show", "kyb0")]
 
 
-def test_one_node_answers_for_an_address_and_another_one_when_it_dies(network: Lab) -> None:
+def test_l2_announcement_fails_over_when_its_node_dies(network: Lab) -> None:
     n1, n2 = network.nodes
     for name, node in (("a", n1), ("c", n2)):
         network.pod(name, node)
     balance(network, "a", "c")
-    eventually(lambda: len(holders(network)) == 1)
+    retry(lambda: len(holders(network)) == 1)
     [first] = holders(network)
     [second] = {n1, n2} - {first}
-    eventually(lambda: network.outside.ask(ADDRESS, 80).split()[0] in "ac")
+    retry(lambda: network.outside.ask(ADDRESS, 80).split()[0] in "ac")
     # Only the Service's port; nothing of the host itself.
     first.ns.serve("host", 9000)
     with pytest.raises(ConnectionRefusedError):
@@ -52,7 +52,7 @@ def test_one_node_answers_for_an_address_and_another_one_when_it_dies(network: L
     second.put("nodes", node_document(first.name, first.address, f"10.244.{number}.0/24", ready=False))
     balance_on = "a" if second is n1 else "c"
     second.put("endpointslices", slice_document([endpoint(network.pods[balance_on][1], second.name)]))
-    eventually(lambda: network.outside.ask(ADDRESS, 80, timeout=0.5).startswith(balance_on))
+    retry(lambda: network.outside.ask(ADDRESS, 80, timeout=0.5).startswith(balance_on))
     first.ns.run("ip", "link", "set", "eth0", "up")
     first.ns.run("ip", "addr", "del", f"{ADDRESS}/32", "dev", "kyb0")
     first.start()
@@ -79,13 +79,13 @@ def test_the_nodes_own_addresses_and_their_health_checks(network: Lab) -> None:
 
     def health(node: Node) -> tuple[str, int]:
         text = network.outside.run("curl", "-si", "-m2", f"http://{node.address}:31999/healthz")
-        found = re.match(r"HTTP/1.1 (\d+)", text)
-        assert found is not None
-        return found[1], json.loads(text.splitlines()[-1])["localEndpoints"]
+        status_match = re.match(r"HTTP/1.1 (\d+)", text)
+        assert status_match is not None
+        return status_match[1], json.loads(text.splitlines()[-1])["localEndpoints"]
 
-    eventually(lambda: health(n1) == ("503", 0))
-    eventually(lambda: health(n2) == ("200", 1))
+    retry(lambda: health(n1) == ("503", 0))
+    retry(lambda: health(n2) == ("200", 1))
     balance(network, "a", addresses=(n1.address,), externalTrafficPolicy="Local", healthCheckNodePort=31999)
-    eventually(lambda: (health(n1), health(n2)) == (("200", 1), ("503", 0)))
+    retry(lambda: (health(n1), health(n2)) == (("200", 1), ("503", 0)))
     network.remove("services", "web", "default")
-    eventually(lambda: not network.outside.run("curl", "-s", "-m2", f"http://{n1.address}:31999/", check=False))
+    retry(lambda: not network.outside.run("curl", "-s", "-m2", f"http://{n1.address}:31999/", check=False))

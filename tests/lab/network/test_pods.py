@@ -8,8 +8,8 @@ import time
 
 import pytest
 
-from node.network import bandwidth
-from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually, node_document
+from node.network.pods import bandwidth
+from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, node_document, retry
 
 pytestmark = pytest.mark.lab
 
@@ -36,7 +36,7 @@ def test_pods_reach_each_other_on_the_same_node_and_across_under_their_own_addre
     assert a.ask(n2.address, 9000) == f"n2 {a_ip}"
 
 
-def test_pods_leave_the_cluster_under_their_nodes_address(network: Lab) -> None:
+def test_traffic_that_leaves_the_cluster_is_masqueraded(network: Lab) -> None:
     n1, n2 = network.nodes
     a, _ = network.pod("a", n1)
     c, _ = network.pod("c", n2)
@@ -45,7 +45,7 @@ def test_pods_leave_the_cluster_under_their_nodes_address(network: Lab) -> None:
     assert ask(c, "192.168.77.100") == f"outside {n2.address}"
 
 
-def test_packets_are_as_large_as_the_link_takes(network: Lab) -> None:
+def test_pods_have_the_mtu_of_the_uplink(network: Lab) -> None:
     n1, n2 = network.nodes
     a, _ = network.pod("a", n1)
     _, c_ip = network.pod("c", n2)
@@ -111,7 +111,7 @@ def test_a_half_wired_pod_is_completed_and_a_new_namespace_is_wired_anew(network
     assert ask(network.pods["a"][0], f_ip).startswith("f ")
 
 
-def test_addresses_are_given_back_and_not_reused_at_once(network: Lab) -> None:
+def test_ipam_releases_addresses_and_does_not_reuse_them_at_once(network: Lab) -> None:
     n1 = network.nodes[0]
     given: list[str] = []
     for _ in range(3):
@@ -128,7 +128,7 @@ def test_a_pod_whose_namespace_is_gone_is_gone(network: Lab) -> None:
     namespace = network.namespace("dying")
     n1.attach("sandbox-dying", namespace)
     namespace.delete()
-    eventually(lambda: "sandbox-dying" not in n1.addresses())
+    retry(lambda: "sandbox-dying" not in n1.addresses())
     n1.detach("sandbox-dying")
 
 
@@ -144,14 +144,14 @@ def test_a_namespace_that_does_not_exist_is_an_error_that_says_so(network: Lab) 
 def test_routes_follow_the_nodes(network: Lab) -> None:
     n1 = network.nodes[0]
     n1.put("nodes", node_document("n3", "192.168.77.13", "10.244.3.0/24"))
-    eventually(lambda: "10.244.3.0/24 via 192.168.77.13 dev eth0 proto 75" in n1.ns.run("ip", "route"))
+    retry(lambda: "10.244.3.0/24 via 192.168.77.13 dev eth0 proto 75" in n1.ns.run("ip", "route"))
     n1.put("nodes", node_document("n3", "192.168.77.14", "10.244.3.0/24"))
-    eventually(lambda: "10.244.3.0/24 via 192.168.77.14" in n1.ns.run("ip", "route"))
+    retry(lambda: "10.244.3.0/24 via 192.168.77.14" in n1.ns.run("ip", "route"))
     n1.put("nodes", node_document("n4", "192.0.2.4", "10.244.4.0/24"))
-    eventually(lambda: "10.244.4.0/24 cannot be reached" in n1.log())
+    retry(lambda: "10.244.4.0/24 cannot be reached" in n1.log())
     assert "10.244.4.0/24" not in n1.ns.run("ip", "route")
     n1.remove("nodes", "n3")
-    eventually(lambda: "10.244.3.0/24" not in n1.ns.run("ip", "route"))
+    retry(lambda: "10.244.3.0/24" not in n1.ns.run("ip", "route"))
 
 
 def test_routes_that_a_network_manager_takes_away_come_back(network: Lab) -> None:
@@ -162,7 +162,7 @@ def test_routes_that_a_network_manager_takes_away_come_back(network: Lab) -> Non
     for loss in (("route", "flush", "proto", "75"), ("link", "set", "eth0", "down")):
         n1.ns.run("ip", *loss)
         n1.ns.run("ip", "link", "set", "eth0", "up")
-        eventually(lambda: ask(a, c_ip).startswith("c "))
+        retry(lambda: ask(a, c_ip).startswith("c "))
 
 
 def test_a_bridge_that_somebody_deleted_comes_back_with_its_pods(network: Lab) -> None:
@@ -170,8 +170,8 @@ def test_a_bridge_that_somebody_deleted_comes_back_with_its_pods(network: Lab) -
     a, _ = network.pod("a", n1)
     _, b_ip = network.pod("b", n1)
     n1.ns.run("ip", "link", "del", "kyb0")
-    eventually(lambda: ask(a, b_ip).startswith("b "), 10)
-    eventually(lambda: "10.96.0.10" in n1.ns.run("ip", "addr", "show", "kyb0"))
+    retry(lambda: ask(a, b_ip).startswith("b "), 10)
+    retry(lambda: "10.96.0.10" in n1.ns.run("ip", "addr", "show", "kyb0"))
 
 
 def test_a_network_that_is_right_is_left_alone(network: Lab) -> None:
@@ -180,10 +180,10 @@ def test_a_network_that_is_right_is_left_alone(network: Lab) -> None:
     # The node looks again, and what it changes would make it look once more.
     n1.ns.run("ip", "link", "set", "eth0", "mtu", "1499")
     n1.ns.run("ip", "link", "set", "eth0", "mtu", "1500")
-    eventually(lambda: n1.ns.run("sh", "-c", "timeout 1 ip monitor link || true") == "")
+    retry(lambda: n1.ns.run("sh", "-c", "timeout 1 ip monitor link || true") == "")
 
 
-def test_wiring_is_fast(network: Lab, capsys: pytest.CaptureFixture[str]) -> None:
+def test_many_pods_are_wired(network: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     n2 = network.nodes[1]
     seconds = []
     for number in range(20):

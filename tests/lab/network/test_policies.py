@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually
-from tests.unit.proxy.objects import endpoint, service_document, slice_document
+from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, retry
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
@@ -42,13 +42,13 @@ def policy(name: str, selector: dict[str, str], **spec: Any) -> dict[str, Any]:
 
 @pytest.fixture
 def pods(network: Lab) -> Iterator[dict[str, tuple[Namespace, str]]]:
-    found = {}
+    by_name = {}
     for namespace in ("shop", "other"):
         network.put("namespaces", {"metadata": {"name": namespace, "labels": {"team": namespace}}})
     for name, (number, _, _) in PODS.items():
-        found[name] = network.pod(name, network.nodes[number])
-        network.put("pods", pod_document(name, found[name][1]))
-    yield found
+        by_name[name] = network.pod(name, network.nodes[number])
+        network.put("pods", pod_document(name, by_name[name][1]))
+    yield by_name
     for name in ("a", "b"):
         network.remove("networkpolicies", name, "shop")
     network.in_force()
@@ -61,7 +61,7 @@ def reaches(client: Namespace, address: str, port: int = ECHO_PORT) -> bool:
         return False
 
 
-def test_only_those_come_in_whom_a_policy_admits(network: Lab, pods: dict[str, tuple[Namespace, str]]) -> None:
+def test_ingress_rules_admit_only_their_peers(network: Lab, pods: dict[str, tuple[Namespace, str]]) -> None:
     n1, n2 = network.nodes
     db = pods["db"][1]
     clients = {name: pods[name][0] for name in ("web", "far", "stranger")} | {"outside": network.outside, "n2": n2.ns}
@@ -95,7 +95,7 @@ def test_only_those_come_in_whom_a_policy_admits(network: Lab, pods: dict[str, t
     assert who() == {"web", "stranger", "outside"}
 
 
-def test_pods_leave_only_to_where_a_policy_says(network: Lab, pods: dict[str, tuple[Namespace, str]]) -> None:
+def test_egress_rules_allow_only_their_peers(network: Lab, pods: dict[str, tuple[Namespace, str]]) -> None:
     web = pods["web"][0]
     network.outside.serve("outside")
     network.put("endpointslices", slice_document([endpoint(pods["db"][1]), endpoint(pods["web"][1])], service="db"))
@@ -114,7 +114,7 @@ def test_pods_leave_only_to_where_a_policy_says(network: Lab, pods: dict[str, tu
     assert "10.96.3.1" in web.run("dig", "@10.96.0.10", "+short", "db.default.svc.cluster.local")
 
 
-def test_a_policy_ends_what_it_forbids_within_a_second(
+def test_a_policy_ends_established_connections_that_it_forbids(
     network: Lab, pods: dict[str, tuple[Namespace, str]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     server = pods["db"][0].socket(socket.SOCK_STREAM, ("0.0.0.0", 7000))
@@ -136,7 +136,7 @@ def test_a_policy_ends_what_it_forbids_within_a_second(
                     return True
                 return False
 
-            eventually(is_cut)
+            retry(is_cut)
             seconds = time.monotonic() - started
     with capsys.disabled():
         print(f"\na connection that a new policy forbids ended after {seconds * 1000:.0f} ms")

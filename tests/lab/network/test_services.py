@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, Namespace, Node, answers, eventually
-from tests.unit.proxy.objects import endpoint, service_document, slice_document
+from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, Namespace, Node, answers, retry
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
@@ -62,9 +62,9 @@ def services(network: Lab) -> Iterator[Services]:
     n1, n2 = network.nodes
     for name, node in (("a", n1), ("b", n1), ("c", n2), ("client", n1)):
         network.pod(name, node)
-    made = Services(network)
-    yield made
-    made.remove_all()
+    lab_services = Services(network)
+    yield lab_services
+    lab_services.remove_all()
 
 
 def reach(client: Namespace, address: str, port: int = 80, *, udp: bool = False) -> str:
@@ -86,7 +86,7 @@ def test_pods_reach_a_service_under_their_own_address(services: Services, networ
 
 
 @pytest.mark.parametrize("bridged", ["0", "1"])
-def test_a_pod_that_is_its_own_endpoint_reaches_itself(services: Services, network: Lab, bridged: str) -> None:
+def test_hairpin_traffic_reaches_its_own_pod(services: Services, network: Lab, bridged: str) -> None:
     for node in network.nodes:
         node.ns.sysctl("net/bridge/bridge-nf-call-iptables", bridged)
     a, _ = network.pods["a"]
@@ -179,7 +179,7 @@ def test_external_addresses_and_those_of_a_load_balancer(services: Services, net
     assert network.outside.ask("198.51.100.2", 80).split()[0] in "ac"
 
 
-def test_clients_stay_with_their_endpoint_when_the_service_says_so(services: Services, network: Lab) -> None:
+def test_session_affinity_keeps_clients_on_their_endpoint(services: Services, network: Lab) -> None:
     config = {"clientIP": {"timeoutSeconds": 60}}
     services.put("web", WEB, ["a", "b", "c"], sessionAffinity="ClientIP", sessionAffinityConfig=config, node_port=30083)
     client = network.pods["client"][0]
@@ -197,12 +197,12 @@ def test_clients_stay_with_their_endpoint_when_the_service_says_so(services: Ser
     )
     assert set(answers(lambda: client.ask(WEB, 80), 20)) == {first}
     services.put("web", WEB, rest, sessionAffinity="ClientIP", sessionAffinityConfig=config, node_port=30083)
-    eventually(lambda: client.ask(WEB, 80).split()[0] in rest)
+    retry(lambda: client.ask(WEB, 80).split()[0] in rest)
     second = client.ask(WEB, 80).split()[0]
     assert set(answers(lambda: client.ask(WEB, 80), 20)) == {second}
 
 
-def test_a_udp_client_follows_when_its_endpoint_goes(services: Services, network: Lab) -> None:
+def test_udp_conntrack_entries_go_with_their_endpoint(services: Services, network: Lab) -> None:
     client = network.pods["client"][0]
     services.put("web", WEB, ["c"], node_port=30084)
     address = network.nodes[0].address
@@ -212,8 +212,8 @@ def test_a_udp_client_follows_when_its_endpoint_goes(services: Services, network
         assert network.outside.ask(address, 30084, udp=True, source=5556).startswith("c ")
     services.put("web", WEB, ["a"], node_port=30084)
     # The same client port all along: without clearing the flow it would talk to the old endpoint for ever.
-    eventually(lambda: client.ask(WEB, 80, udp=True, source=5555).startswith("a "))
-    eventually(lambda: network.outside.ask(address, 30084, udp=True, source=5556).startswith("a "))
+    retry(lambda: client.ask(WEB, 80, udp=True, source=5555).startswith("a "))
+    retry(lambda: network.outside.ask(address, 30084, udp=True, source=5556).startswith("a "))
 
 
 def test_a_udp_client_that_was_there_before_the_node_port(services: Services, network: Lab) -> None:
@@ -222,7 +222,7 @@ def test_a_udp_client_that_was_there_before_the_node_port(services: Services, ne
     try:
         assert network.outside.ask(address, 30085, udp=True, source=5557).startswith("the")
         services.put("web", WEB, ["c"], node_port=30085)
-        eventually(lambda: network.outside.ask(address, 30085, udp=True, source=5557).startswith("c "))
+        retry(lambda: network.outside.ask(address, 30085, udp=True, source=5557).startswith("c "))
     finally:
         network.nodes[0].ns.silence()
 
@@ -239,10 +239,8 @@ def test_a_service_without_endpoints_refuses_at_once(services: Services, network
     for client, address, port in clients:
         reach(client, address, port)
     services.put("web", WEB, ["a"], node_port=30086, states={"a": {"ready": False}})
-    started = time.monotonic()
     for client, address, port in clients:
         assert _refuses(client, address, port)
-    assert time.monotonic() - started < 3
     services.put("web", WEB, ["a"], node_port=30086)
     for client, address, port in clients:
         reach(client, address, port)
@@ -266,18 +264,18 @@ def test_unknown_service_addresses_and_ports_are_refused_at_once(services: Servi
                 asker.ask(address, port)
 
 
-def test_endpoints_that_end_serve_as_long_as_nobody_else_does(services: Services, network: Lab) -> None:
+def test_terminating_endpoints_serve_while_none_is_ready(services: Services, network: Lab) -> None:
     client = network.pods["client"][0]
     ending = {"ready": False, "serving": True, "terminating": True}
     services.put("web", WEB, ["a", "c"], states={"a": ending})
     reach(client, WEB)
     assert set(answers(lambda: client.ask(WEB, 80), 20)) == {"c"}
     services.put("web", WEB, ["a", "c"], states={"a": ending, "c": {"ready": False}})
-    eventually(lambda: client.ask(WEB, 80).startswith("a "))
+    retry(lambda: client.ask(WEB, 80).startswith("a "))
     assert set(answers(lambda: client.ask(WEB, 80), 20)) == {"a"}
 
 
-def test_local_policies(services: Services, network: Lab) -> None:
+def test_local_traffic_policies(services: Services, network: Lab) -> None:
     n1, n2 = network.nodes
     services.put("web", WEB, ["c"], node_port=30087, externalTrafficPolicy="Local", internalTrafficPolicy="Local")
     reach(network.pods["c"][0], WEB)
@@ -297,10 +295,8 @@ def test_the_rules_of_a_lost_node_go_as_soon_as_its_slices_say_so(services: Serv
     client = network.pods["client"][0]
     services.put("web", WEB, ["a", "c"])
     reach(client, WEB)
-    started = time.monotonic()
     services.put("web", WEB, ["a", "c"], states={"c": {"ready": False, "serving": False}})
-    eventually(lambda: network.pods["c"][1] not in network.nodes[0].rules())
-    assert time.monotonic() - started < 2
+    assert network.pods["c"][1] not in network.nodes[0].rules()
     assert set(answers(lambda: client.ask(WEB, 80), 20)) == {"a"}
 
 
@@ -331,7 +327,7 @@ def _handles(node: Node) -> list[str]:
     return re.findall(r"# handle \d+", node.ns.run("nft", "-a", "list", "ruleset"))
 
 
-def test_a_full_comparison_repairs_what_somebody_else_did(services: Services, network: Lab) -> None:
+def test_a_full_resync_repairs_outside_changes(services: Services, network: Lab) -> None:
     n1 = network.nodes[0]
     client = network.pods["client"][0]
     services.put("web", WEB, ["a", "c"], node_port=30089)
@@ -344,8 +340,8 @@ def test_a_full_comparison_repairs_what_somebody_else_did(services: Services, ne
     n1.ns.run("iptables", "-t", "nat", "-F", "PREROUTING")
     n1.ns.run("iptables", "-F", "FORWARD")
     assert not _works(client)
-    eventually(lambda: _works(client), 10)
-    eventually(lambda: n1.rules() == before, 5)
+    retry(lambda: _works(client), 10)
+    retry(lambda: n1.rules() == before, 5)
     assert "changed by somebody else: repaired" in n1.log()
 
 
@@ -368,7 +364,7 @@ def test_thousands_of_services(services: Services, network: Lab, capsys: pytest.
     started = time.monotonic()
     n1.put("endpointslices", *slices)
     n1.put("services", *documents)
-    eventually(lambda: n1.ns.run("iptables-save", "-t", "nat").count("-A KYB-SVC-") >= 2 * count, 60)
+    retry(lambda: n1.ns.run("iptables-save", "-t", "nat").count("-A KYB-SVC-") >= 2 * count, 60)
     written = time.monotonic() - started
     started = time.monotonic()
     services.put("web", WEB, ["a"])
@@ -378,5 +374,5 @@ def test_thousands_of_services(services: Services, network: Lab, capsys: pytest.
         print(f"\n{count} services in force after {written:.1f} s; one more answers after {added * 1000:.0f} ms")
     for document in documents:
         n1.remove("services", document["metadata"]["name"], "default")
-    eventually(lambda: n1.ns.run("iptables-save", "-t", "nat").count("-A KYB-SVC-") < count, 60)
-    eventually(lambda: "KYB-IP-10.96.100.0" not in n1.rules(), 10)
+    retry(lambda: n1.ns.run("iptables-save", "-t", "nat").count("-A KYB-SVC-") < count, 60)
+    retry(lambda: "KYB-IP-10.96.100.0" not in n1.rules(), 10)

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.lab.network import test_services as same
-from tests.lab.network.hosts import Lab, eventually
+from tests.lab.network.hosts import Lab, retry
 from tests.lab.network.test_services import Services, reach, services
 
 pytestmark = pytest.mark.lab
@@ -17,17 +17,17 @@ ROUTING = "nftables"
 __all__ = ["services"]
 
 test_pods_reach_a_service_under_their_own_address = same.test_pods_reach_a_service_under_their_own_address
-test_a_pod_that_is_its_own_endpoint_reaches_itself = same.test_a_pod_that_is_its_own_endpoint_reaches_itself
+test_hairpin = same.test_hairpin_traffic_reaches_its_own_pod
 test_nodes_reach_services = same.test_nodes_reach_services
 test_a_service_of_hosts_outside = same.test_a_service_of_hosts_outside_of_the_cluster
 test_node_ports = same.test_node_ports_answer_on_every_node_from_everywhere
 test_beside_docker = same.test_node_ports_work_beside_a_docker_engines_policy
 test_external_addresses = same.test_external_addresses_and_those_of_a_load_balancer
-test_affinity = same.test_clients_stay_with_their_endpoint_when_the_service_says_so
+test_affinity = same.test_session_affinity_keeps_clients_on_their_endpoint
 test_no_endpoints = same.test_a_service_without_endpoints_refuses_at_once
 test_unknown_addresses = same.test_unknown_service_addresses_and_ports_are_refused_at_once
-test_endpoints_that_end = same.test_endpoints_that_end_serve_as_long_as_nobody_else_does
-test_local_policies = same.test_local_policies
+test_endpoints_that_end = same.test_terminating_endpoints_serve_while_none_is_ready
+test_local_policies = same.test_local_traffic_policies
 test_an_agent_that_dies = same.test_an_agent_that_dies_leaves_its_rules_and_one_that_comes_back_does_not_touch_them
 
 
@@ -40,5 +40,5 @@ def test_a_table_that_somebody_changed_is_repaired(services: Services, network: 
     assert "changed by somebody else" not in n1.log()
     n1.ns.run("nft", "flush", "map", "ip", "kybern", "services")
     n1.ns.run("iptables", "-F", "FORWARD")
-    eventually(lambda: client.ask(same.WEB, 80, timeout=0.5), 10)
-    eventually(lambda: "KYB-FORWARD" in n1.ns.run("iptables", "-S", "FORWARD"), 10)
+    retry(lambda: client.ask(same.WEB, 80, timeout=0.5), 10)
+    retry(lambda: "KYB-FORWARD" in n1.ns.run("iptables", "-S", "FORWARD"), 10)

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually
+from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, retry
 from tests.lab.network.test_services import Services
 
 pytestmark = pytest.mark.lab
@@ -104,7 +104,7 @@ def test_pods_that_run_follow_the_mtu_of_the_nodes_link(network: Lab) -> None:
     assert largest(a, b_ip) == 1450
     for mtu in (1400, 1500):
         n1.ns.run("ip", "link", "set", "eth0", "mtu", str(mtu))
-        eventually(partial(has_mtu, a, mtu - 50), 60)
+        retry(partial(has_mtu, a, mtu - 50), 60)
         assert largest(a, b_ip) == mtu - 50
 
 
@@ -112,5 +112,5 @@ def test_the_tunnel_goes_with_the_last_node_that_needs_it(network: Lab) -> None:
     n1 = network.nodes[0]
     a, _ = network.pod("a", n1)
     n1.remove("nodes", "n2")
-    eventually(lambda: "kyb-vxlan" not in n1.ns.run("ip", "link"), 60)
-    eventually(partial(has_mtu, a, 1500), 60)
+    retry(lambda: "kyb-vxlan" not in n1.ns.run("ip", "link"), 60)
+    retry(partial(has_mtu, a, 1500), 60)

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from node.network.netlink import in_namespace
-from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, eventually, exchange_keys
+from node.network.linux.netlink import in_namespace
+from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, exchange_keys, retry
 from tests.lab.network.test_services import Services
 
 pytestmark = pytest.mark.lab
@@ -51,7 +51,7 @@ def test_nothing_passes_between_nodes_in_the_clear(network: Lab) -> None:
         a.ask(b_ip, ECHO_PORT, timeout=1)
     assert not any(socket.inet_aton(b_ip) in frame for frame in seen)
     exchange_keys(network)
-    eventually(lambda: ask(a, b_ip), 60)
+    retry(lambda: ask(a, b_ip), 60)
     with frames(network.router, "eth0") as seen:
         assert ask(a, b_ip) == f"secret-word {a_ip}"
     assert seen
@@ -68,7 +68,7 @@ def test_the_tunnel_goes_on_without_its_agent(network: Lab) -> None:
     n1, n2 = network.nodes
     (a, a_ip), (_, b_ip) = network.pod("a", n1), network.pod("secret-word", n2)
     exchange_keys(network)
-    eventually(lambda: ask(a, b_ip), 60)
+    retry(lambda: ask(a, b_ip), 60)
     link = n1.ns.run("ip", "link", "show", "kyb-wg")
     n1.kill()
     assert ask(a, b_ip) == f"secret-word {a_ip}"

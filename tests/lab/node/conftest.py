@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab import state
+from lab.cluster import state
+from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
-from lab.names import Names
 from tests.lab.labs import LabCommand
 from tests.lab.node.nodes import OneNode
 
@@ -19,11 +19,11 @@ def node(request: pytest.FixtureRequest) -> Iterator[OneNode]:
     command = LabCommand(f"n{os.getpid()}")
     try:
         command("up", "--masters", "1", "--nodes", "1", "--runtime", request.param, timeout=300)
-        made = OneNode(command, state.open_lab(Names(command.name)), ensure_kubectl())
+        one_node = OneNode(command, state.open_lab(Names(command.name)), ensure_kubectl())
         # Storage drivers put sockets into the kubelet's folder, so its path must be short.
-        made.configure(
-            static_pods=str(made.static_pods), max_pods=250, kubelet_dir=str(made.lab.run_folder / "kubelet")
+        one_node.configure(
+            static_pods=str(one_node.static_pods), max_pods=250, kubelet_dir=str(one_node.lab.run_folder / "kubelet")
         )
-        yield made
+        yield one_node
     finally:
         command("down", timeout=600)

@@ -14,11 +14,12 @@ from typing import Any
 
 import pytest
 
-from tests.lab.node.nodes import NODE, RECORDS, WAIT, Document, OneNode, claim_spec, document, pod_spec
+from kybern.document import Document
+from tests.lab.node.nodes import NODE, RECORDS, WAIT, OneNode, claim_spec, document, pod_spec
 
 PODS, CHURNED, ROUNDS = map(int, os.environ.get("KYBERN_TEST_SIZE", "3,6,2").split(","))
-PATIENCE = 120 + 4 * CHURNED
-pytestmark = pytest.mark.timeout(PATIENCE * (4 + ROUNDS))
+TIMEOUT = 120 + 4 * CHURNED
+pytestmark = pytest.mark.timeout(TIMEOUT * (4 + ROUNDS))
 
 
 def workload(kind: str, name: str, replicas: int, pod: Document, **more: Any) -> Document:
@@ -47,12 +48,12 @@ def assert_nothing_is_left(node: OneNode, before: dict[str, int]) -> None:
         assert not more
         return True
 
-    node.until(same, "nothing is left", PATIENCE)
+    node.until(same, "nothing is left", TIMEOUT)
 
 
 def remove(node: OneNode, kind: str, name: str) -> None:
     node.kubectl("delete", kind, name)
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while left := node.kubectl("get", "pods", f"--selector=app={name}"):
         assert time.monotonic() < deadline, left
         time.sleep(left.count("\n") / 20)
@@ -61,7 +62,7 @@ def remove(node: OneNode, kind: str, name: str) -> None:
 def roll_out(node: OneNode, made: Document) -> None:
     node.apply(made)
     ready = f"--for=jsonpath={{.status.readyReplicas}}={made['spec']['replicas']}"
-    done = node.try_kubectl("wait", made["kind"], made["metadata"]["name"], ready, "--timeout=-1s", timeout=PATIENCE)
+    done = node.try_kubectl("wait", made["kind"], made["metadata"]["name"], ready, "--timeout=-1s", timeout=TIMEOUT)
     assert done.returncode == 0, done.stderr
 
 
@@ -93,9 +94,9 @@ def test_pods_and_their_data_survive_restarts_of_everything(node: OneNode) -> No
     node.power_off()
     for daemon in ("master", "store"):
         node.kill(daemon, "m1")
-    node.command("up", timeout=PATIENCE)
+    node.command("up", timeout=TIMEOUT)
     once = dict.fromkeys(first, 1)
-    node.until(lambda: {uid: one[0] for uid, one in attempts(node).items()} == once, "all restarted once", PATIENCE)
+    node.until(lambda: {uid: one[0] for uid, one in attempts(node).items()} == once, "all restarted once", TIMEOUT)
     assert_starts(node, claim=2, scratch=2)
 
     remove(node, "statefulset", "db")

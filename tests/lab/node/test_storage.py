@@ -8,9 +8,9 @@ import re
 from pathlib import Path
 from typing import Any
 
-from node.volumes.mounts import mount_points
+from kybern.document import Document
 from tests import csi_driver
-from tests.lab.node.nodes import NODE, Document, OneNode, claim_spec, document, pod_spec
+from tests.lab.node.nodes import NODE, OneNode, claim_spec, document, pod_spec
 
 
 def user(name: str, source: Document, **spec: Any) -> Document:
@@ -39,11 +39,11 @@ def test_an_ephemeral_claim_is_provisioned_and_goes_with_its_pod(node: OneNode) 
 
     def used() -> float:
         page = node.kubectl("get", "--raw", f"/api/v1/nodes/{NODE}/proxy/metrics")
-        found = re.search(r'^kubelet_volume_stats_used_bytes\{.*"short-v"\} (.*)', page, re.MULTILINE)
-        return float(found[1]) if found else 0
+        match = re.search(r'^kubelet_volume_stats_used_bytes\{.*"short-v"\} (.*)', page, re.MULTILINE)
+        return float(match[1]) if match else 0
 
     node.until(lambda: 1 << 20 <= used() < 2 << 20, "its use is reported")
-    (folder,) = node.lab.folder.glob("volumes/*_short-v")
+    (folder,) = node.lab.folder.glob(f"volumes/{NODE}/*_short-v")
     node.kubectl("delete", "pod/short")
     node.wait(f"pv/{claim['spec']['volumeName']}", "delete")
     assert not folder.exists()
@@ -82,7 +82,7 @@ async def test_a_csi_volume_is_attached_mounted_and_released(node: OneNode) -> N
         node.wait(attachment, "delete")
         assert (driver.data / "vol-1/file").read_text() == "driven\n"
         assert [call for call, _ in driver.calls] == ["stage", "publish", "unpublish", "unstage"]
-        assert not [point for point in mount_points() if point.is_relative_to(node.config.kubelet_dir)]
+        assert not [point for point in node.mount_points() if point.is_relative_to(node.config.kubelet_dir)]
 
     (node.config.kubelet_dir / "plugins_registry").mkdir(parents=True, exist_ok=True)
     async with csi_driver.serving(node.lab.run_folder / "driver", node.config.kubelet_dir, mounts=True) as driver:

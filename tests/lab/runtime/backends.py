@@ -6,8 +6,8 @@ from pathlib import Path
 
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.config.models import DockerRuntime as DockerConfig
-from node.runtime.cri import CriRuntime
-from node.runtime.docker import DockerRuntime
+from node.runtime.cri.runtime import CriRuntime
+from node.runtime.docker.runtime import DockerRuntime
 from node.runtime.interface import Runtime
 from tests.lab.containerd import Containerd
 from tests.lab.engine import Engine

@@ -24,21 +24,21 @@ def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEv
 @pytest.fixture(scope="package", params=["docker", "containerd"])
 def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
     assert os.geteuid() == 0, "containers need root"
-    with engine() if request.param == "docker" else containerd() as made:
-        made.load_busybox()
-        yield made
+    with engine() if request.param == "docker" else containerd() as runtime_backend:
+        runtime_backend.load_busybox()
+        yield runtime_backend
 
 
 @pytest.fixture
 async def runtime(backend: Backend) -> AsyncIterator[Runtime]:
-    made = runtime_on(backend)
-    await made.prepare()
-    yield made
-    await made.close()
+    container_runtime = runtime_on(backend)
+    await container_runtime.prepare()
+    yield container_runtime
+    await container_runtime.close()
 
 
 @pytest.fixture
 async def pods(runtime: Runtime) -> AsyncIterator[Pods]:
-    made = Pods(runtime)
-    yield made
-    await made.close()
+    lab_pods = Pods(runtime)
+    yield lab_pods
+    await lab_pods.close()

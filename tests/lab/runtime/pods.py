@@ -22,7 +22,7 @@ from node.runtime.interface import (
 )
 
 # How long a test waits for what must come; a loaded machine takes its time.
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 class Pods:
@@ -36,9 +36,9 @@ class Pods:
     async def sandbox(self, **fields: Any) -> Sandbox:
         number = next(self._numbers)
         pod = fields.pop("pod", PodIdentity("default", f"pod-{number}", f"uid-{number}"))
-        made = await self.runtime.run_sandbox(SandboxConfig(pod, **fields))
-        self._sandboxes.append(made)
-        return made
+        sandbox_id = await self.runtime.run_sandbox(SandboxConfig(pod, **fields))
+        self._sandboxes.append(sandbox_id)
+        return sandbox_id
 
     async def create(self, script: str, *, sandbox: Sandbox | None = None, **fields: Any) -> str:
         """A container that runs a script in a shell, in a sandbox of its own unless one is given."""
@@ -47,9 +47,9 @@ class Pods:
         return await self.runtime.create_container(sandbox, replace(config, **fields))
 
     async def start(self, script: str, **fields: Any) -> str:
-        made = await self.create(script, **fields)
-        await self.runtime.start_container(made)
-        return made
+        container_id = await self.create(script, **fields)
+        await self.runtime.start_container(container_id)
+        return container_id
 
     async def show(self, container: str) -> Container:
         return next(c for c in await self.runtime.containers() if c.id == container)
@@ -59,7 +59,7 @@ class Pods:
         return await self.until(container, lambda shown: shown.state is ContainerState.EXITED)
 
     async def until(self, container: str, condition: Callable[[Container], bool]) -> Container:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while True:
                 if condition(shown := await self.show(container)):
                     return shown
@@ -67,8 +67,8 @@ class Pods:
 
     async def says(self, script: str, **fields: Any) -> str:
         """What a script writes in a container of its own."""
-        made = await self.start(script, **fields)
-        return (await read_log(self.runtime, made, LogOptions(follow=True))).decode()
+        container_id = await self.start(script, **fields)
+        return (await read_log(self.runtime, container_id, LogOptions(follow=True))).decode()
 
     async def close(self) -> None:
         for sandbox in self._sandboxes:
@@ -76,14 +76,14 @@ class Pods:
 
 
 async def read_log(runtime: Runtime, container: str, options: LogOptions) -> bytes:
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         return b"".join([data async for data in runtime.logs(container, options)])
 
 
 async def read(process: ProcessStream) -> tuple[bytes, bytes, int]:
     """What a process writes on both streams, and how it ends."""
     written: list[Output] = []
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         async for output in process.output():
             written.append(output)
         code = await process.exit_code()
@@ -94,7 +94,7 @@ async def read(process: ProcessStream) -> tuple[bytes, bytes, int]:
 async def read_until(process: ProcessStream, text: bytes) -> bytes:
     """What a process writes until that text is among it."""
     data = b""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         async for output in process.output():
             data += output.data
             if text in data:

@@ -1,4 +1,4 @@
-"""A registry on loopback that serves one image to who knows the password. Just enough of the distribution API."""
+"""A registry that serves one image to who knows the password. Just enough of the distribution API."""
 
 from __future__ import annotations
 
@@ -8,14 +8,22 @@ import gzip
 import hashlib
 import io
 import json
+import ssl
 import tarfile
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any
+
+from kybern import pki
+from node.agent.nodestatus.machine_info import architecture
 
 REPOSITORY, TAG = "team/app", "v1"
 AUTH = {"username": "someone", "password": "secret"}
+# The same image, behind an index of platforms.
+INDEX_TAG = "platforms"
+_INDEX = "application/vnd.docker.distribution.manifest.list.v2+json"
 _MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
 
 
@@ -35,7 +43,7 @@ class _Content:
         layer = gzip.compress(buffer.getvalue(), mtime=0)
         config = json.dumps(
             {
-                "architecture": "amd64",
+                "architecture": architecture(),
                 "os": "linux",
                 "config": {"User": "1234", "Cmd": ["/hello"]},
                 "rootfs": {"type": "layers", "diff_ids": [_digest(buffer.getvalue())]},
@@ -51,6 +59,8 @@ class _Content:
         ).encode()
         self.blobs = {_digest(config): config, _digest(layer): layer}
         self.digest = _digest(self.manifest)
+        listed = self._part(_MANIFEST, self.manifest) | {"platform": {"os": "linux", "architecture": architecture()}}
+        self.index = json.dumps({"schemaVersion": 2, "mediaType": _INDEX, "manifests": [listed]}).encode()
 
     @staticmethod
     def _part(kind: str, data: bytes) -> dict[str, Any]:
@@ -59,20 +69,29 @@ class _Content:
 
 class _Handler(BaseHTTPRequestHandler):
     content: _Content
+    # The URL that gives out tokens; empty to take the password itself.
+    realm: str
 
     def do_GET(self) -> None:
-        wanted = "Basic " + base64.b64encode(f"{AUTH['username']}:{AUTH['password']}".encode()).decode()
-        if self.headers.get("Authorization") != wanted:
-            self._answer(401, b"{}", {"WWW-Authenticate": 'Basic realm="registry"'})
+        expected_header = "Basic " + base64.b64encode(f"{AUTH['username']}:{AUTH['password']}".encode()).decode()
+        challenge, path = 'Basic realm="registry"', self.path.partition("?")[0]
+        if self.realm and path != "/token":
+            expected_header, challenge = "Bearer granted", f'Bearer realm="{self.realm}",service="registry"'
+        if self.headers.get("Authorization") != expected_header:
+            self._answer(401, b"{}", {"WWW-Authenticate": challenge})
             return
         prefix = f"/v2/{REPOSITORY}/"
-        kind, _, name = self.path.removeprefix(prefix).partition("/")
-        if self.path == "/v2/":
+        kind, _, name = path.removeprefix(prefix).partition("/")
+        if path == "/token":
+            self._answer(200, b'{"token": "granted"}')
+        elif self.path == "/v2/":
             self._answer(200, b"{}")
         elif kind == "manifests" and name in (TAG, self.content.digest):
             self._answer(
                 200, self.content.manifest, {"Content-Type": _MANIFEST, "Docker-Content-Digest": self.content.digest}
             )
+        elif kind == "manifests" and name == INDEX_TAG:
+            self._answer(200, self.content.index, {"Content-Type": _INDEX})
         elif kind == "blobs" and name in self.content.blobs:
             self._answer(200, self.content.blobs[name])
         else:
@@ -94,15 +113,28 @@ class _Handler(BaseHTTPRequestHandler):
             self.wfile.write(data)
 
 
+def private_ca(folder: Path, host: str) -> tuple[str, ssl.SSLContext]:
+    """A new CA in PEM, and a server's context with a certificate of it."""
+    ca = pki.new_ca("corp", pki.utc_now())
+    files = folder / "registry.crt", folder / "registry.key"
+    pki.issue(ca, pki.Identity("registry"), pki.utc_now(), hosts=[host], server=True).write(*files)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*files)
+    return ca.cert_pem.decode(), context
+
+
 @contextlib.contextmanager
-def registry() -> Iterator[tuple[str, str]]:
-    """`host:port` and the digest of the image's manifest."""
-    handler = type("Handler", (_Handler,), {"content": _Content()})
-    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+def registry(host: str = "127.0.0.1", tls: ssl.SSLContext | None = None) -> Iterator[tuple[str, str]]:
+    """`host:port` and the digest of the image's manifest. With TLS it asks for a token, as public registries do."""
+    handler = type("Handler", (_Handler,), {"content": _Content(), "realm": ""})
+    server = ThreadingHTTPServer((host, 0), handler)
+    if tls is not None:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        handler.realm = f"https://{host}:{server.server_port}/token"  # type: ignore[attr-defined]
     thread = threading.Thread(target=server.serve_forever, daemon=True)
     thread.start()
     try:
-        yield f"127.0.0.1:{server.server_port}", handler.content.digest  # type: ignore[attr-defined]
+        yield f"{host}:{server.server_port}", handler.content.digest  # type: ignore[attr-defined]
     finally:
         server.shutdown()
         server.server_close()

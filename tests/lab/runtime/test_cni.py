@@ -25,9 +25,9 @@ def host() -> Iterator[Containerd]:
     subprocess.run(["ip", "netns", "add", NAMESPACE], check=True)
     try:
         # The plugins change the network that their containerd is in.
-        with containerd(f"/run/netns/{NAMESPACE}") as made:
-            made.load_busybox()
-            yield made
+        with containerd(f"/run/netns/{NAMESPACE}") as daemon:
+            daemon.load_busybox()
+            yield daemon
     finally:
         subprocess.run(["ip", "netns", "delete", NAMESPACE], check=True)
 

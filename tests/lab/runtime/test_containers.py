@@ -10,19 +10,19 @@ import pytest
 
 from node.runtime.interface import (
     ContainerConfig,
+    ContainerResources,
+    ContainerRuntimeError,
+    ContainerSecurityContext,
     ContainerState,
-    Limits,
     LogOptions,
     Mount,
     PodIdentity,
-    RuntimeFailure,
     SandboxConfig,
-    Security,
 )
 from tests.lab.containerd import Containerd
 from tests.lab.engine import Engine
 from tests.lab.runtime.backends import Backend, runtime_on
-from tests.lab.runtime.pods import PATIENCE, Pods
+from tests.lab.runtime.pods import TIMEOUT, Pods
 
 pytestmark = pytest.mark.lab
 OWN_NETWORK = str(Path("/proc/self/ns/net").readlink())
@@ -44,8 +44,8 @@ async def test_a_sandbox_has_a_network_of_its_own_that_its_containers_share(pods
     assert sandbox.network_namespace is not None
     theirs = link(sandbox.network_namespace)
     assert theirs != OWN_NETWORK
-    said = await pods.says("hostname; readlink /proc/self/ns/net; ip -o link | wc -l", sandbox=sandbox)
-    assert said.split() == ["web-1", theirs, "1"]
+    output = await pods.says("hostname; readlink /proc/self/ns/net; ip -o link | wc -l", sandbox=sandbox)
+    assert output.split() == ["web-1", theirs, "1"]
     shared = "echo kept > /dev/shm/note"
     await pods.ended(await pods.start(shared, sandbox=sandbox, name="writer"))
     assert await pods.says("cat /dev/shm/note", sandbox=sandbox, name="reader") == "kept\n"
@@ -54,12 +54,12 @@ async def test_a_sandbox_has_a_network_of_its_own_that_its_containers_share(pods
 async def test_a_sandbox_with_the_hosts_network_has_the_hosts(pods: Pods) -> None:
     sandbox = await pods.sandbox(host_network=True, hostname="ignored")
     assert sandbox.network_namespace is None
-    said = await pods.says("readlink /proc/self/ns/net; hostname", sandbox=sandbox)
-    assert said.split() == [OWN_NETWORK, os.uname().nodename]
+    output = await pods.says("readlink /proc/self/ns/net; hostname", sandbox=sandbox)
+    assert output.split() == [OWN_NETWORK, os.uname().nodename]
 
 
 @pytest.mark.parametrize(("script", "code", "reason"), [("exit 0", 0, "Completed"), ("exit 3", 3, "Error")])
-async def test_how_a_container_ended(pods: Pods, script: str, code: int, reason: str) -> None:
+async def test_exit_codes_and_termination_reasons(pods: Pods, script: str, code: int, reason: str) -> None:
     ended = await pods.ended(await pods.start(script))
     assert (ended.exit_code, ended.reason) == (code, reason)
     assert ended.started_at is not None
@@ -67,8 +67,8 @@ async def test_how_a_container_ended(pods: Pods, script: str, code: int, reason:
     assert ended.created_at <= ended.started_at <= ended.finished_at
 
 
-async def test_a_container_that_takes_too_much_memory_is_killed_for_it(pods: Pods) -> None:
-    limits = Limits(memory_bytes=16 * 1024 * 1024)
+async def test_a_container_over_its_memory_limit_is_oom_killed(pods: Pods) -> None:
+    limits = ContainerResources(memory_bytes=16 * 1024 * 1024)
     container = await pods.start("dd if=/dev/zero of=/dev/null bs=64M", limits=limits)
     ended = await pods.until(container, lambda shown: bool(shown.reason))
     if ended.reason == "Error":
@@ -79,7 +79,7 @@ async def test_a_container_that_takes_too_much_memory_is_killed_for_it(pods: Pod
 
 async def test_a_command_that_is_not_there(pods: Pods) -> None:
     container = await pods.create("", command=("/no/such/program",))
-    with pytest.raises(RuntimeFailure, match="no such file") as refused:
+    with pytest.raises(ContainerRuntimeError, match="no such file") as refused:
         await pods.runtime.start_container(container)
     assert refused.value.reason == "RunContainerError"
     shown = await pods.show(container)
@@ -90,16 +90,16 @@ async def test_a_command_that_is_not_there(pods: Pods) -> None:
 
 
 async def test_an_image_that_is_not_there(pods: Pods) -> None:
-    with pytest.raises(RuntimeFailure, match=r"No such image|not found") as refused:
+    with pytest.raises(ContainerRuntimeError, match=r"No such image|not found") as refused:
         await pods.create("", image="absent:1")
     assert refused.value.reason == "CreateContainerError"
 
 
-async def test_stopping_with_and_without_patience(pods: Pods) -> None:
+async def test_stopping_with_and_without_a_grace_period(pods: Pods) -> None:
     polite = await pods.start("trap 'exit 7' TERM; echo up; while :; do sleep 0.1; done")
     deaf = await pods.start("trap '' TERM; echo up; while :; do sleep 0.1; done")
     for container in (polite, deaf):
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             assert await anext(aiter(pods.runtime.logs(container, FOLLOW))) == b"up\n"
     await asyncio.gather(pods.runtime.stop_container(polite, 20), pods.runtime.stop_container(deaf, 0.5))
     assert (await pods.show(polite)).exit_code == 7
@@ -113,12 +113,12 @@ async def test_stopping_with_and_without_patience(pods: Pods) -> None:
 
 async def test_a_pods_attempt_exists_once(pods: Pods) -> None:
     sandbox = await pods.sandbox(pod=POD)
-    with pytest.raises(RuntimeFailure) as refused:
+    with pytest.raises(ContainerRuntimeError) as refused:
         await pods.runtime.run_sandbox(SandboxConfig(POD))
     assert refused.value.reason == "CreatePodSandboxError"
     assert [s.id for s in await pods.runtime.sandboxes()] == [sandbox.id]
     await pods.create("exit", sandbox=sandbox)
-    with pytest.raises(RuntimeFailure):
+    with pytest.raises(ContainerRuntimeError):
         await pods.create("exit", sandbox=sandbox)
     await pods.create("exit", sandbox=sandbox, attempt=1)
     assert sorted(c.attempt for c in await pods.runtime.containers()) == [0, 1]
@@ -136,21 +136,21 @@ async def test_a_sandbox_goes_with_its_containers(pods: Pods) -> None:
     assert not await pods.runtime.containers()
 
 
-async def test_another_agent_finds_everything_again(backend: Backend, pods: Pods) -> None:
+async def test_a_restarted_agent_adopts_sandboxes_and_containers(backend: Backend, pods: Pods) -> None:
     sandbox = await pods.sandbox(pod=POD, share_process_namespace=True)
     running = await pods.start("sleep 1000", sandbox=sandbox, labels={"kybern.io/hash": "abc"}, attempt=4)
     other = runtime_on(backend)
     try:
         assert list(await other.sandboxes()) == [sandbox]
-        (found,) = await other.containers()
-        assert found == await pods.show(running)
-        assert (found.pod, found.name, found.attempt, found.state) == (POD, "main", 4, ContainerState.RUNNING)
-        assert found.labels == {"kybern.io/hash": "abc"}
+        (adopted,) = await other.containers()
+        assert adopted == await pods.show(running)
+        assert (adopted.pod, adopted.name, adopted.attempt, adopted.state) == (POD, "main", 4, ContainerState.RUNNING)
+        assert adopted.labels == {"kybern.io/hash": "abc"}
         # The new one knows as well what the sandbox shares.
         config = ContainerConfig("side", "busybox", args=("cat", "/proc/1/comm"))
-        made = await other.create_container(sandbox, config)
-        await other.start_container(made)
-        assert b"".join([data async for data in other.logs(made, FOLLOW)]) == b"pause\n"
+        container_id = await other.create_container(sandbox, config)
+        await other.start_container(container_id)
+        assert b"".join([data async for data in other.logs(container_id, FOLLOW)]) == b"pause\n"
     finally:
         await other.close()
 
@@ -159,8 +159,8 @@ async def test_process_1_of_a_shared_namespace_reaps_and_ends_at_once(backend: B
     sandbox = await pods.sandbox(share_process_namespace=True)
     # The subshell's child outlives its parent, falls to process 1, and ends there.
     script = "(sleep 0.3 & echo $! > /tmp/pid); cat /proc/$(cat /tmp/pid)/stat | cut -d' ' -f4; sleep 1; ls /proc"
-    said = (await pods.says(script, sandbox=sandbox)).split()
-    assert said[0] == "1"
+    words = (await pods.says(script, sandbox=sandbox)).split()
+    assert words[0] == "1"
     assert "zombie" not in await pods.says("cat /proc/[0-9]*/status", sandbox=sandbox, name="look")
     await pods.runtime.stop_sandbox(sandbox.id)
     if isinstance(backend, Engine):
@@ -176,12 +176,12 @@ async def test_surroundings_of_a_process(pods: Pods, tmp_path: Path) -> None:
     echo x > /etc/hosts || echo hosts-ro; echo x > /file || echo root-ro; grep -E 'CapEff|NoNewPrivs' /proc/self/status
     """
     open_for_all(tmp_path)
-    said = await pods.says(
+    output = await pods.says(
         script,
         env=[("GREETING", "hello $USER")],
         working_dir="/tmp",
         mounts=mounts,
-        security=Security(
+        security=ContainerSecurityContext(
             user="1000:1000",
             supplemental_groups=(2000,),
             read_only_root=True,
@@ -189,7 +189,7 @@ async def test_surroundings_of_a_process(pods: Pods, tmp_path: Path) -> None:
             drop_capabilities=("ALL",),
         ),
     )
-    lines = said.split("\n")
+    lines = output.split("\n")
     assert lines[:6] == ["hello $USER", "/tmp", "1000", "1000", "1000 2000", "from outside"]
     assert {"hosts-ro", "root-ro", "NoNewPrivs:\t1", "CapEff:\t0000000000000000"} <= set(lines)
     assert (tmp_path / "out").read_text() == "inside\n"
@@ -197,15 +197,15 @@ async def test_surroundings_of_a_process(pods: Pods, tmp_path: Path) -> None:
 
 async def test_capabilities_and_the_images_own_command(backend: Backend, pods: Pods) -> None:
     backend.load_busybox("greeter:1", 'ENTRYPOINT ["echo","entry"]')
-    security = Security(drop_capabilities=("ALL",), add_capabilities=("NET_BIND_SERVICE",))
-    said = await pods.says("grep CapEff /proc/self/status", security=security)
-    assert said.split() == ["CapEff:", "0000000000000400"]
+    security = ContainerSecurityContext(drop_capabilities=("ALL",), add_capabilities=("NET_BIND_SERVICE",))
+    output = await pods.says("grep CapEff /proc/self/status", security=security)
+    assert output.split() == ["CapEff:", "0000000000000400"]
     assert await pods.says("", image="greeter:1", command=(), args=("argument",)) == "entry argument\n"
     assert await pods.says("", image="greeter:1", command=("echo", "instead"), args=()) == "instead\n"
 
 
 async def test_limits_reach_the_kernel_and_low_scores_do_not_hinder_a_start(pods: Pods) -> None:
-    limits = Limits(
+    limits = ContainerResources(
         cpu_shares=512, cpu_period_us=100_000, cpu_quota_us=50_000, memory_bytes=1 << 26, oom_score_adj=-997
     )
     container = await pods.start("cat /proc/self/oom_score_adj; sleep 1000", limits=limits)
@@ -224,18 +224,18 @@ async def test_usage_by_the_engine_is_about_what_the_kernels_files_say(
     sandbox = await pods.sandbox(host_network=True)
     await pods.start("head -c 1000000 /dev/zero | md5sum; sleep 1000", sandbox=sandbox)
     (direct,) = await pods.runtime.usage()
-    monkeypatch.setattr("node.runtime.cgroups.usage", lambda *_: None)
-    (asked,) = await pods.runtime.usage()
-    assert asked.container_id == direct.container_id
-    assert asked.cpu_nanoseconds >= direct.cpu_nanoseconds > 0
-    assert asked.memory_working_set_bytes > 0
+    monkeypatch.setattr("node.runtime.stats.cgroups.usage", lambda *_: None)
+    (engine_usage,) = await pods.runtime.usage()
+    assert engine_usage.container_id == direct.container_id
+    assert engine_usage.cpu_nanoseconds >= direct.cpu_nanoseconds > 0
+    assert engine_usage.memory_working_set_bytes > 0
 
 
 async def test_events_name_the_pod_and_miss_nothing_since_the_call(pods: Pods) -> None:
     events = pods.runtime.events()
     sandbox = await pods.sandbox(pod=POD)
     other = await pods.sandbox()
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         assert {(await anext(events)).pod for _ in range(2)} == {sandbox.pod, other.pod}
         await pods.start("exit 1", sandbox=other)
         assert (await anext(events)).pod == other.pod
@@ -245,7 +245,7 @@ async def test_events_name_the_pod_and_miss_nothing_since_the_call(pods: Pods) -
 
 
 async def test_a_handler_that_is_not_there_is_refused(backend: Backend, pods: Pods) -> None:
-    with pytest.raises(RuntimeFailure, match='no runtime for "missing" is configured') as refused:
+    with pytest.raises(ContainerRuntimeError, match='no runtime for "missing" is configured') as refused:
         await pods.sandbox(runtime_handler="missing")
     assert refused.value.reason == "CreatePodSandboxError"
     if isinstance(backend, Containerd):
@@ -261,14 +261,14 @@ def own_capabilities() -> str:
 async def test_a_privileged_container_has_all_rights_and_devices(pods: Pods) -> None:
     sandbox = await pods.sandbox(privileged=True)
     script = "grep -E 'CapEff|Seccomp:' /proc/self/status; ls /dev/kmsg; echo 0 > /proc/sys/net/ipv4/ip_forward"
-    said = await pods.says(script, sandbox=sandbox, security=Security(privileged=True))
+    output = await pods.says(script, sandbox=sandbox, security=ContainerSecurityContext(privileged=True))
     own = own_capabilities()
-    assert said.split() == ["CapEff:", own, "Seccomp:", "0", "/dev/kmsg"]
+    assert output.split() == ["CapEff:", own, "Seccomp:", "0", "/dev/kmsg"]
     # Beside it the others have no more than usual.
     assert own not in await pods.says("grep CapEff /proc/self/status", sandbox=sandbox, name="other")
 
 
-async def test_a_container_for_debugging_sees_the_processes_of_its_target(pods: Pods) -> None:
+async def test_an_ephemeral_container_sees_the_processes_of_its_target(pods: Pods) -> None:
     sandbox = await pods.sandbox()
     target = await pods.start("exec sleep 4321", sandbox=sandbox)
     seen = await pods.says("ps", sandbox=sandbox, name="look", target=target)
@@ -279,8 +279,8 @@ async def test_a_container_for_debugging_sees_the_processes_of_its_target(pods: 
 async def test_a_container_ends_with_the_signal_that_its_pod_names(pods: Pods) -> None:
     script = "trap 'exit 7' USR1; trap 'exit 8' TERM; echo up; while true; do sleep 0.1; done"
     container = await pods.start(script, stop_signal="SIGUSR1")
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         async for _ in pods.runtime.logs(container, LogOptions(follow=True)):
             break
-    await pods.runtime.stop_container(container, PATIENCE)
+    await pods.runtime.stop_container(container, TIMEOUT)
     assert (await pods.ended(container)).exit_code == 7

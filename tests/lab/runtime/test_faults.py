@@ -8,38 +8,38 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from node.runtime.interface import ContainerState, PodIdentity, Runtime, RuntimeFailure, SandboxConfig
+from node.runtime.interface import ContainerRuntimeError, ContainerState, PodIdentity, Runtime, SandboxConfig
 from tests.lab.containerd import containerd
 from tests.lab.engine import Engine, engine
 from tests.lab.runtime.backends import Backend, runtime_on
-from tests.lab.runtime.pods import PATIENCE, Pods
+from tests.lab.runtime.pods import TIMEOUT, Pods
 
 pytestmark = pytest.mark.lab
 
 
 @pytest.fixture(params=["docker", "containerd"])
 def fragile(request: pytest.FixtureRequest) -> Iterator[Backend]:
-    with engine() if request.param == "docker" else containerd() as made:
-        made.load_busybox()
-        yield made
+    with engine() if request.param == "docker" else containerd() as runtime_backend:
+        runtime_backend.load_busybox()
+        yield runtime_backend
 
 
 @pytest.fixture
 async def survivor(fragile: Backend) -> AsyncIterator[Runtime]:
-    made = runtime_on(fragile)
-    await made.prepare()
-    yield made
-    await made.close()
+    container_runtime = runtime_on(fragile)
+    await container_runtime.prepare()
+    yield container_runtime
+    await container_runtime.close()
 
 
 async def answers(runtime: Runtime) -> None:
     """Connections of gRPC come back after a moment."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while True:
             try:
                 await runtime.version()
                 return
-            except RuntimeFailure:
+            except ContainerRuntimeError:
                 await asyncio.sleep(0.05)
 
 
@@ -56,8 +56,8 @@ async def test_an_engine_that_is_killed_and_comes_back(fragile: Backend, survivo
     waiting = asyncio.ensure_future(last(survivor.events()))
     await asyncio.sleep(0)
     await asyncio.to_thread(fragile.kill)
-    with pytest.raises(RuntimeFailure) as ended:
-        async with asyncio.timeout(PATIENCE):
+    with pytest.raises(ContainerRuntimeError) as ended:
+        async with asyncio.timeout(TIMEOUT):
             await waiting
     assert ended.value.unavailable
     for attempt in (
@@ -67,10 +67,10 @@ async def test_an_engine_that_is_killed_and_comes_back(fragile: Backend, survivo
         survivor.exec_sync(container, ["true"], 1),
         survivor.run_sandbox(SandboxConfig(PodIdentity("a", "b", "c"))),
     ):
-        with pytest.raises(RuntimeFailure) as lost:
+        with pytest.raises(ContainerRuntimeError) as lost:
             await attempt
         assert lost.value.unavailable
-    with pytest.raises(RuntimeFailure):
+    with pytest.raises(ContainerRuntimeError):
         await anext(survivor.events())
     await asyncio.to_thread(fragile.start)
     if isinstance(fragile, Engine):
@@ -89,23 +89,28 @@ async def test_an_engine_that_is_killed_and_comes_back(fragile: Backend, survivo
 async def test_an_engine_that_hangs(fragile: Backend, survivor: Runtime, monkeypatch: pytest.MonkeyPatch) -> None:
     pods = Pods(survivor)
     container = await pods.start("sleep 1000")
-    for name, seconds in (("_HEALTH", 0.5), ("_QUICK", 1.0), ("_EVENTS_SILENCE", 0.2)):
-        monkeypatch.setattr(f"node.runtime.docker.{name}", seconds)
-    for name, seconds in (("_HEALTH", 0.5), ("QUICK", 1.0)):
-        monkeypatch.setattr(f"node.runtime.cri.{name}", seconds)
-    events = survivor.events()
-    waiting = asyncio.ensure_future(anext(events))
+    for name, seconds in (("_HEALTH_TIMEOUT", 0.5), ("_REQUEST_TIMEOUT", 1.0), ("_EVENTS_IDLE_TIMEOUT", 0.2)):
+        monkeypatch.setattr(f"node.runtime.docker.runtime.{name}", seconds)
+    for name, seconds in (("_HEALTH_TIMEOUT", 0.5), ("REQUEST_TIMEOUT", 1.0)):
+        monkeypatch.setattr(f"node.runtime.cri.runtime.{name}", seconds)
+
+    async def follow_events() -> None:
+        # The engine may still report the container above before the signal reaches it.
+        async for _ in survivor.events():
+            pass
+
+    waiting = asyncio.ensure_future(follow_events())
     await asyncio.sleep(0)
     fragile.signal(signal.SIGSTOP)
     try:
-        async with asyncio.timeout(PATIENCE):
-            with pytest.raises(RuntimeFailure) as silent:
+        async with asyncio.timeout(TIMEOUT):
+            with pytest.raises(ContainerRuntimeError) as silent:
                 await waiting
             assert silent.value.unavailable
-            with pytest.raises(RuntimeFailure) as lost:
+            with pytest.raises(ContainerRuntimeError) as lost:
                 await survivor.version()
             assert lost.value.unavailable
-            with pytest.raises(RuntimeFailure) as late:
+            with pytest.raises(ContainerRuntimeError) as late:
                 await survivor.containers()
             assert late.value.unavailable
     finally:

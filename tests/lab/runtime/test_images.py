@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from node.runtime.interface import RuntimeFailure
+from node.runtime.interface import ContainerRuntimeError
 from node.runtime.pause import PAUSE_IMAGE
 from tests.lab.runtime.backends import Backend
 from tests.lab.runtime.pods import Pods
@@ -27,7 +27,7 @@ async def test_a_loaded_image_is_found_by_all_its_names(pods: Pods, name: str) -
 
 async def test_images_that_are_not_there(pods: Pods) -> None:
     assert await pods.runtime.image("absent:7") is None
-    with pytest.raises(RuntimeFailure) as invalid:
+    with pytest.raises(ContainerRuntimeError) as invalid:
         await pods.runtime.image("No/Such Name")
     assert invalid.value.reason == "InvalidImageName"
 
@@ -49,7 +49,7 @@ async def test_an_image_in_use_stays_and_goes_with_all_its_names_later(backend: 
     image = await pods.runtime.image("doomed:1")
     assert image is not None
     container = await pods.create("exit 0", image="doomed:2")
-    with pytest.raises(RuntimeFailure) as used:
+    with pytest.raises(ContainerRuntimeError) as used:
         await pods.runtime.remove_image(image.id)
     assert used.value.reason == "ImageInUse"
     await pods.runtime.remove_container(container)
@@ -68,22 +68,24 @@ async def test_pulling_with_and_without_the_password(pods: Pods) -> None:
     with registry() as (address, digest):
         name = f"{address}/{REPOSITORY}"
         for reference, auth in ((f"{name}:{TAG}", None), (f"{name}:{TAG}", {**AUTH, "password": "wrong"})):
-            with pytest.raises(RuntimeFailure) as refused:
+            with pytest.raises(ContainerRuntimeError) as refused:
                 await pods.runtime.pull_image(reference, auth)
             assert refused.value.reason == "ErrImagePull"
         image = await pods.runtime.pull_image(f"{name}:{TAG}", AUTH)
         assert (image.tags, image.user) == ((f"{name}:{TAG}",), "1234")
         assert image.digests == (f"{name}@{digest}",)
         assert await pods.runtime.pull_image(f"{name}@{digest}", AUTH) == image
-        with pytest.raises(RuntimeFailure, match=r"manifest unknown|not found") as unknown:
+        with pytest.raises(ContainerRuntimeError):
+            await pods.runtime.pull_image(f"{name}@{digest}")
+        with pytest.raises(ContainerRuntimeError, match=r"manifest unknown|not found") as unknown:
             await pods.runtime.pull_image(f"{name}:v2", AUTH)
         assert unknown.value.reason == "ErrImagePull"
         await pods.runtime.remove_image(image.id)
 
 
-async def test_pulling_from_where_nobody_is(pods: Pods) -> None:
+async def test_pulling_from_an_unreachable_registry(pods: Pods) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        with pytest.raises(RuntimeFailure, match="refused") as refused:
+        with pytest.raises(ContainerRuntimeError, match="refused") as refused:
             await pods.runtime.pull_image(f"127.0.0.1:{closed.getsockname()[1]}/app:1")
     assert refused.value.reason == "ErrImagePull"

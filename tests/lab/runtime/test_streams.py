@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from node.runtime.interface import LogOptions, RuntimeFailure
-from tests.lab.runtime.pods import PATIENCE, Pods, read, read_log, read_until
+from node.runtime.interface import ContainerRuntimeError, LogOptions
+from tests.lab.runtime.pods import TIMEOUT, Pods, read, read_log, read_until
 
 pytestmark = pytest.mark.lab
 
@@ -44,7 +44,7 @@ async def test_a_log_holds_both_streams(pods: Pods) -> None:
 async def test_a_log_is_followed_to_the_end(pods: Pods) -> None:
     container = await pods.start("echo first; read line; echo second $line", stdin=True)
     lines = aiter(pods.runtime.logs(container, LogOptions(follow=True)))
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         assert await anext(lines) == b"first\n"
         process = await pods.runtime.attach(container, tty=False, stdin=True)
         await process.write(b"go\n")
@@ -54,7 +54,7 @@ async def test_a_log_is_followed_to_the_end(pods: Pods) -> None:
 
 
 async def test_the_log_of_nothing(pods: Pods) -> None:
-    with pytest.raises(RuntimeFailure) as missing:
+    with pytest.raises(ContainerRuntimeError) as missing:
         await read_log(pods.runtime, "0" * 64, LogOptions())
     assert missing.value.gone
 
@@ -68,22 +68,22 @@ async def test_a_long_line_comes_whole(pods: Pods) -> None:
 
 async def test_commands_run_to_their_end(pods: Pods) -> None:
     container = await pods.start("sleep 1000")
-    result = await pods.runtime.exec_sync(container, ["sh", "-c", "echo out; echo err >&2; exit 5"], PATIENCE)
+    result = await pods.runtime.exec_sync(container, ["sh", "-c", "echo out; echo err >&2; exit 5"], TIMEOUT)
     assert result.exit_code == 5
     assert sorted(result.output.split()) == [b"err", b"out"]
-    missing = await pods.runtime.exec_sync(container, ["/no/such"], PATIENCE)
+    missing = await pods.runtime.exec_sync(container, ["/no/such"], TIMEOUT)
     assert missing.exit_code in (126, 127)
     assert b"no such file" in missing.output
 
 
-async def test_a_command_that_takes_too_long_is_killed(pods: Pods) -> None:
+async def test_exec_sync_kills_a_command_at_its_timeout(pods: Pods) -> None:
     container = await pods.start("sleep 1000")
-    with pytest.raises(RuntimeFailure) as late:
+    with pytest.raises(ContainerRuntimeError) as late:
         await pods.runtime.exec_sync(container, ["sleep", "2000"], 1.0)
     assert late.value.reason == "Timeout"
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while True:
-            if b"2000" not in (await pods.runtime.exec_sync(container, ["ps"], PATIENCE)).output:
+            if b"2000" not in (await pods.runtime.exec_sync(container, ["ps"], TIMEOUT)).output:
                 break
             await asyncio.sleep(0.05)
 
@@ -92,16 +92,16 @@ async def test_nothing_runs_in_a_container_that_has_ended(pods: Pods) -> None:
     container = await pods.start("exit 0")
     await pods.ended(container)
     for attempt in (
-        pods.runtime.exec_sync(container, ["true"], PATIENCE),
+        pods.runtime.exec_sync(container, ["true"], TIMEOUT),
         pods.runtime.exec(container, ["true"], tty=False, stdin=False),
         pods.runtime.attach(container, tty=False, stdin=False),
     ):
-        with pytest.raises(RuntimeFailure) as refused:
+        with pytest.raises(ContainerRuntimeError) as refused:
             await attempt
         assert refused.value.reason == "NotRunning"
     await pods.runtime.remove_container(container)
-    with pytest.raises(RuntimeFailure) as gone:
-        await pods.runtime.exec_sync(container, ["true"], PATIENCE)
+    with pytest.raises(ContainerRuntimeError) as gone:
+        await pods.runtime.exec_sync(container, ["true"], TIMEOUT)
     assert gone.value.gone
 
 
@@ -166,7 +166,7 @@ async def test_a_terminal_of_the_main_process(pods: Pods) -> None:
     await process.close()
 
 
-async def test_input_that_comes_once_ends_with_its_client(pods: Pods) -> None:
+async def test_stdin_once_closes_with_its_client(pods: Pods) -> None:
     container = await pods.start("cat; exit 8", stdin=True, stdin_once=True)
     process = await pods.runtime.attach(container, tty=False, stdin=True)
     await process.write(b"all of it")
@@ -174,14 +174,12 @@ async def test_input_that_comes_once_ends_with_its_client(pods: Pods) -> None:
     assert await read(process) == (b"all of it", b"", 8)
 
 
-async def test_what_comes_after_the_end_of_the_input_arrives_too(pods: Pods) -> None:
-    # It exits only once its output is read: containerd detaches when either stream ends, with the other in flight.
-    script = "trap 'exit 6' TERM; read line; sleep 1; echo last $line; sleep 1000 & wait"
-    container = await pods.start(script, stdin=True)
-    process = await pods.runtime.attach(container, tty=False, stdin=True)
-    await process.write(b"word\n")
-    await process.close_stdin()
-    assert await read_until(process, b"\n") == b"last word\n"
-    await pods.runtime.stop_container(container, 30)
-    assert await process.exit_code() == 6
-    await process.close()
+async def test_the_end_of_the_input_detaches_from_an_open_stdin(pods: Pods) -> None:
+    container = await pods.start("while read line; do echo got $line; done; exit 6", stdin=True)
+    for word in (b"one", b"two"):
+        process = await pods.runtime.attach(container, tty=False, stdin=True)
+        await process.write(word + b"\n")
+        await read_until(process, b"got " + word)
+        await process.close_stdin()
+        assert (await read(process))[2] == 0
+        await process.close()

@@ -9,7 +9,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-Document = dict[str, Any]
+from kybern.document import Document
+
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
@@ -50,12 +51,12 @@ def _asks(pod: Document, resource: str) -> int:
 
 
 def _resources(books: Books, pod: Document, node: Document) -> bool:
-    there = books.on(node["metadata"]["name"])
+    node_pods = books.on(node["metadata"]["name"])
     have = node["status"]["allocatable"]
-    if len(there) + 1 > int(have["pods"]):
+    if len(node_pods) + 1 > int(have["pods"]):
         return False
     return all(
-        not _asks(pod, r) or sum(_asks(p, r) for p in (*there, pod)) <= _amount(have.get(r, "0"))
+        not _asks(pod, r) or sum(_asks(p, r) for p in (*node_pods, pod)) <= _amount(have.get(r, "0"))
         for r in ("cpu", "memory", "example.com/thing")
     )
 
@@ -88,13 +89,13 @@ def _selector(_: Books, pod: Document, node: Document) -> bool:
 
 
 def _means(term: Mapping[str, Any], pod: Document) -> bool:
-    wanted: dict[str, str] = term["labelSelector"]["matchLabels"]
-    return bool(wanted.items() <= pod["metadata"]["labels"].items())
+    match_labels: dict[str, str] = term["labelSelector"]["matchLabels"]
+    return bool(match_labels.items() <= pod["metadata"]["labels"].items())
 
 
 def _terms(pod: Document, kind: str) -> Iterable[Mapping[str, Any]]:
-    found: Iterable[Mapping[str, Any]] = pod["spec"].get("affinity", {}).get(kind, {}).get(REQUIRED, ())
-    return found
+    terms: Iterable[Mapping[str, Any]] = pod["spec"].get("affinity", {}).get(kind, {}).get(REQUIRED, ())
+    return terms
 
 
 def _beside(books: Books, node: Document, key: str) -> list[Document]:

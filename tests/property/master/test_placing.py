@@ -74,7 +74,9 @@ steps = st.one_of(
 
 
 @given(nodes(), st.lists(steps, max_size=12))
-def test_decisions_keep_every_rule(world: list[dict[str, Any]], script: list[tuple[str, Any, Any]]) -> None:
+def test_scheduling_decisions_satisfy_all_constraints(
+    world: list[dict[str, Any]], script: list[tuple[str, Any, Any]]
+) -> None:
     snapshot, books, profile = Snapshot(), Books(), standard(Handle(rng=random.Random(0)))
 
     def set_node(document: dict[str, Any]) -> None:

@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.api.types import Condition, ObjectMeta, Pod, PodSpec, PodStatus
-from master.controllers import pods as pod_facts
-from master.controllers.hands import BURST
-from master.controllers.replicasets import plan
+from master.controllers.util import pods as pod_facts
+from master.controllers.util.pod_control import BURST
+from master.controllers.workloads.replicasets import plan
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 past = st.integers(0, 1000).map(lambda seconds: NOW - timedelta(seconds=seconds))
@@ -35,7 +35,7 @@ def pods(draw: st.DrawFn) -> list[Pod]:
 
 
 @given(owned=pods(), wanted=st.integers(0, 15))
-def test_the_plan_reaches_the_count_and_keeps_what_serves(owned: list[Pod], wanted: int) -> None:
+def test_replica_set_plan_reaches_replicas_and_keeps_ready_pods(owned: list[Pod], wanted: int) -> None:
     step = plan(wanted, owned, {}, NOW)
     living = [p for p in owned if pod_facts.live(p)]
     assert len(living) + step.create - len(step.delete) == wanted

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from kybern.api.types import Deployment, DeploymentSpec, DeploymentStrategy, ObjectMeta, ReplicaSet
 from kybern.api.types.apps import ReplicaSetSpec, ReplicaSetStatus, RollingUpdate
-from master.controllers.deployments import scaling
-from master.controllers.deployments.revisions import DESIRED, MAX, Rollout, rollout, size_annotations
+from master.controllers.workloads.deployments import scaling
+from master.controllers.workloads.deployments.revisions import DESIRED, MAX, Rollout, rollout, size_annotations
 
 amounts = st.integers(0, 12)
 shares = st.one_of(st.integers(0, 6), st.integers(0, 100).map(lambda n: f"{n}%"))
@@ -111,7 +111,7 @@ def test_a_rollout_stays_within_its_bounds_and_ends(
 
 
 @given(before=amounts, after=amounts, surge=shares, unavailable=shares, data=st.data())
-def test_scaling_in_the_middle_of_a_rollout_gives_every_set_its_share(
+def test_proportional_scaling_during_a_rollout(
     before: int, after: int, surge: int | str, unavailable: int | str, data: st.DataObject
 ) -> None:
     play = Play(before, surge, unavailable)
@@ -140,7 +140,7 @@ def test_scaling_in_the_middle_of_a_rollout_gives_every_set_its_share(
 
 
 @given(replicas=amounts, surge=shares, unavailable=shares)
-def test_bounds_let_something_move(replicas: int, surge: int | str, unavailable: int | str) -> None:
+def test_max_surge_and_max_unavailable_allow_progress(replicas: int, surge: int | str, unavailable: int | str) -> None:
     bounds = scaling.bounds(deployment(replicas, 1, surge, unavailable))
     assert 0 <= bounds.unavailable <= replicas
     assert bounds.surge >= 0
@@ -148,7 +148,7 @@ def test_bounds_let_something_move(replicas: int, surge: int | str, unavailable:
 
 
 @given(sizes=st.lists(st.integers(0, 20), min_size=1, max_size=5), before=st.integers(1, 40), after=st.integers(1, 40))
-def test_shares_add_up(sizes: list[int], before: int, after: int) -> None:
+def test_proportional_scaling_shares_add_up(sizes: list[int], before: int, after: int) -> None:
     """Whatever the sets were, the change of the whole is shared out completely."""
     notes = {DESIRED: str(before), MAX: str(before)}
     sets = [replica_set(n, size, 0, notes) for n, size in enumerate(sizes, 1)]

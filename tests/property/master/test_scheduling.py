@@ -41,7 +41,7 @@ def pod(number: int) -> PodInfo:
 
 
 @given(st.lists(moves, max_size=60))
-def test_the_arrays_say_what_is_there(script: list[tuple[str, object, object]]) -> None:
+def test_scheduler_cache_arrays_match_the_cluster(script: list[tuple[str, object, object]]) -> None:
     snapshot, nodes, placed = Snapshot(), {}, {}
     for move, what, where in script:
         match move, what, where:
@@ -63,16 +63,16 @@ def test_the_arrays_say_what_is_there(script: list[tuple[str, object, object]]) 
     counted = snapshot.count(MATCHER).array(len(snapshot.nodes))
     owners = [c.array(len(snapshot.nodes)) if (c := snapshot.siblings(f"rs{n}")) else None for n in range(3)]
     for name, row in snapshot.rows.items():
-        there = [number for number, at in placed.items() if at == name]
+        pods_on_node = [number for number, at in placed.items() if at == name]
         assert snapshot.allocatable[row, 0] == 1000 * nodes[name]
-        assert snapshot.requested[row, 0] == sum(100 * n for n in there)
-        assert snapshot.requested[row, snapshot.columns["pods"]] == len(there)
-        assert counted[row] == sum(n % 2 == 0 for n in there)
+        assert snapshot.requested[row, 0] == sum(100 * n for n in pods_on_node)
+        assert snapshot.requested[row, snapshot.columns["pods"]] == len(pods_on_node)
+        assert counted[row] == sum(n % 2 == 0 for n in pods_on_node)
         for number, counts in enumerate(owners):
-            assert (0 if counts is None else counts[row]) == sum(n % 3 == number for n in there)
+            assert (0 if counts is None else counts[row]) == sum(n % 3 == number for n in pods_on_node)
         for port in range(3):
             taken = snapshot.ports.get(("TCP", 1000 + port), {}).get(row, [])
-            assert len(taken) == sum(n % 4 == 0 and n % 3 == port for n in there)
+            assert len(taken) == sum(n % 4 == 0 and n % 3 == port for n in pods_on_node)
 
 
 @given(
@@ -80,7 +80,7 @@ def test_the_arrays_say_what_is_there(script: list[tuple[str, object, object]]) 
     requests=st.lists(st.integers(1, 3000), min_size=1, max_size=30),
     seed=st.integers(0, 5),
 )
-def test_no_node_is_overdrawn_and_nobody_is_refused_while_there_is_room(
+def test_no_node_is_overcommitted_and_no_fitting_pod_is_unschedulable(
     sizes: list[int], requests: list[int], seed: int
 ) -> None:
     snapshot, profile = Snapshot(), standard(Handle(rng=random.Random(seed)))
@@ -88,12 +88,12 @@ def test_no_node_is_overdrawn_and_nobody_is_refused_while_there_is_room(
         snapshot.set_node(node(f"n{number}", cpu=str(cpu)))
     left = {f"n{number}": 1000 * cpu for number, cpu in enumerate(sizes)}
     for number, request in enumerate(requests):
-        wanted = info(f"p{number}", requests={"cpu": f"{request}m"})
-        choice = profile.decide(wanted, snapshot)
+        pod_info = info(f"p{number}", requests={"cpu": f"{request}m"})
+        choice = profile.decide(pod_info, snapshot)
         if isinstance(choice, str):
             assert left[choice] >= request
             left[choice] -= request
-            snapshot.place(wanted, choice)
+            snapshot.place(pod_info, choice)
         else:
             assert max(left.values()) < request
             assert choice.reasons == {"Insufficient cpu": len(sizes)}

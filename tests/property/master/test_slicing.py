@@ -6,10 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.api.types import Endpoint, EndpointConditions, EndpointPort, EndpointSlice, ObjectMeta
-from master.controllers.endpoints.resolving import IPV4, Group, Groups
-from master.controllers.endpoints.slicing import Changes, plan
+from master.controllers.network.endpoints.pod_endpoints import IPV4, Group, Groups
+from master.controllers.network.endpoints.reconciler import Changes, plan
 
-MOST = 4
+MAX_ENDPOINTS = 4
 GROUPS = [Group(IPV4, (EndpointPort("http", "TCP", port),)) for port in (80, 8080)]
 
 
@@ -43,22 +43,22 @@ def apply(slices: list[EndpointSlice], changes: Changes, first: int) -> list[End
 
 
 @given(steps=st.lists(wanted(), min_size=1, max_size=6))
-def test_slices_hold_exactly_what_is_wanted(steps: list[Groups]) -> None:
+def test_endpoint_slices_hold_exactly_the_desired_endpoints(steps: list[Groups]) -> None:
     slices: list[EndpointSlice] = []
     for number, groups in enumerate(steps):
-        slices = apply(slices, plan(slices, groups, MOST), number * 100)
+        slices = apply(slices, plan(slices, groups, MAX_ENDPOINTS), number * 100)
         held = [(Group(s.address_type, s.ports), e) for s in slices for e in s.endpoints]
         assert sorted(held, key=str) == sorted(((g, e) for g, es in groups.items() for e in es), key=str)
-        assert all(len(s.endpoints) <= MOST for s in slices)
+        assert all(len(s.endpoints) <= MAX_ENDPOINTS for s in slices)
         assert slices  # a Service that was looked at has one, be it empty
-        again = plan(slices, groups, MOST)
+        again = plan(slices, groups, MAX_ENDPOINTS)
         assert not again.write
         assert not again.delete
 
 
 @given(groups=wanted(), position=st.integers(0, 100))
 def test_one_changed_endpoint_is_one_write(groups: Groups, position: int) -> None:
-    slices = apply([], plan([], groups, MOST), 0)
+    slices = apply([], plan([], groups, MAX_ENDPOINTS), 0)
     places = [(g, n) for g, endpoints in groups.items() for n in range(len(endpoints))]
     if not places:
         return
@@ -66,6 +66,6 @@ def test_one_changed_endpoint_is_one_write(groups: Groups, position: int) -> Non
     changed = list(groups[group])
     old = changed[at]
     changed[at] = Endpoint(old.addresses, EndpointConditions(ready=not old.conditions.ready))
-    changes = plan(slices, {**groups, group: tuple(changed)}, MOST)
+    changes = plan(slices, {**groups, group: tuple(changed)}, MAX_ENDPOINTS)
     assert len(changes.write) == 1
     assert not changes.delete

@@ -15,17 +15,17 @@ from hypothesis import strategies as st
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import PodStatus
-from node.agent import failures
-from node.agent.failures import ActionError
-from node.agent.machine import ORPHAN_GRACE, decide
-from node.agent.model import (
+from node.agent.pod.state_machine import ORPHAN_GRACE, decide
+from node.agent.state import failures
+from node.agent.state.failures import ActionError
+from node.agent.state.model import (
     BACKOFF_LABEL,
     HASH_LABEL,
     STOPPED_LABEL,
     Action,
+    ActionFailure,
     AttachNetwork,
-    Decision,
-    Failure,
+    PodActions,
     PodFacts,
     ProbeState,
     RemoveContainer,
@@ -41,7 +41,7 @@ from node.agent.model import (
     is_live,
     is_sidecar,
 )
-from node.agent.restarts import spec_hash, succeeded
+from node.agent.state.restarts import spec_hash, succeeded
 from node.agent.views import replaced
 from node.runtime.interface import Container, ContainerState, PodIdentity, Sandbox
 
@@ -64,7 +64,7 @@ class World:
     volumes: bool = False
     torn_down: bool = False
     gone: bool = False
-    failures: dict[str, Failure] = field(default_factory=dict)
+    failures: dict[str, ActionFailure] = field(default_factory=dict)
     busy: dict[str, Action] = field(default_factory=dict)
     probes: dict[str, ProbeState] = field(default_factory=dict)
     count: int = 0
@@ -86,7 +86,7 @@ class World:
         sandbox = facts.sandbox
         return replace(facts, address="10.244.0.2" if sandbox and sandbox.id in self.addresses else "")
 
-    def decide(self) -> Decision:
+    def decide(self) -> PodActions:
         decision = decide(self.facts())
         if decision.status is not None:
             self.pod = replaced(self.pod, status=msgspec.convert(decision.status, PodStatus))
@@ -105,7 +105,7 @@ class World:
         action = self.busy.pop(key)
         key = failure_key(action)
         if not ok:
-            self.failures[key] = failures.after(key, ActionError("Oops", ""), self.failures.get(key), self.now)
+            self.failures[key] = failures.next_failure(key, ActionError("Oops", ""), self.failures.get(key), self.now)
             return
         self.failures.pop(key, None)
         self._do(action, code)
@@ -114,9 +114,9 @@ class World:
         match action:
             case RunSandbox():
                 assert not any(s.ready for s in self.sandboxes.values()), "two sandboxes"
-                made = Sandbox(self.name(), POD, action.attempt, True, self.now, Path("/ns"))
-                self.sandboxes[made.id] = made
-                self.addresses.add(made.id)
+                new_sandbox = Sandbox(self.name(), POD, action.attempt, True, self.now, Path("/ns"))
+                self.sandboxes[new_sandbox.id] = new_sandbox
+                self.addresses.add(new_sandbox.id)
             case AttachNetwork():
                 self.addresses.add(action.sandbox.id)
             case SetUpVolumes():
@@ -148,15 +148,17 @@ class World:
             return
         assert self.volumes, "started without its volumes"
         labels = {HASH_LABEL: spec_hash(action.spec), BACKOFF_LABEL: f"{action.backoff:g}"}
-        made = Container(
+        new_container = Container(
             self.name(), sandbox.id, POD, action.spec.name, action.attempt, ContainerState.CREATED, "image", "sha256:1",
             self.now, labels=labels,
         )  # fmt: skip
-        assert not [c for c in self.containers.values() if (c.name, c.attempt) == (made.name, made.attempt)]
+        assert not [
+            c for c in self.containers.values() if (c.name, c.attempt) == (new_container.name, new_container.attempt)
+        ]
         self.check_policy(action.spec)
-        self.containers[made.id] = made
+        self.containers[new_container.id] = new_container
         # Made, and not started yet: the action is still at work, or the agent dies now.
-        self.busy[action.key] = ResumeContainer(made, action.spec)
+        self.busy[action.key] = ResumeContainer(new_container, action.spec)
 
     def check_policy(self, spec: ContainerSpec) -> None:
         """What ended for good never runs again."""
@@ -206,7 +208,7 @@ class World:
         if key in self.sandboxes:
             self.sandboxes[key] = replace(self.sandboxes[key], ready=False)
 
-    def settle(self, *, good: bool = True) -> Decision:
+    def settle(self, *, good: bool = True) -> PodActions:
         """Let everything happen that is asked for, until nothing more is."""
         for _ in range(400):
             decision = self.decide()
@@ -269,7 +271,7 @@ def wreak(rng: Random, world: World) -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(pods(), SEEDS)
-def test_whatever_happens_it_ends_well(pod: Pod, seed: int) -> None:
+def test_pod_state_machine_converges(pod: Pod, seed: int) -> None:
     world, rng = World(pod), Random(seed)
     for _ in range(rng.randint(0, 250)):
         before = {c.name: c.attempt for c in world.containers.values()}
@@ -306,7 +308,7 @@ def check_settled(world: World) -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(pods(), SEEDS, st.booleans())
-def test_a_pod_that_must_go_goes_for_good(pod: Pod, seed: int, gone: bool) -> None:
+def test_terminating_pod_is_removed_for_good(pod: Pod, seed: int, gone: bool) -> None:
     world, rng = World(pod), Random(seed)
     for _ in range(rng.randint(0, 60)):
         world.decide()
@@ -328,7 +330,7 @@ def test_a_pod_that_must_go_goes_for_good(pod: Pod, seed: int, gone: bool) -> No
 
 @settings(max_examples=100, deadline=None)
 @given(pods(), SEEDS)
-def test_deciding_twice_says_the_same(pod: Pod, seed: int) -> None:
+def test_pod_decision_is_deterministic(pod: Pod, seed: int) -> None:
     world, rng = World(pod), Random(seed)
     for _ in range(rng.randint(0, 60)):
         world.decide()

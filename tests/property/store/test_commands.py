@@ -59,15 +59,15 @@ def command(request: Message, rnd: random.Random) -> StoreCommand | None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_command_makes_the_machine_raise(seed: int) -> None:
+def test_no_command_crashes_the_state_machine(seed: int) -> None:
     rnd, maker, store = random.Random(seed), Maker(seed), Driver()
     for step in [step for _ in range(20) for step in maker.sequence()]:
         scramble(step.request, rnd)
-        asked = command(step.request, rnd)
-        if asked is None:
+        encoded_command = command(step.request, rnd)
+        if encoded_command is None:
             continue
         before = store.revision
-        outcome = store.apply(asked)
+        outcome = store.apply(encoded_command)
         store.machine.caught_up()
         assert 0 <= store.revision - before <= (not isinstance(outcome, StoreError))
         changes = store.machine.keys.log.all()

@@ -14,9 +14,9 @@ from store.mvcc import errors
 from store.mvcc import keyspace as keyspace_module
 from store.mvcc.dump import dump, load
 from store.mvcc.errors import StoreError
-from store.mvcc.machine import StoreMachine
 from store.mvcc.records import Record
-from store.raft.interface import Applied, UnknownCommand
+from store.mvcc.state_machine import StoreMachine
+from store.raft.interface import Applied, UnknownCommandError
 from store.watch import hub as hub_module
 from store.watch.hub import Watcher, WatchHub
 from tests.unit.store.driver import Driver, Request, delete, put, read, txn
@@ -99,18 +99,18 @@ def check_read(store: Driver, model: Model, key: bytes, end: bytes, revision: in
         assert outcome is errors.COMPACTED
         return
     state = model.states[revision or -1]
-    found = [(k, *state[k]) for k in sorted(state) if inside(k, key, end)]
+    rows = [(k, *state[k]) for k in sorted(state) if inside(k, key, end)]
     got = [(r.key, r.value, r.create, r.mod, r.version) for r in outcome.records]
-    assert got == (found[:limit] if limit else found)
-    assert (outcome.count, outcome.more) == (len(found), bool(limit) and len(found) > limit)
+    assert got == (rows[:limit] if limit else rows)
+    assert (outcome.count, outcome.more) == (len(rows), bool(limit) and len(rows) > limit)
 
 
 @pytest.mark.parametrize("together", [1, 100], ids=["together", "each"])
 @given(plan=steps)
 @settings(max_examples=300, deadline=None)
-def test_every_answer_is_the_models(plan: list[tuple[object, ...]], together: int) -> None:
+def test_store_responses_match_the_model(plan: list[tuple[object, ...]], together: int) -> None:
     store, model = Driver(), Model()
-    with patch.object(keyspace_module, "_TOGETHER", together):
+    with patch.object(keyspace_module, "_MIN_BULK_DELETE", together):
         for step in plan:
             run(store, model, step)
     keyspace = store.machine.keys
@@ -122,17 +122,17 @@ def test_every_answer_is_the_models(plan: list[tuple[object, ...]], together: in
 
 
 def chain(head: Record) -> list[Record]:
-    found = []
+    records = []
     record: Record | None = head
     while record is not None:
-        found.append(record)
+        records.append(record)
         record = record.previous
-    return found
+    return records
 
 
 @given(steps)
 @settings(max_examples=100, deadline=None)
-def test_a_copy_answers_as_the_original(plan: list[tuple[object, ...]]) -> None:
+def test_restored_snapshot_responds_like_the_original(plan: list[tuple[object, ...]]) -> None:
     store, model = Driver(), Model()
     for step in plan:
         run(store, model, step)
@@ -222,20 +222,20 @@ class Reader:
             pass
 
     def check(self, model: Model) -> None:
-        wanted = [c for c in model.changes if c[0] >= self.since and inside(c[1], self.start, self.end)]
+        expected_changes = [c for c in model.changes if c[0] >= self.since and inside(c[1], self.start, self.end)]
         if self.compacted:
             assert self.position + 1 < self.compacted
-            assert self.seen == [c for c in wanted if c[0] <= self.position]
+            assert self.seen == [c for c in expected_changes if c[0] <= self.position]
         else:
-            assert self.seen == wanted
+            assert self.seen == expected_changes
 
 
 @given(st.binary(max_size=60))
-def test_no_bytes_make_it_raise_but_those_of_another_version(command: bytes) -> None:
+def test_only_commands_of_another_version_raise(command: bytes) -> None:
     machine = StoreMachine()
     try:
         outcome = machine.apply(command, Applied(1, 1, 1))
-    except UnknownCommand:
+    except UnknownCommandError:
         message = StoreCommand.FromString(command)
         calls = [call.WhichOneof("call") for call in message.calls.calls]
         assert message.WhichOneof("command") is None or None in calls

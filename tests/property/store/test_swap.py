@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from kybern.pb.etcd import kv_pb2
 from kybern.pb.v1.store_pipe_pb2 import PipeCall, PipeRequest, StoreCommand, Swap
-from store.mvcc import machine, swap
+from store.mvcc import compare_and_swap, state_machine
 from store.mvcc.dump import dump
 from store.mvcc.errors import StoreError
 from store.mvcc.outcomes import RangeOutcome, SwapOutcome, TxnOutcome
@@ -52,7 +52,7 @@ txns = st.builds(
 
 @given(st.lists(st.tuples(txns, st.booleans()), max_size=30))
 @settings(max_examples=400, deadline=None)
-def test_it_is_as_the_general_way(plan: list[tuple[kv_pb2.TxnRequest, bool]]) -> None:
+def test_swap_fast_path_equals_the_transaction(plan: list[tuple[kv_pb2.TxnRequest, bool]]) -> None:
     quick, general = Driver(), Driver()
     for store in (quick, general):
         store.grant(7)
@@ -64,7 +64,7 @@ def test_it_is_as_the_general_way(plan: list[tuple[kv_pb2.TxnRequest, bool]]) ->
             if compare.mod_revision >= 3:
                 compare.mod_revision = 0 if record is None else record.mod
         done = quick.batch(1, {number + 1: request}, answered_below=number)
-        with patch.object(machine, "swap", return_value=None):
+        with patch.object(state_machine, "swap", return_value=None):
             expected = general.batch(1, {number + 1: request}, answered_below=number)
         # Records are compared by what they hold.
         assert repr(done) == repr(expected)
@@ -94,7 +94,7 @@ def as_transaction(swap: Swap) -> kv_pb2.TxnRequest:
 
 @given(st.lists(st.tuples(swaps, st.sampled_from(["", "", "", "delete", "again", "full"])), max_size=30))
 @settings(max_examples=400, deadline=None)
-def test_the_short_form_is_as_the_transaction_it_stands_for(plan: list[tuple[Swap, str]]) -> None:
+def test_swap_equals_its_transaction(plan: list[tuple[Swap, str]]) -> None:
     short, general = Driver(), Driver()
     for store in (short, general):
         store.grant(7)
@@ -107,7 +107,7 @@ def test_the_short_form_is_as_the_transaction_it_stands_for(plan: list[tuple[Swa
             calls=PipeRequest(client=1, answered_below=number, calls=[PipeCall(id=number, swap=wish)])
         )
         (done,) = short.apply(command).outcomes
-        with patch.object(machine, "swap", return_value=None):
+        with patch.object(state_machine, "swap", return_value=None):
             (expected,) = general.batch(1, {number: as_transaction(wish)}, answered_below=number).outcomes
         match expected:
             case StoreError():
@@ -132,16 +132,16 @@ def test_the_short_form_is_as_the_transaction_it_stands_for(plan: list[tuple[Swa
         assert ours.keys == theirs.keys
 
 
-def test_it_does_what_control_planes_write() -> None:
+def test_swap_fast_path_covers_control_plane_writes() -> None:
     store = Driver()
     create = kv_pb2.TxnRequest(
         compare=[_Compare(key=b"a", target=_Compare.MOD)],
         success=[op(kv_pb2.PutRequest(key=b"a", value=b"1"))],
         failure=[op(kv_pb2.RangeRequest(key=b"a"))],
     )
-    done = swap.swap(store.machine.keys, store.machine.leases, create)
+    done = compare_and_swap.swap(store.machine.keys, store.machine.leases, create)
     assert done is not None
     assert done.succeeded
     assert store.items() == {b"a": b"1"}
-    assert swap.swap(store.machine.keys, store.machine.leases, create) is None
+    assert compare_and_swap.swap(store.machine.keys, store.machine.leases, create) is None
     assert store.revision == done.revision

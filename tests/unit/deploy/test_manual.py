@@ -25,8 +25,8 @@ def test_every_command_in_a_code_block_is_run_by_a_test() -> None:
             if isinstance(call, ast.Call) and (name := ast.unparse(call.func)) in ("typed", "session"):
                 words = [ast.literal_eval(argument) for argument in call.args]
                 run |= {typed(*words)} if name == "typed" else set(session(*words))
-    left = [f"{page}: {c}" for page in PAGES for c in session(page) if c not in run and not _RUNNERS.match(c)]
-    assert left == []
+    untested = [f"{page}: {c}" for page in PAGES for c in session(page) if c not in run and not _RUNNERS.match(c)]
+    assert untested == []
 
 
 @pytest.mark.parametrize("program", ["kybern", "kybern-lab"])

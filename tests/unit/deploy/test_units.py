@@ -13,8 +13,8 @@ from kybern.daemon import EXIT_CONFIG
 
 ROOT = Path(__file__).parents[3]
 UNITS = sorted((ROOT / "deploy" / "systemd").glob("*.service"))
-# What runs once a day is no daemon.
-DAEMONS = [unit for unit in UNITS if unit.stem != "kybern-renew"]
+# What runs once a day, or for one connection, is no daemon.
+DAEMONS = [unit for unit in UNITS if unit.stem not in ("kybern-renew", "kybern-address@")]
 SCRIPTS = [ROOT / "deploy" / "install.sh", ROOT / "deploy" / "uninstall.sh", *sorted(ROOT.glob("vagrant/*.sh"))]
 
 
@@ -31,7 +31,7 @@ def test_there_is_a_unit_for_every_daemon() -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS, ids=lambda u: u.stem)
-def test_systemd_finds_nothing_to_complain_about(unit: Path, tmp_path: Path) -> None:
+def test_systemd_analyze_accepts_the_units(unit: Path, tmp_path: Path) -> None:
     # The daemon is not installed here; systemd wants its program to be there.
     program = tmp_path / "bin" / Path(service(unit)["ExecStart"].split()[0]).name
     program.parent.mkdir()
@@ -39,8 +39,8 @@ def test_systemd_finds_nothing_to_complain_about(unit: Path, tmp_path: Path) -> 
     copy = tmp_path / unit.name
     copy.write_text(unit.read_text().replace("/opt/kybern/", f"{tmp_path}/"))
     command = ["systemd-analyze", "verify", "--man=no", "--recursive-errors=no", str(copy)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr.strip()) == (0, "")
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr.strip()) == (0, "")
 
 
 @pytest.mark.parametrize("unit", DAEMONS, ids=lambda u: u.stem)
@@ -68,11 +68,11 @@ def test_units_name_documentation_that_the_package_brings() -> None:
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda s: s.name)
 def test_scripts_are_programs_that_bash_can_read(script: Path) -> None:
     assert script.stat().st_mode & 0o111
-    done = subprocess.run(["bash", "-n", str(script)], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    result = subprocess.run(["bash", "-n", str(script)], capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
 
 
 def test_scripts_refuse_options_that_they_do_not_know() -> None:
-    done = subprocess.run([SCRIPTS[1], "--everything"], capture_output=True, text=True, check=False)
-    assert done.returncode == 1
-    assert done.stderr.startswith("uninstall.sh: ")
+    result = subprocess.run([SCRIPTS[1], "--everything"], capture_output=True, text=True, check=False)
+    assert result.returncode == 1
+    assert result.stderr.startswith("uninstall.sh: ")

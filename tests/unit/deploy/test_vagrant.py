@@ -18,22 +18,22 @@ def test_vagrant_accepts_the_file(tmp_path: Path) -> None:
     for name in ("Vagrantfile", "provision.sh"):
         shutil.copy(ROOT / "vagrant" / name, folder / name)
     environment = {**os.environ, "VAGRANT_HOME": str(tmp_path / "home"), "VAGRANT_CHECKPOINT_DISABLE": "1"}
-    done = subprocess.run(
+    result = subprocess.run(
         ["vagrant", "validate"], cwd=folder, env=environment, capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "validated successfully" in done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "validated successfully" in result.stdout
 
 
 def test_hosts_get_all_that_the_package_is_built_from(tmp_path: Path) -> None:
     left_out = re.search(r"^LEFT_OUT = %w\[(.*)\]", (ROOT / "vagrant/Vagrantfile").read_text(), re.MULTILINE)
     assert left_out is not None
-    kept = ["proto/kybern/pb/v1/objects.proto", "kybern/__init__.py", "README.md"]
+    packaged = ["proto/kybern/pb/v1/objects.proto", "kybern/__init__.py", "README.md"]
     dropped = ["kybern/pb/v1/objects_pb2.py", ".git/HEAD", ".venv/bin/python", "vagrant/.vagrant/machines"]
-    for name in kept + dropped:
+    for name in packaged + dropped:
         (tmp_path / "from" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "from" / name).touch()
     # As Vagrant calls it.
     excluded = [word for pattern in left_out[1].split() for word in ("--exclude", pattern)]
     subprocess.run(["rsync", "--archive", *excluded, f"{tmp_path}/from/", f"{tmp_path}/to"], check=True)
-    assert [name for name in kept + dropped if (tmp_path / "to" / name).exists()] == kept
+    assert [name for name in packaged + dropped if (tmp_path / "to" / name).exists()] == packaged

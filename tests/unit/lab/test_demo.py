@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import pytest
 
-from lab.demo import QUESTIONS, answers_table, check, count
+from lab.cluster.faults import parse_signal
+from lab.demo import REQUEST_COUNT, answers_table, check, count
 from lab.errors import LabError
-from lab.faults import parse_signal
 
 PODS = ["hello-a", "hello-b"]
 NODES = ["n1", "n2"]
-GOOD = ["hello 1 from hello-a on n1", "hello 1 from hello-b on n2"] * (QUESTIONS // 2)
+GOOD = ["hello 1 from hello-a on n1", "hello 1 from hello-b on n2"] * (REQUEST_COUNT // 2)
 
 
 def test_answers_are_counted_by_pod_and_node() -> None:
-    found = count(GOOD)
-    assert found == {("hello-a", "n1"): QUESTIONS // 2, ("hello-b", "n2"): QUESTIONS // 2}
-    check(found, found, PODS, NODES)
-    assert answers_table(found, found).splitlines()[1].split() == ["hello-a", "n1", "20", "20"]
+    answers = count(GOOD)
+    assert answers == {("hello-a", "n1"): REQUEST_COUNT // 2, ("hello-b", "n2"): REQUEST_COUNT // 2}
+    check(answers, answers, PODS, NODES)
+    assert answers_table(answers, answers).splitlines()[1].split() == ["hello-a", "n1", "20", "20"]
 
 
-def test_a_failed_question_is_an_error() -> None:
-    with pytest.raises(LabError, match=f"1 of {QUESTIONS} questions by NodePort"):
+def test_a_failed_request_is_an_error() -> None:
+    with pytest.raises(LabError, match=f"1 of {REQUEST_COUNT} questions by NodePort"):
         check(count(GOOD), count([*GOOD[1:], "failed: timed out"]), PODS, NODES)
-    with pytest.raises(LabError, match=f"1 of {QUESTIONS} questions by DNS name"):
+    with pytest.raises(LabError, match=f"1 of {REQUEST_COUNT} questions by DNS name"):
         check(count(GOOD[1:]), count(GOOD), PODS, NODES)
 
 

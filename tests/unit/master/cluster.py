@@ -11,16 +11,17 @@ from typing import Any
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers import conditions
 from kybern.api.types import Node, Pod
 from kybern.api.types.network import PORT_ERRORS
 from kybern.client import kinds
 from kybern.client.controller import ControllerContext
-from kybern.client.fake import Document, FakeClient
+from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.client.interface import Client, Fence
 from kybern.clock import LoopClock, rfc3339, rfc3339_micro
 from kybern.config.models import Cluster
-from master.controllers import conditions
+from kybern.document import Document
 from master.controllers.main import run_controllers
 from master.scheduler.main import run_scheduler
 
@@ -119,7 +120,7 @@ class Agents:
         broken = any(c.image == IMAGE_THAT_FAILS for c in pod.spec.containers)
         if pod.finished or pod.ready or broken or (now - created).total_seconds() < self.start:
             return
-        others = [conditions.document(c) for c in pod.status.conditions if c.type != "Ready"]
+        others = [conditions.to_document(c) for c in pod.status.conditions if c.type != "Ready"]
         address = pod.status.pod_ip or f"10.244.{(number := next(self._addresses)) // 250}.{number % 250 + 1}"
         status = {
             "phase": "Running",
@@ -209,9 +210,9 @@ class World:
         return [p for p in self.pods(**labels) if is_ready(p)]
 
     def deployment(self, name: str) -> Document:
-        found = self.client.read(resources.DEPLOYMENTS, name, NAMESPACE)
-        assert found is not None
-        return found
+        stored_deployment = self.client.read(resources.DEPLOYMENTS, name, NAMESPACE)
+        assert stored_deployment is not None
+        return stored_deployment
 
     def sets(self) -> dict[str, Document]:
         """ReplicaSets by the image of their template."""
@@ -221,13 +222,13 @@ class World:
 
     def rolled_out(self, name: str) -> bool:
         """As `kubectl rollout status` judges."""
-        found = self.client.read(resources.DEPLOYMENTS, name, NAMESPACE)
-        if found is None:
+        stored_deployment = self.client.read(resources.DEPLOYMENTS, name, NAMESPACE)
+        if stored_deployment is None:
             return False
-        status, wanted = found.get("status", {}), found["spec"]["replicas"]
+        status, desired_replicas = stored_deployment.get("status", {}), stored_deployment["spec"]["replicas"]
         return bool(
-            status.get("observedGeneration", 0) >= found["metadata"]["generation"]
-            and status.get("updatedReplicas", 0) == wanted
+            status.get("observedGeneration", 0) >= stored_deployment["metadata"]["generation"]
+            and status.get("updatedReplicas", 0) == desired_replicas
             and status.get("replicas", 0) == status.get("updatedReplicas", 0)
             and status.get("availableReplicas", 0) == status.get("updatedReplicas", 0)
         )

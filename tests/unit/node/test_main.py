@@ -19,7 +19,7 @@ NOW = datetime.now(UTC)
 
 @pytest.fixture
 def authority() -> KeyPair:
-    return pki.new_authority("test", NOW)
+    return pki.new_ca("test", NOW)
 
 
 def configure(folder: Path, authority: KeyPair, user: str = "system:node:n1", **changes: Any) -> Path:
@@ -76,11 +76,9 @@ def test_a_certificate_that_has_expired(tmp_path: Path, authority: KeyPair, caps
     assert "expired at" in fails(path, capsys)
 
 
-def test_a_certificate_of_another_authority(
-    tmp_path: Path, authority: KeyPair, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_certificate_of_another_ca(tmp_path: Path, authority: KeyPair, capsys: pytest.CaptureFixture[str]) -> None:
     path = configure(tmp_path, authority)
-    (tmp_path / "ca.crt").write_bytes(pki.new_authority("other", NOW).cert_pem)
+    (tmp_path / "ca.crt").write_bytes(pki.new_ca("other", NOW).cert_pem)
     assert "was not issued by" in fails(path, capsys)
 
 
@@ -94,9 +92,9 @@ def test_no_root(
 
 def test_two_agents_on_one_directory(tmp_path: Path) -> None:
     taken = pytest.raises(StartupError, match="another process uses the data directory")
-    with main.only_agent(tmp_path / "data"), taken, main.only_agent(tmp_path / "data"):
+    with main.data_dir_lock(tmp_path / "data"), taken, main.data_dir_lock(tmp_path / "data"):
         raise AssertionError("two agents at once")
-    with main.only_agent(tmp_path / "data"):
+    with main.data_dir_lock(tmp_path / "data"):
         assert (tmp_path / "data" / "agent.lock").exists()
 
 
@@ -104,6 +102,6 @@ def test_a_directory_that_cannot_be_used(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("x")
     with (
         pytest.raises(StartupError, match="cannot use the data directory"),
-        main.only_agent(tmp_path / "file" / "data"),
+        main.data_dir_lock(tmp_path / "file" / "data"),
     ):
         raise AssertionError("never entered")

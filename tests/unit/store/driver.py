@@ -6,9 +6,9 @@ from typing import Any
 
 from kybern.pb.etcd import kv_pb2, lease_pb2
 from kybern.pb.v1.store_pipe_pb2 import PipeCall, PipeRequest, StoreCommand, StoreLeaseRevoke
-from store.mvcc.machine import StoreMachine
 from store.mvcc.outcomes import RangeOutcome
-from store.mvcc.walks import checksum, finish
+from store.mvcc.scans import checksum, finish
+from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Applied
 
 

@@ -19,14 +19,14 @@ def _sum(items: list[Any]) -> Any:
     return total
 
 
-def _least(items: list[Any], *, largest: bool) -> Any:
+def _min_or_max(items: list[Any], *, largest: bool) -> Any:
     if not items:
         raise EvaluationError(f"{'max' if largest else 'min'} called on empty list")
-    found = items[0]
+    extreme = items[0]
     for item in items[1:]:
-        if less(found, item) if largest else less(item, found):
-            found = item
-    return found
+        if less(extreme, item) if largest else less(item, extreme):
+            extreme = item
+    return extreme
 
 
 def _index(items: list[Any], value: Any) -> int:
@@ -84,8 +84,8 @@ def _flatten(items: list[Any], depth: int = 1) -> list[Any]:
 FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "list.isSorted(): bool": lambda items: not any(less(b, a) for a, b in pairwise(items)),
     "list.sum(): dyn": _sum,
-    "list.min(): dyn": lambda items: _least(items, largest=False),
-    "list.max(): dyn": lambda items: _least(items, largest=True),
+    "list.min(): dyn": lambda items: _min_or_max(items, largest=False),
+    "list.max(): dyn": lambda items: _min_or_max(items, largest=True),
     "list.indexOf(dyn): int": _index,
     "list.lastIndexOf(dyn): int": _last_index,
     "list.slice(int, int): list": _slice,

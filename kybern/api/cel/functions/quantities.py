@@ -8,7 +8,7 @@ from typing import Any
 from kybern.api import quantity
 from kybern.api.cel.values import EvaluationError, Quantity
 
-_LARGEST = 2**63 - 1
+_MAX_INT64 = 2**63 - 1
 
 
 def parse(text: str) -> Quantity:
@@ -32,7 +32,7 @@ def _valid(text: str) -> bool:
 
 
 def _is_integer(value: Quantity) -> bool:
-    return value.number == value.number.to_integral_value() and abs(value.number) <= _LARGEST
+    return value.number == value.number.to_integral_value() and abs(value.number) <= _MAX_INT64
 
 
 def _integer(value: Quantity) -> int:

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from kybern.api.cel.functions.access import Authorizer, Decision, GroupCheck, PathCheck, ResourceCheck
-from kybern.api.cel.functions.versions import Semver
+from kybern.api.cel.functions.authorizer import Authorizer, AuthorizerDecision, GroupCheck, PathCheck, ResourceCheck
+from kybern.api.cel.functions.semver import Semver
 from kybern.api.cel.values import Cidr, EvaluationError, Format, Ip, Optional, Quantity, TypeName, UInt, Url, type_name
 
 Table = Mapping[str, Callable[..., Any]]
@@ -20,7 +20,7 @@ CLASSES: Mapping[str, type] = {
     "list": list, "map": dict, "timestamp": datetime, "duration": timedelta, "type": TypeName, "Optional": Optional,
     "dyn": object, "Quantity": Quantity, "URL": Url, "IP": Ip, "CIDR": Cidr, "Format": Format, "Semver": Semver,
     "Authorizer": Authorizer, "PathCheck": PathCheck, "GroupCheck": GroupCheck, "ResourceCheck": ResourceCheck,
-    "Decision": Decision,
+    "Decision": AuthorizerDecision,
 }  # fmt: skip
 _LOOSE = (object, list, dict)
 _SIGNATURE = re.compile(r"(?:(?P<target>\w+)\.)?(?P<name>[\w.@]+)\((?P<parameters>[\w, ]*)\): (?P<result>\w+)")

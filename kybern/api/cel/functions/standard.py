@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from kybern.api import formats, patterns
-from kybern.api.cel.functions.texts import shown
-from kybern.api.cel.operators import whole
+from kybern.api import formats, regex
+from kybern.api.cel.functions.strings import format_value
+from kybern.api.cel.operators import checked_integer
 from kybern.api.cel.values import (
     NONE,
     EvaluationError,
@@ -25,7 +25,7 @@ from kybern.api.cel.values import (
 
 def _matches(text: str, expression: str) -> bool:
     try:
-        return patterns.matches(expression, text)
+        return regex.matches(expression, text)
     except ValueError as error:
         raise EvaluationError(str(error)) from None
 
@@ -34,7 +34,7 @@ def _matches(text: str, expression: str) -> bool:
 
 
 def _integer(value: Any) -> int:
-    return whole(_number(value))
+    return checked_integer(_number(value))
 
 
 def _number(value: Any) -> int:
@@ -64,10 +64,10 @@ def _double(value: Any) -> float:
 def _bool(value: Any) -> bool:
     if isinstance(value, bool):
         return value
-    known = {"true": True, "True": True, "TRUE": True, "t": True, "1": True,
+    spellings = {"true": True, "True": True, "TRUE": True, "t": True, "1": True,
              "false": False, "False": False, "FALSE": False, "f": False, "0": False}  # fmt: skip
-    if isinstance(value, str) and value in known:
-        return known[value]
+    if isinstance(value, str) and value in spellings:
+        return spellings[value]
     raise EvaluationError(f"type conversion error from '{type_name(value)}' to 'bool'")
 
 
@@ -81,12 +81,12 @@ def _string(value: Any) -> str:
             return value.decode()
         except UnicodeDecodeError:
             raise EvaluationError("invalid UTF-8 in bytes, cannot convert to string") from None
-    return shown(value)
+    return format_value(value)
 
 
-def _parsed(parse: Callable[[str], Any], *kept: type) -> Callable[[Any], Any]:
+def _parsed(parse: Callable[[str], Any], *result_type: type) -> Callable[[Any], Any]:
     def convert(value: Any) -> Any:
-        if isinstance(value, kept):
+        if isinstance(value, result_type):
             return value
         if not isinstance(value, str):
             raise EvaluationError(f"no such overload: conversion of {type_name(value)}")
@@ -98,10 +98,10 @@ def _parsed(parse: Callable[[str], Any], *kept: type) -> Callable[[Any], Any]:
     return convert
 
 
-_timestamp = _parsed(formats.moment, datetime)
+_timestamp = _parsed(formats.parse_timestamp, datetime)
 
 
-def _moment(value: Any) -> datetime:
+def _to_timestamp(value: Any) -> datetime:
     if type(value) is int:
         try:
             return datetime.fromtimestamp(value, UTC)
@@ -172,7 +172,7 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "string.matches(string): bool": _matches,
     "matches(string, string): bool": _matches,
     "int(dyn): int": _integer,
-    "uint(dyn): uint": lambda v: whole(_number(v), UInt),
+    "uint(dyn): uint": lambda v: checked_integer(_number(v), UInt),
     "double(dyn): double": _double,
     "bool(dyn): bool": _bool,
     "string(dyn): string": _string,
@@ -180,7 +180,7 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "bytes(bytes): bytes": bytes,
     "dyn(dyn): dyn": lambda v: v,
     "type(dyn): type": lambda v: TypeName(type_name(v)),
-    "timestamp(dyn): timestamp": _moment,
+    "timestamp(dyn): timestamp": _to_timestamp,
     "duration(dyn): duration": _parsed(formats.duration, timedelta),
     **{f"timestamp.{name}(): int": _part(read) for name, read in _PARTS.items()},
     **{f"timestamp.{name}(string): int": _part(read) for name, read in _PARTS.items()},

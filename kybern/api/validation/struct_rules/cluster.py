@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kybern.api import names
-from kybern.api.validation import containers, scheduling
+from kybern.api.field_errors import Causes, invalid, required
 from kybern.api.validation.checks import (
     SUBDOMAIN,
     FieldRules,
@@ -19,8 +19,8 @@ from kybern.api.validation.checks import (
     not_empty,
     only_with,
 )
-from kybern.api.validation.containers import AMOUNTS
-from kybern.api.validation.field import Causes, invalid, required
+from kybern.api.validation.pod import containers, scheduling
+from kybern.api.validation.pod.containers import AMOUNTS
 
 _COUNTED = (
     "cpu memory ephemeral-storage requests.storage pods services services.nodeports services.loadbalancers secrets "
@@ -37,8 +37,8 @@ def _quota(hard: Struct, path: str, out: Causes) -> None:
 
 
 def _limit_type(name: str) -> tuple[str, ...]:
-    known = "/" in name or name in ("Pod", "Container", "PersistentVolumeClaim")
-    return names.qualified(name) if known else ("must be a standard limit type or fully qualified",)
+    valid = "/" in name or name in ("Pod", "Container", "PersistentVolumeClaim")
+    return names.qualified(name) if valid else ("must be a standard limit type or fully qualified",)
 
 
 def _scope_values(requirement: Struct, path: str, out: Causes) -> None:

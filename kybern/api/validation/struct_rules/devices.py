@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kybern.api import cel, names
-from kybern.api.validation import scheduling
+from kybern.api.field_errors import Causes, forbidden, invalid, too_long
 from kybern.api.validation.checks import (
     DRIVER,
     LABEL,
@@ -23,13 +23,17 @@ from kybern.api.validation.checks import (
     not_empty,
     unique_names,
 )
-from kybern.api.validation.field import Causes, forbidden, invalid
+from kybern.api.validation.pod import scheduling
 
 _DEVICES = {"deviceClassName": SUBDOMAIN, "allocationMode": among("All", "ExactCount"), "count": between(1)}
+_MAX_EXPRESSION_BYTES = 10 * 1024
 _ATTRIBUTE = matching(r"[^/]+/.+", "must include a domain")
 
 
 def _selector_expression(text: str, path: str, out: Causes) -> None:
+    if len(text.encode()) > _MAX_EXPRESSION_BYTES:
+        out.append(too_long(path, _MAX_EXPRESSION_BYTES))
+        return
     try:
         cel.compile_expression(text, {"device": None}, "bool")
     except cel.CompileError as error:

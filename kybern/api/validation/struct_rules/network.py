@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kybern.api import names
+from kybern.api.field_errors import Causes
 from kybern.api.validation.checks import (
     LABEL,
     LABEL_VALUE,
@@ -19,7 +20,6 @@ from kybern.api.validation.checks import (
     not_empty,
     only_with,
 )
-from kybern.api.validation.field import Causes
 
 
 def _resource_backend(reference: Struct, path: str, out: Causes) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from kybern.api import names
-from kybern.api.validation import containers
+from kybern.api.field_errors import Causes, forbidden, invalid, not_found, not_supported, required
 from kybern.api.validation.checks import (
     LABEL,
     LABEL_VALUE,
@@ -28,8 +28,8 @@ from kybern.api.validation.checks import (
     unique_names,
     without,
 )
-from kybern.api.validation.containers import AMOUNTS
-from kybern.api.validation.field import Causes, forbidden, invalid, not_found, not_supported, required
+from kybern.api.validation.pod import containers
+from kybern.api.validation.pod.containers import AMOUNTS
 
 _HEADER = re.compile(r"[-A-Za-z0-9_]+")
 _PROFILES = among("Localhost", "RuntimeDefault", "Unconfined")
@@ -44,7 +44,7 @@ def _pod(spec: Struct, path: str, out: Causes) -> None:
     if spec.get("hostUsers") is False:
         out += [forbidden(f"{path}.{f}", "when `hostUsers` is false") for f in ("hostPID", "hostIPC") if spec.get(f)]
     _windows_options(spec, spec, path, out)
-    volumes = {it.get("name"): it for it in spec.get("volumes") or ()}
+    volumes = {volume.get("name"): volume for volume in spec.get("volumes") or ()}
     for field in ("initContainers", "containers"):
         for index, container in enumerate(spec.get(field) or ()):
             _container(spec, container, f"{path}.{field}[{index}]", out)
@@ -64,7 +64,7 @@ def _container(spec: Struct, container: Struct, path: str, out: Causes) -> None:
             text = "Bidirectional mount propagation is available only to privileged containers"
             out.append(forbidden(f"{path}.volumeMounts[{index}].mountPropagation", text))
     for index, claim in enumerate(container.get("resources", {}).get("claims") or ()):
-        if not any(known.get("name") == claim.get("name") for known in spec.get("resourceClaims") or ()):
+        if not any(pod_claim.get("name") == claim.get("name") for pod_claim in spec.get("resourceClaims") or ()):
             out.append(not_found(f"{path}.resources.claims[{index}]", claim.get("name")))
     _windows_options(spec, container, path, out)
 
@@ -152,7 +152,7 @@ FIELDS: FieldRules = {
         "hostnameOverride": SUBDOMAIN,
         "preemptionPolicy": not_empty,
         "runtimeClassName": not_empty,
-        "resources": without("claims", why="only containers can use claims"),
+        "resources": without("claims", reason="only containers can use claims"),
     },
     "core.v1.ResourceFieldSelector": {"resource": _amount, "divisor": amount(0)},
     "core.v1.SeccompProfile": {"type": _PROFILES, "localhostProfile": RELATIVE},

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from kybern.api.validation import containers, scheduling, selectors, storage, volumes
+from kybern.api.field_errors import Causes, invalid
+from kybern.api.validation import selectors, storage
 from kybern.api.validation.checks import (
     DRIVER,
     LABEL,
@@ -23,7 +24,7 @@ from kybern.api.validation.checks import (
     not_empty,
     or_empty,
 )
-from kybern.api.validation.field import Causes, invalid
+from kybern.api.validation.pod import containers, scheduling, volumes
 
 _SOURCE = {"apiGroup": or_empty(SUBDOMAIN)}
 _ISCSI_NAME = matching(r"(iqn|eui|naa).+", "must start with iqn, eui or naa")
@@ -33,6 +34,10 @@ _CSI_SECRETS = [f"{side}{step}SecretRef" for side in ("controller", "node") for 
 def _data_source(source: Struct, path: str, out: Causes) -> None:
     if not source.get("apiGroup") and source.get("kind") != "PersistentVolumeClaim":
         out.append(invalid(f"{path}.kind", source.get("kind"), "must be PersistentVolumeClaim unless apiGroup is set"))
+
+
+def _secret_name(reference: Struct, path: str, out: Causes) -> None:
+    SUBDOMAIN(reference.get("name", ""), f"{path}.name", out)
 
 
 def _projected_paths(volume: Struct, path: str, out: Causes) -> None:
@@ -53,7 +58,7 @@ FIELDS: FieldRules = {
         "kind": among("Dedicated", "Managed", "Shared"),
     },
     "core.v1.CSIPersistentVolumeSource": {"driver": DRIVER, **dict.fromkeys(_CSI_SECRETS, needs("name", "namespace"))},
-    "core.v1.CSIVolumeSource": {"driver": DRIVER, "nodePublishSecretRef": needs("name")},
+    "core.v1.CSIVolumeSource": {"driver": DRIVER, "nodePublishSecretRef": _secret_name},
     "core.v1.CinderVolumeSource": {"volumeID": not_empty, "secretRef": needs("name")},
     "core.v1.EphemeralVolumeSource": {"volumeClaimTemplate": storage.claim_template},
     "core.v1.FlockerVolumeSource": {"datasetName": SEGMENT},
@@ -79,6 +84,7 @@ FIELDS: FieldRules = {
     "core.v1.TypedObjectReference": _SOURCE,
     "core.v1.VolumeNodeAffinity": {"required": scheduling.node_selector},
     "storage.v1.CSIDriverSpec": {
+        "nodeAllocatableUpdatePeriodSeconds": between(10),
         "fsGroupPolicy": among("File", "None", "ReadWriteOnceWithFSType"),
         "volumeLifecycleModes": among("Persistent", "Ephemeral"),
     },

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kybern.api.field_errors import Causes, forbidden, invalid
 from kybern.api.validation import storage
 from kybern.api.validation.checks import (
     API_VERSION,
@@ -21,7 +22,6 @@ from kybern.api.validation.checks import (
     or_empty,
     without,
 )
-from kybern.api.validation.field import Causes, forbidden, invalid
 
 _CONTROLLER = matching(r"[a-z0-9][-a-z0-9.]*/\S+", 'must be a domain-prefixed path (such as "acme.io/foo")')
 
@@ -51,7 +51,7 @@ FIELDS: FieldRules = {
     "autoscaling.v2.MetricIdentifier": {"name": SEGMENT},
     "autoscaling.v2.MetricTarget": {"value": amount(0), "averageValue": amount(0), "averageUtilization": between(1)},
     "batch.v1.JobSpec": {"completionMode": not_empty, "podReplacementPolicy": not_empty, "managedBy": _CONTROLLER},
-    "batch.v1.JobTemplateSpec": {"spec": without("selector", "manualSelector", why="the selector is generated")},
+    "batch.v1.JobTemplateSpec": {"spec": without("selector", "manualSelector", reason="the selector is generated")},
     "batch.v1.PodFailurePolicyOnPodConditionsPattern": {"type": QUALIFIED, "status": among("True", "False", "Unknown")},
     "policy.v1.PodDisruptionBudgetSpec": {"unhealthyPodEvictionPolicy": not_empty},
 }

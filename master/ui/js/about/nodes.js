@@ -4,7 +4,7 @@ import { bytes, cores, quantity } from "../format.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Card, Facts, Meter } from "../parts/basics.js";
-import { Usage } from "../pages/usage.js";
+import { Usage } from "./usage.js";
 import { Conditions, Metadata } from "./general.js";
 import { Pods } from "./pods.js";
 

@@ -1,13 +1,13 @@
 // A pod: its containers, where it is, and what it mounts. Also pods in a table, for whatever has some.
 import { html, useMemo } from "../../vendor/preact.js";
-import { columnsOf } from "../columns.js";
+import { columnsOf } from "../parts/columns.js";
 import { condition } from "../health.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Age, Badge, Card, Facts, ListNote } from "../parts/basics.js";
 import { Grid } from "../parts/grid.js";
 import { linkTo } from "../route.js";
-import { Usage } from "../pages/usage.js";
+import { Usage } from "./usage.js";
 import { Conditions, Metadata } from "./general.js";
 
 /** How a pod is, from the object itself. */

@@ -3,10 +3,9 @@ import { html, useEffect, useState } from "../../vendor/preact.js";
 import { call } from "../api.js";
 import { dependents } from "../dependents.js";
 import { plural } from "../format.js";
-import { pathOf } from "../kinds.js";
+import { pathOf, title } from "../kinds.js";
 import { attempt, Note } from "../parts/basics.js";
 import { ask } from "../parts/dialog.js";
-import { title } from "./list.js";
 
 const SHOWN = 8;
 

@@ -1,10 +1,10 @@
 // Any kind as a table, with the columns that the server gives it.
 import { html, useMemo, useState } from "../../vendor/preact.js";
 import { useAllowed } from "../access.js";
-import { columnsOf } from "../columns.js";
+import { columnsOf } from "../parts/columns.js";
 import { filter } from "../filter.js";
 import { bytes, cores } from "../format.js";
-import { byId, kinds } from "../kinds.js";
+import { byId, kinds, title } from "../kinds.js";
 import { useList } from "../lists.js";
 import { ListBar } from "../parts/bar.js";
 import { ListNote, Note } from "../parts/basics.js";
@@ -14,7 +14,7 @@ import { useUse } from "../use.js";
 import { create } from "./deferred.js";
 
 // Polling the metrics of more pods than this costs more than it is worth.
-const MOST_MEASURED = 2000;
+const MAX_MEASURED = 2000;
 
 function usedColumns(use) {
   const of = (row, field) => use.get(`${row.namespace}/${row.name}`)?.[field];
@@ -42,7 +42,7 @@ function Rows({ kind }) {
   const definitions = list.columns.value;
   const rows = useMemo(() => filter(all, q), [all, q]);
   const counted = !["loading", "filling"].includes(list.state.value);
-  const use = useUse("pods", namespace, kind.id === "pods" && counted && all.length <= MOST_MEASURED);
+  const use = useUse("pods", namespace, kind.id === "pods" && counted && all.length <= MAX_MEASURED);
   const columns = useMemo(() => {
     const own = columnsOf(kind, definitions, { wide, everywhere: !namespace });
     return use && own.length ? [...own, ...usedColumns(use)] : own;
@@ -56,14 +56,6 @@ function Rows({ kind }) {
     <${ListNote} list=${list} />
     ${columns.length > 0 && html`<${Grid} fill label=${title(kind)} columns=${columns} rows=${rows} link=${(row) => linkTo(kind, row.namespace, row.name)}
       empty=${q ? "Nothing matches the filter." : `There are no ${title(kind).toLowerCase()}${namespace ? ` in ${namespace}` : ""}.`} />`}`;
-}
-
-/** "Deployments": the kind's name in the plural, with its capitals. */
-export function title(kind) {
-  const { kind: one, plural } = kind;
-  const start = one.toLowerCase();
-  if (plural.startsWith(start)) return one + plural.slice(start.length);
-  return plural.startsWith(start.slice(0, -1)) ? one.slice(0, -1) + plural.slice(start.length - 1) : plural;
 }
 
 /** Every kind that the server has, for those that are not in the menu. */

@@ -5,7 +5,7 @@ import { byId, pathOf } from "../kinds.js";
 import { Note } from "../parts/basics.js";
 
 const TAIL = 2000;
-const MOST = 50_000;
+const MAX_LINES = 50_000;
 const LINE = 18;
 const GATHER = 80;
 // Colours and movements of terminals.
@@ -83,7 +83,7 @@ function follow(path, query, setState) {
     const parts = (rest + decoder.decode(data, { stream: true })).replace(ESCAPES, "").split("\n");
     rest = parts.pop();
     for (const part of parts) lines.push(part);
-    if (lines.length > MOST) lines.splice(0, lines.length - MOST);
+    if (lines.length > MAX_LINES) lines.splice(0, lines.length - MAX_LINES);
     timer ??= setTimeout(show, GATHER);
   };
   connection.onclose = () => {

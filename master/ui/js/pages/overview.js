@@ -1,20 +1,21 @@
-// Is it all right? The answer first, then what needs a look, then how full the cluster is.
+// Is it all right? The verdict is that of `kybern why` on every workload, Service, route, claim, node and unusual pod.
 import { html, useMemo } from "../../vendor/preact.js";
 import { useAllowed } from "../access.js";
 import { plural } from "../format.js";
-import { judgeClaim, judgeNode, judgePod, judgeServices, speaksFor } from "../health.js";
+import { byVerdict, judgeClaim, judgeNode, judgePod, judgeServices, speaksFor } from "../health.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Age, Badge, Card, ListNote, Note } from "../parts/basics.js";
 import { link, linkTo, linkToList, route } from "../route.js";
+import { useVerdicts } from "../verdicts.js";
+import { ControlPlane, useControlPlane, volumeBackups } from "./control_plane.js";
 import { EventTable, useEvents } from "./events.js";
 import { kindIdOf, useWorkloads } from "./workloads.js";
 import { Cause } from "./why.js";
 
 // More are counted, not listed.
-const MOST = 30;
-// What has just begun is not a fault yet.
-const PATIENCE = 120_000;
+const MAX_SHOWN = 30;
+const ROUTES = ["ingresses.networking.k8s.io", "gateways.gateway.networking.k8s.io", "httproutes.gateway.networking.k8s.io"];
 
 export function Overview() {
   const { ns: namespace = "" } = route.value.query;
@@ -27,22 +28,33 @@ export function Overview() {
   const services = useList(kinds.get("services"), { namespace, whole: true });
   const { rows: workloads, lists, loading } = useWorkloads(namespace);
   const events = useEvents(namespace);
-  const found = {
+  const routes = ROUTES.map((id) => useListIfAllowed(id, namespace));
+  const components = useControlPlane();
+  const guessed = {
     nodes: nodes.all.value.map((row) => ({ ...row, kind: "nodes", judged: judgeNode(row.object) })),
     workloads: workloads.map((row) => ({ ...row, kind: kindIdOf(row.object) })),
-    pods: useJudgedPods(pods),
-    claims: claims.all.value.map((row) => ({ ...row, kind: "persistentvolumeclaims", judged: judgeClaim(row.object, classes) })),
     services: useJudgedServices(services, pods, workloads),
+    routes: routes.flatMap((list, index) => list.all.value.map((row) => ({ ...row, kind: ROUTES[index], judged: { tone: "good", word: "Served" } }))),
+    claims: claims.all.value.map((row) => ({ ...row, kind: "persistentvolumeclaims", judged: judgeClaim(row.object, classes) })),
+    pods: useJudgedPods(pods),
   };
+  const asked = Object.values(guessed).flat().filter(isAsked);
+  const verdicts = useVerdicts(asked);
   const broken = [...lists, pods].find((list) => list.error.value);
   if (broken) return html`<h1>Overview</h1><${ListNote} list=${broken} />${!namespace && html`<${Note}>Choose a namespace above.<//>`}`;
-  const waiting = loading || [nodes, pods, services, claims].some((list) => list.state.value === "loading");
-  const problems = worst(found);
-  // The first piece of a long list can show that something is wrong, but not that all is well.
-  const partial = [...lists, nodes, pods, services, claims].some((list) => list.state.value === "filling");
+  const found = Object.fromEntries(Object.entries(guessed).map(([name, rows]) => [name, rows.map((row) => withVerdict(row, verdicts))]));
+  const all = [...lists, ...routes, nodes, pods, services, claims];
+  const waiting = loading || all.some((list) => list.state.value === "loading");
+  // A part of the cluster can show that something is wrong, but not that all is well.
+  const unchecked = verdicts ? asked.filter((row) => !verdicts.has(row.uid)).length : 0;
+  const partial = unchecked > 0 || !components || all.some((list) => list.state.value === "filling");
+  const cluster = [...(components ?? []), ...volumeBackups(found.claims), ...unreadable(all)];
+  const problems = listed(found, "bad");
+  const pending = listed(found, "busy").filter((row) => !row.judged.working);
+  const bad = problems.length + cluster.filter(({ state }) => state === "Broken").length;
   const warnings = events.rows.filter((row) => row.type === "Warning");
   return html`
-    <${Verdict} waiting=${waiting || (partial && !problems.length)} problems=${problems} />
+    <${Verdict} waiting=${waiting || (partial && !bad)} bad=${bad} busy=${pending.length + cluster.filter(({ state }) => state === "Waiting").length} unchecked=${unchecked} />
     <div class="tiles">
       ${mayNodes && html`<${Tile} name="Nodes" rows=${found.nodes} to=${linkToList("nodes")} />`}
       <${Tile} name="Workloads" rows=${found.workloads} to=${link(["workloads"])} />
@@ -51,9 +63,37 @@ export function Overview() {
       <${Tile} name="Volume claims" rows=${found.claims} to=${linkToList("persistentvolumeclaims")} />
     </div>
     ${!waiting && problems.length > 0 && html`<${Card} title="Needs attention" wide><${Problems} of=${problems} /><//>`}
+    ${!waiting && pending.length > 0 && html`<${Card} title="In progress" wide><${Problems} of=${pending} /><//>`}
+    <${ControlPlane} components=${cluster} />
     <${Card} title="Latest warnings" wide more=${html`<a href=${link(["events"])}>All events</a>`}>
       <${EventTable} rows=${latest(warnings)} empty="No warnings." />
     <//>`;
+}
+
+/** A line for each list that has failed: what it holds is unknown, not healthy. Users are not told what they may not see. */
+function unreadable(lists) {
+  const failed = lists.filter(({ error }) => error.value && error.value.code !== 403 && error.value.code !== 404);
+  return failed.map(({ kind, error }) => ({ name: `${kind.kind} objects`, state: "Broken", summary: `They cannot be listed: ${error.value.message}` }));
+}
+
+function useListIfAllowed(id, namespace) {
+  const kind = byId.value.get(id);
+  return useList(useAllowed("list", kind, { namespace }) ? kind : null, { namespace, whole: true });
+}
+
+/** A pod that is ready or has completed needs no question of its own. */
+function isAsked({ kind, judged }) {
+  return kind !== "pods" || judged.tone === "bad" || judged.tone === "busy";
+}
+
+/** The row as the server judges it. It is `unchecked` until the server answers; after an error the page's own guess stands. */
+function withVerdict(row, verdicts) {
+  if (!verdicts || !isAsked(row)) return row;
+  const { answer, error } = verdicts.get(row.uid) ?? {};
+  if (answer) return { ...row, answer, judged: byVerdict(row.judged, answer) };
+  if (!error) return { ...row, unchecked: true };
+  const unknown = row.judged.tone === "good" && error.code !== 403 && error.code !== 404;
+  return unknown ? { ...row, judged: { tone: "busy", word: "Not checked", why: error.message } } : row;
 }
 
 function useJudgedPods(list) {
@@ -88,22 +128,20 @@ function latest(rows) {
   return [...rows].sort((a, b) => (a.time < b.time ? 1 : -1)).slice(0, 12);
 }
 
-/** What is bad, or has been on its way for too long; a workload speaks for its pods. */
-function worst({ nodes, workloads, pods, services, claims }) {
-  const old = (row) => Date.now() - Date.parse(row.created) > PATIENCE;
-  const wrong = (row) => row.judged.tone === "bad" || (row.judged.tone === "busy" && !row.judged.working && old(row));
-  const told = workloads.filter(wrong);
-  const silent = pods.filter((pod) => wrong(pod) && !told.some((row) => speaksFor(row, pod)));
-  return [...nodes.filter(wrong), ...told, ...[...services, ...claims].filter(wrong), ...silent];
+/** The checked rows of one tone. A workload speaks for its pods, unless it is better off than they are. */
+function listed({ nodes, workloads, pods, services, routes, claims }, tone) {
+  const matches = (row) => !row.unchecked && row.judged.tone === tone;
+  const speakers = workloads.filter((row) => row.unchecked || row.judged.tone === tone || row.judged.tone === "bad");
+  const alone = pods.filter((pod) => matches(pod) && !speakers.some((row) => speaksFor(row, pod)));
+  return [...[...nodes, ...workloads, ...services, ...routes, ...claims].filter(matches), ...alone];
 }
 
-function Verdict({ waiting, problems }) {
-  if (waiting) return html`<div class="verdict"><h1>Looking…</h1></div>`;
-  if (!problems.length) return html`<div class="verdict good"><h1>All is well</h1><p>Everything is running as it should.</p></div>`;
-  const bad = problems.filter((row) => row.judged.tone === "bad").length;
-  return html`<div class="verdict ${bad ? "bad" : "busy"}">
-    <h1>${plural(problems.length, "thing needs", "things need")} attention</h1>
-  </div>`;
+function Verdict({ waiting, bad, busy, unchecked }) {
+  const left = unchecked > 0 && html`<p>${plural(unchecked, "object")} still to check.</p>`;
+  if (waiting) return html`<div class="verdict"><h1>Looking…</h1>${left}</div>`;
+  if (bad) return html`<div class="verdict bad"><h1>${plural(bad, "thing needs", "things need")} attention</h1>${left}</div>`;
+  if (busy) return html`<div class="verdict busy"><h1>${plural(busy, "thing is", "things are")} in progress</h1></div>`;
+  return html`<div class="verdict good"><h1>All is well</h1><p>Everything is running as it should.</p></div>`;
 }
 
 function Tile({ name, rows, to }) {
@@ -113,18 +151,18 @@ function Tile({ name, rows, to }) {
     <span class="name">${name}</span>
     <span class="figure">${good.toLocaleString("en")}<span class="of"> of ${(good + busy + bad).toLocaleString("en")}</span></span>
     <span class="small">${bad > 0 && html`<${Badge} tone="bad" word=${`${bad} unhealthy`} />`} ${busy > 0 && html`<${Badge} tone="busy" word=${`${busy} in progress`} />`}
-      ${!bad && !busy && (good ? "healthy" : "none")}</span>
+      ${!bad && !busy && (rows.some((row) => row.unchecked) ? "checking…" : good ? "healthy" : "none")}</span>
   </a>`;
 }
 
 function Problems({ of }) {
   return html`<ul class="problems">
-    ${of.slice(0, MOST).map((row) => html`<li key=${row.uid}>
+    ${of.slice(0, MAX_SHOWN).map((row) => html`<li key=${row.uid}>
       <${Badge} ...${row.judged} />
       <span><a href=${linkTo(row.kind, row.namespace, row.name)}>${row.name}</a>
         <span class="small"> ${row.object?.kind ?? "Pod"}${row.namespace && ` in ${row.namespace}`}, <${Age} time=${row.created} /></span>
-        <${Cause} kind=${row.kind} namespace=${row.namespace} name=${row.name} version=${row.object?.metadata.resourceVersion} known=${row.judged.why} /></span>
+        <${Cause} answer=${row.answer} known=${row.judged.why} /></span>
     </li>`)}
   </ul>
-  ${of.length > MOST && html`<p class="note">and ${plural(of.length - MOST, "more")}</p>`}`;
+  ${of.length > MAX_SHOWN && html`<p class="note">and ${plural(of.length - MAX_SHOWN, "more")}</p>`}`;
 }

@@ -1,7 +1,7 @@
 // The frame around every page: the menu, the namespace, who is logged in; and the keys that work everywhere.
 import { html, signal, useEffect } from "../../vendor/preact.js";
 import { useOutage } from "../connection.js";
-import { byId, kinds } from "../kinds.js";
+import { byId, kinds, title } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Note, Sayings } from "../parts/basics.js";
 import { Dialogs } from "../parts/dialog.js";
@@ -12,7 +12,7 @@ import { useAllowed } from "../access.js";
 import { Show } from "./deferred.js";
 import { Events } from "./events.js";
 import { useKeys } from "./keys.js";
-import { Kinds, List, title } from "./list.js";
+import { Kinds, List } from "./list.js";
 import { Nodes } from "./nodes.js";
 import { Overview } from "./overview.js";
 import { Workloads } from "./workloads.js";

@@ -1,14 +1,13 @@
 // One object: what matters of its kind, and tabs for its text, events, logs and shell.
 import { html } from "../../vendor/preact.js";
 import { aboutOf } from "../about/kinds.js";
-import { byId } from "../kinds.js";
+import { byId, title } from "../kinds.js";
 import { useObject } from "../lists.js";
 import { Age, Badge, Note } from "../parts/basics.js";
 import { link, linkToList, route } from "../route.js";
 import { Actions } from "./actions.js";
 import { Edit } from "./edit.js";
 import { EventTable, useEvents } from "./events.js";
-import { title } from "./list.js";
 import { Logs } from "./logs.js";
 import { Terminal } from "./terminal.js";
 import { Timeline, useTimed } from "./timeline.js";

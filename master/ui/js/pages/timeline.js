@@ -10,7 +10,7 @@ import { useStory } from "../stories.js";
 const PATH = "/kybern/v1/timeline";
 const KINDS = new Set(["pods", "deployments.apps", "statefulsets.apps", "daemonsets.apps", "replicasets.apps"]);
 // More pods are for `kybern timeline -o json`.
-const MOST = 50;
+const MAX_PODS = 50;
 const again = ({ done }) => (done ? 0 : 2000);
 
 /** Whether the server would tell this user the timeline of an object: it is of pods, so the user must be allowed to watch them. */
@@ -37,11 +37,11 @@ export function Timeline({ kind, object: { metadata } }) {
       ${notes.map((note) => html`<p class="small" key=${note}>${note}</p>`)}
     <//>
     ${pods.length > 0 && kind.id !== "pods" && html`<${Card} title="Its pods, from their creation until they served" wide>
-      <${Bars} first="Pod" whole=${seconds} rows=${pods.slice(0, MOST).map(({ name, node, after }) => ({
+      <${Bars} first="Pod" whole=${seconds} rows=${pods.slice(0, MAX_PODS).map(({ name, node, after }) => ({
         name: html`<a href=${linkTo("pods", metadata.namespace, name)}>${name}</a>${node && html`<span class="why">on ${node}</span>`}`,
         key: name, ...span(after, seconds),
       }))} />
-      ${pods.length > MOST && html`<p class="note">and ${plural(pods.length - MOST, "more")}</p>`}
+      ${pods.length > MAX_PODS && html`<p class="note">and ${plural(pods.length - MAX_PODS, "more")}</p>`}
     <//>`}`;
 }
 

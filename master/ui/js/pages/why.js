@@ -1,18 +1,17 @@
 // Why something is not ready, as the server explains it, and what to do. Servers that cannot explain show nothing.
 import { html } from "../../vendor/preact.js";
+import { TONES } from "../health.js";
 import { byId, kinds } from "../kinds.js";
 import { Badge, say } from "../parts/basics.js";
 import { linkTo } from "../route.js";
-import { useStory, useVisible } from "../stories.js";
+import { WHY, useStory } from "../stories.js";
 
-const PATH = "/kybern/v1/why";
-const TONES = { Fine: "good", Waiting: "busy", Broken: "bad" };
 // The cause may change without the object: a pod gets its image, and then lacks a key.
 const again = ({ state }) => (state === "Fine" ? 0 : 20_000);
 
 /** The whole answer, as a card. `version` is the object's. */
 export function Why(about) {
-  const { told } = useStory(PATH, about, { again });
+  const { told } = useStory(WHY, about, { again });
   if (!told?.finding) return null;
   return html`<section class="card explained" aria-label="Why">
     <h2>Why</h2><${Finding} of=${told.finding} />
@@ -22,20 +21,22 @@ export function Why(about) {
   </section>`;
 }
 
-/** The cause and the next step, asked for when it comes into view; until then, or without a cause, what is known anyway. */
-export function Cause({ known, ...about }) {
-  const [ref, wanted] = useVisible();
-  const { told } = useStory(PATH, about, { wanted, again });
-  const last = told?.chain.at(-1);
-  const otherwise = known || (last && `${last.object.kind} ${last.object.name} ${last.says}`);
-  return html`<div class="explained" ref=${ref}>
-    ${told?.finding ? html`<${Finding} of=${told.finding} />` : html`<p class="cause">${otherwise || "…"}</p>`}</div>`;
+/** The cause and the next step in an answer of the server; without one, what is known anyway. */
+export function Cause({ answer, known }) {
+  const last = answer?.chain.at(-1);
+  const otherwise = last ? `${last.object.kind} ${last.object.name} ${last.says}` : known;
+  return html`<div class="explained">
+    ${answer?.finding ? html`<${Finding} of=${answer.finding} />` : html`<p class="cause">${otherwise}</p>`}</div>`;
 }
 
 function Finding({ of: { cause, next, lines } }) {
   return html`<p class="cause">${cause}</p>
     ${lines.length > 0 && html`<pre class="text" tabindex="0" aria-label="Last log lines">${lines.join("\n")}</pre>`}
-    <p class="next">${next.text}${next.command && html`: <code>${next.command}</code>
+    <${NextStep} of=${next} />`;
+}
+
+export function NextStep({ of: next }) {
+  return html`<p class="next">${next.text}${next.command && html`: <code>${next.command}</code>
       <button class="quiet" onClick=${() => navigator.clipboard?.writeText(next.command).then(() => say("Copied."))}>Copy</button>`}</p>`;
 }
 

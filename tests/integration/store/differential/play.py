@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from google.protobuf.message import Message
 
 from kybern.pb.etcd import kv_pb2, lease_pb2, maintenance_pb2, mvcc_pb2, watch_pb2
-from tests.integration.store.differential.side import PATIENCE, Outcome, Side, Watch, revision_alone
+from tests.integration.store.differential.side import TIMEOUT, Outcome, Side, Watch, revision_alone
 from tests.integration.store.differential.steps import LEASES, ORIGIN, Step, resolved, smallest
 
 # A watch that begins later than this many revisions from now is not waited for.
@@ -72,13 +72,13 @@ class Player:
 
         async def shows(fewer: list[Step]) -> bool:
             nonlocal difference
-            found = await self._difference(fewer) if time.monotonic() < end else None
-            difference = found or difference
-            return found is not None
+            smaller_difference = await self._difference(fewer) if time.monotonic() < end else None
+            difference = smaller_difference or difference
+            return smaller_difference is not None
 
         steps = await smallest(steps, shows)
         for side in self._sides:
-            side.patience = PATIENCE
+            side.patience = TIMEOUT
         return "\n".join(["played:", *(f"  {step}" for step in steps), difference])
 
     async def _difference(self, steps: list[Step]) -> str | None:
@@ -186,10 +186,10 @@ class Player:
             return
         create = request.create_request
         number = answer.watch_id
-        told = [side.stream(stream).watch(number) for side in self._sides]
+        side_watches = [side.stream(stream).watch(number) for side in self._sides]
         if create.start_revision and create.start_revision < self._compacted:
             ends = await asyncio.gather(
-                *(side.stream(stream).ended(watch) for side, watch in zip(self._sides, told, strict=True))
+                *(side.stream(stream).ended(watch) for side, watch in zip(self._sides, side_watches, strict=True))
             )
             for end in ends:
                 if end is not None:
@@ -203,7 +203,7 @@ class Player:
             await self._ask(stream, watch_pb2.WatchRequest(cancel_request=cancel))
             await self._sides[1].stream(stream).answer()
             return
-        self._open[stream, number] = _Open(stream, number, create, (told[0], told[1]), self._compacted)
+        self._open[stream, number] = _Open(stream, number, create, (side_watches[0], side_watches[1]), self._compacted)
 
     async def _settle(self, watches: list[_Open]) -> None:
         """Make a change that each of the watches must be told, and compare all that it was told until then."""
@@ -213,11 +213,11 @@ class Player:
                 continue
             seen = await asyncio.gather(
                 *(
-                    side.stream(watch.stream).told(told, mark)
-                    for side, told in zip(self._sides, watch.told, strict=True)
+                    side.stream(watch.stream).told(side_watch, mark)
+                    for side, side_watch in zip(self._sides, watch.told, strict=True)
                 )
             )
-            ours, etcd = (watch.events(told, mark) for told in watch.told)
+            ours, etcd = (watch.events(side_watch, mark) for side_watch in watch.told)
             if seen != [True, True] or ours != etcd:
                 raise _differs(f"events for {watch.request}", ours, etcd)
             watch.compared = mark

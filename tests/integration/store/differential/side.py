@@ -33,7 +33,7 @@ _METHODS: dict[type[Message], tuple[str, type[Message]]] = {
     watch_pb2.WatchRequest: ("Watch/Watch", watch_pb2.WatchResponse),
 }
 # Seconds that no answer takes; one that does not come is a difference too.
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,9 +59,9 @@ class Watch:
 class Stream:
     """A stream of watches. What it is told is kept: answers to requests in order, the rest by watch."""
 
-    def __init__(self, call: Any, patience: float) -> None:
+    def __init__(self, call: Any, timeout: float) -> None:
         self._call = call
-        self._patience = patience
+        self._patience = timeout
         self._answers: deque[watch_pb2.WatchResponse] = deque()
         self._watches: dict[int, Watch] = {}
         self._news = asyncio.Condition()
@@ -142,7 +142,7 @@ class Side:
     def __init__(self, name: str, channel: grpc.aio.Channel) -> None:
         self.name = name
         # How long it is waited for what a stream is to be told.
-        self.patience = PATIENCE
+        self.patience = TIMEOUT
         self._channel = channel
         self._streams: dict[int, Stream] = {}
 
@@ -161,7 +161,7 @@ class Side:
                     request_serializer=type(request).SerializeToString,
                     response_deserializer=answer.FromString,
                 )
-                response = await unary(request, timeout=PATIENCE)
+                response = await unary(request, timeout=TIMEOUT)
         except grpc.aio.AioRpcError as error:
             return Failed(error.code().name, error.details() or "")
         return comparable(request, response)

@@ -39,7 +39,7 @@ _VALUES = [b"", b"1", b"2", b"\0", b"1\0", b"\xff"]
 # Leases that are granted under these numbers have a long time; those under numbers of the store's are never used.
 LEASES = [1, 2, -7, _MAX]
 _UNKNOWN_LEASE = 99
-_MOST_OPS = 128
+_MAX_OPS = 128
 _READ = kv_pb2.RequestOp(request_range=kv_pb2.RangeRequest(key=b"a"))
 
 T = TypeVar("T")
@@ -190,12 +190,12 @@ class Maker:
             failure=[self._op(depth) for _ in range(rnd.choice([0, 0, 1, 2, 3]))],
         )
         if self._some(0.02):
-            most = _MOST_OPS + rnd.randint(-depth - 2, 1)
+            most = _MAX_OPS + rnd.randint(-depth - 2, 1)
             branch = rnd.choice([request.success, request.failure])
             branch.extend([_READ] * (most - len(branch)))
         if self._some(0.01):
             compare = kv_pb2.Compare(key=b"a", result=kv_pb2.Compare.LESS, version=99)
-            request.compare.extend([compare] * (_MOST_OPS + rnd.randint(0, 1) - len(request.compare)))
+            request.compare.extend([compare] * (_MAX_OPS + rnd.randint(0, 1) - len(request.compare)))
         return request
 
     def _op(self, depth: int) -> kv_pb2.RequestOp:

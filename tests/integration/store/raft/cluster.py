@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -15,8 +14,9 @@ from kybern.config.models import StoreConfig, Tls
 from store.raft.interface import Applied, Levels
 from store.raft.messages import Hello
 from store.raft.node import RaftNode
-from store.raft.transport import TlsTransport
+from store.raft.transport.tls import TlsTransport
 from tests.ports import free_ports
+from tests.waiting import eventually_async
 
 _LEVELS = Levels()
 
@@ -36,7 +36,7 @@ class Recorder:
         self.applied.append(applied)
         return applied.index
 
-    def rise(self, level: int) -> None:
+    def raise_level(self, level: int) -> None:
         self.level = max(self.level, level)
 
     def caught_up(self) -> None:
@@ -84,8 +84,8 @@ def authority(directory: Path) -> pki.KeyPair:
     """The authority in a directory, made when it is not there yet."""
     cert, key = directory / "ca.crt", directory / "ca.key"
     if not cert.exists():
-        pki.new_authority("store-ca", datetime.now(UTC)).write(cert, key)
-    return pki.load_pair(cert, key)
+        pki.new_ca("store-ca", datetime.now(UTC)).write(cert, key)
+    return pki.load_key_pair(cert, key)
 
 
 def issue(directory: Path, name: str, group: str = "kybern:store") -> Tls:
@@ -129,10 +129,7 @@ def changed(config: StoreConfig, **changes: Any) -> StoreConfig:
 
 async def until(condition: Callable[[], bool], what: str, seconds: float = 20.0) -> None:
     """Wait for a condition, or fail saying what did not happen."""
-    end = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < end, f"not within {seconds} s: {what}"
-        await asyncio.sleep(0.01)
+    await eventually_async(condition, what, timeout=seconds, interval=0.01)
 
 
 class CuttableTransport(TlsTransport):
@@ -179,9 +176,9 @@ class Group:
 
     async def leader(self, but: str = "") -> RaftNode:
         """The one that leads; `but` is left out of the question."""
-        asked = {name: node for name, node in self.nodes.items() if name != but}
-        await until(lambda: any(node.is_leader for node in asked.values()), "a leader")
-        return next(node for node in asked.values() if node.is_leader)
+        candidates = {name: node for name, node in self.nodes.items() if name != but}
+        await until(lambda: any(node.is_leader for node in candidates.values()), "a leader")
+        return next(node for node in candidates.values() if node.is_leader)
 
     def name(self, node: RaftNode) -> str:
         return next(name for name, other in self.nodes.items() if other is node)

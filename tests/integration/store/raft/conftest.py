@@ -11,8 +11,8 @@ from tests.integration.store.raft.cluster import Group, configurations
 @pytest.fixture
 async def group(tmp_path: Path) -> AsyncIterator[Group]:
     """Three members that run and have a leader."""
-    made = Group(configurations(tmp_path))
-    await made.start()
-    await made.leader()
-    yield made
-    await made.stop()
+    raft_group = Group(configurations(tmp_path))
+    await raft_group.start()
+    await raft_group.leader()
+    yield raft_group
+    await raft_group.stop()

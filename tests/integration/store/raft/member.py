@@ -25,7 +25,7 @@ import msgspec
 import uvloop
 
 from kybern.config.models import StoreConfig
-from store.raft.interface import RaftUnavailable
+from store.raft.interface import RaftUnavailableError
 from store.raft.node import RaftNode
 from tests.integration.store.raft.cluster import Recorder
 
@@ -45,7 +45,7 @@ class Member:
             command = f"{self.prefix}-{next(self.numbers)}".encode()
             try:
                 await self.node.propose(command)
-            except RaftUnavailable:
+            except RaftUnavailableError:
                 await asyncio.sleep(0.05)
             else:
                 os.write(self.acked, command + b"\n")
@@ -83,7 +83,7 @@ async def main(config: StoreConfig, acked: Path) -> None:
     while line := await reader.readline():
         try:
             answer = await member.handle(line.decode())
-        except RaftUnavailable as error:
+        except RaftUnavailableError as error:
             answer = {"error": str(error)}
         print(json.dumps(answer), flush=True)
     await member.node.stop()

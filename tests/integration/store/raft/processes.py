@@ -83,16 +83,16 @@ class Processes:
 
     async def ended(self, count: int) -> dict[str, int]:
         """Wait until so many members have ended by themselves; their exit statuses."""
-        found: dict[str, int] = {}
+        exit_codes: dict[str, int] = {}
         for _ in range(1500):
             for name, process in list(self.running.items()):
                 if process.returncode is not None:
-                    found[name] = process.returncode
+                    exit_codes[name] = process.returncode
                     await self.kill(name)
-            if len(found) >= count:
-                return found
+            if len(exit_codes) >= count:
+                return exit_codes
             await asyncio.sleep(0.02)
-        raise AssertionError(f"only {found} ended")
+        raise AssertionError(f"only {exit_codes} ended")
 
     async def progress(self, commands: int) -> None:
         """Wait until so many more commands have been acknowledged."""
@@ -118,20 +118,20 @@ class Processes:
 
     def acked(self) -> set[bytes]:
         """Everything that any member acknowledged. A last line that a kill cut short was not acknowledged."""
-        found: set[bytes] = set()
+        commands: set[bytes] = set()
         for name in self.names:
             if self.acked_path(name).exists():
-                found.update(self.acked_path(name).read_bytes().split(b"\n")[:-1])
-        return found
+                commands.update(self.acked_path(name).read_bytes().split(b"\n")[:-1])
+        return commands
 
     async def sequences(self) -> dict[str, list[bytes]]:
         """What each member has applied, all of them up to date."""
-        found = {}
+        by_member = {}
         for name in self.names:
             assert "error" not in await self.ask(name, "barrier"), name
             await self.ask(name, f"dump {self.directory / name}.dump")
-            found[name] = (self.directory / f"{name}.dump").read_bytes().split(b"\n")
-        return found
+            by_member[name] = (self.directory / f"{name}.dump").read_bytes().split(b"\n")
+        return by_member
 
     async def _answer(self, name: str) -> dict[str, Any]:
         process = self.running[name]

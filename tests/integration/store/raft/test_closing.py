@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from store.raft.transport import close_server
+from store.raft.transport.tls import close_server
 
 
 class HangUp(asyncio.Protocol):

@@ -13,7 +13,7 @@ import pytest
 
 from kybern.clock import SystemClock
 from kybern.daemon import StartupError
-from store.raft.interface import Applied, NoLeader, RaftUnavailable
+from store.raft.interface import Applied, NoLeaderError, RaftUnavailableError
 from store.raft.node import RaftNode
 from tests.integration.store.raft.cluster import Group, Recorder, changed, configurations, until
 
@@ -36,9 +36,7 @@ class Disk:
             raise OSError(self.error, os.strerror(self.error))
 
 
-async def test_a_leader_whose_disk_is_full_lets_another_lead_and_comes_back(
-    group: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_leader_with_a_full_disk_steps_down_and_recovers(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     leader = await group.leader()
     name = group.name(leader)
     await leader.propose(b"before")
@@ -52,7 +50,7 @@ async def test_a_leader_whose_disk_is_full_lets_another_lead_and_comes_back(
     assert durable < (await group.leader()).status().applied_index
     # It can do nothing for its callers, and says so at once.
     assert leader.status().leader is None
-    with pytest.raises(NoLeader, match="takes no writes"):
+    with pytest.raises(NoLeaderError, match="takes no writes"):
         await leader.propose(b"never")
     disk.error = 0
     while leader.status().trouble:  # noqa: ASYNC110 - the disk is tried again now and then
@@ -61,12 +59,12 @@ async def test_a_leader_whose_disk_is_full_lets_another_lead_and_comes_back(
     assert await group.level() == [b"before", b"full", b"full", b"after"]
 
 
-async def test_a_member_whose_disk_fails_ends_and_says_so(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_member_exits_with_an_error_on_disk_failure(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     leader = await group.leader()
     name = group.name(leader)
     disk = Disk(monkeypatch, group.configs[name].data_dir)
     disk.error = errno.EIO
-    with pytest.raises(RaftUnavailable, match="this member failed"):
+    with pytest.raises(RaftUnavailableError, match="this member failed"):
         await leader.propose(b"lost")
     with pytest.raises(StartupError, match="Input/output error") as caught:
         await leader.failed()
@@ -92,7 +90,7 @@ async def test_a_directory_of_another_member_or_process_is_refused(group: Group)
     await group.level()
 
 
-async def test_a_corrupt_log_is_refused_and_the_directory_is_let_go(tmp_path: Path) -> None:
+async def test_corrupt_log_is_rejected_and_the_directory_is_unlocked(tmp_path: Path) -> None:
     group = Group(configurations(tmp_path, 1))
     await group.start()
     await group.nodes["s1"].propose(b"x" * 100)
@@ -109,7 +107,7 @@ async def test_a_corrupt_log_is_refused_and_the_directory_is_let_go(tmp_path: Pa
     await group.stop()
 
 
-async def test_configurations_that_cannot_be(tmp_path: Path) -> None:
+async def test_invalid_configurations(tmp_path: Path) -> None:
     config = configurations(tmp_path, 1)[0]
     with pytest.raises(StartupError, match="members must name this member"):
         await RaftNode(changed(config, members={})).start(Recorder())
@@ -117,7 +115,7 @@ async def test_configurations_that_cannot_be(tmp_path: Path) -> None:
         await RaftNode(changed(config, election_timeout_max=0.2)).start(Recorder())
 
 
-async def test_a_machine_that_raises_costs_its_proposer_an_error_and_nobody_else(
+async def test_state_machine_exception_fails_only_its_proposal(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Broken(Recorder):
@@ -140,7 +138,7 @@ async def test_a_machine_that_raises_costs_its_proposer_an_error_and_nobody_else
     await node.stop()
 
 
-async def test_the_clock_in_the_log_never_goes_back(tmp_path: Path) -> None:
+async def test_log_timestamps_are_monotonic(tmp_path: Path) -> None:
     class Jumping(SystemClock):
         moment = datetime.now(UTC).replace(microsecond=0)
 
@@ -170,7 +168,7 @@ async def test_the_clock_in_the_log_never_goes_back(tmp_path: Path) -> None:
     await node.stop()
 
 
-async def test_a_caller_that_goes_away_disturbs_nobody(group: Group) -> None:
+async def test_cancelled_caller_does_not_affect_others(group: Group) -> None:
     for node in group.nodes.values():
         calls = [asyncio.create_task(node.propose(b"%d" % number)) for number in range(50)]
         await asyncio.sleep(0)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from store.raft.interface import RaftUnavailable
+from store.raft.interface import RaftUnavailableError
 from tests.integration.store.raft.cluster import Group, configurations, until
 
 
@@ -24,7 +24,8 @@ async def test_any_member_proposes_and_all_apply_the_same(group: Group) -> None:
         assert [commands[int(str(index)) - 1] for index in indices] == [f"{name}-{n}".encode() for n in range(200)]
 
 
-async def test_what_goes_with_a_command_is_the_same_everywhere(group: Group) -> None:
+async def test_applied_command_metadata_is_the_same_on_all_members(group: Group) -> None:
+    before_ms = int(time.time() * 1000) - 1
     await asyncio.gather(*(node.propose(b"x") for node in group.nodes.values() for _ in range(50)))
     await group.level()
     first, *others = [machine.applied for machine in group.machines.values()]
@@ -32,7 +33,7 @@ async def test_what_goes_with_a_command_is_the_same_everywhere(group: Group) -> 
     assert [applied.index for applied in first] == list(range(1, 151))
     stamps = [applied.now_ms for applied in first]
     assert stamps == sorted(stamps)
-    assert abs(stamps[-1] / 1000 - time.time()) < 60
+    assert before_ms <= stamps[-1] <= time.time() * 1000 + 1
     assert all(machine.batches for machine in group.machines.values())
 
 
@@ -45,7 +46,7 @@ async def test_many_commands_share_an_entry(group: Group) -> None:
     assert after["commands_applied"] - before["commands_applied"] == 1000
 
 
-async def test_a_read_after_a_write_elsewhere_sees_it(group: Group) -> None:
+async def test_reads_are_linearizable_across_members(group: Group) -> None:
     names = list(group.nodes)
     for number in range(60):
         writer, reader = names[number % 3], names[(number + 1) % 3]
@@ -55,7 +56,7 @@ async def test_a_read_after_a_write_elsewhere_sees_it(group: Group) -> None:
         assert group.machines[reader].commands[-1] == command
 
 
-async def test_readers_that_wait_together_share_rounds(group: Group) -> None:
+async def test_concurrent_reads_share_read_index_rounds(group: Group) -> None:
     for node in group.nodes.values():
         before = node.metrics()
         await asyncio.gather(*(node.read_barrier() for _ in range(500)))
@@ -77,10 +78,10 @@ async def test_status_names_the_leader_on_all(group: Group) -> None:
         return {status.applied_index for status in statuses} == {statuses[0].commit_index}
 
     await until(agreed, "all have applied the same")
-    found = [node.status() for node in group.nodes.values()]
-    assert {status.term for status in found} == {found[0].term}
-    assert [member.name for member in found[0].members] == ["s1", "s2", "s3"]
-    assert all(0 < member.id < 1 << 64 for member in found[0].members)
+    node_statuses = [node.status() for node in group.nodes.values()]
+    assert {status.term for status in node_statuses} == {node_statuses[0].term}
+    assert [member.name for member in node_statuses[0].members] == ["s1", "s2", "s3"]
+    assert all(0 < member.id < 1 << 64 for member in node_statuses[0].members)
     assert {node.is_leader for name, node in group.nodes.items() if name != leader} == {False}
 
 
@@ -97,13 +98,13 @@ async def test_large_commands(tmp_path: Path) -> None:
     await group.stop()
 
 
-async def test_a_leader_that_stops_hands_over(group: Group) -> None:
+async def test_stopping_leader_transfers_leadership(group: Group) -> None:
     leader = group.name(await group.leader())
-    told: list[bool] = []
-    group.nodes[leader].on_leadership(told.append)
+    leadership_changes: list[bool] = []
+    group.nodes[leader].on_leadership(leadership_changes.append)
     await group.nodes[leader].propose(b"before")
     await group.stop(leader)
-    assert told == [False]
+    assert leadership_changes == [False]
     other = next(iter(group.nodes.values()))
     await other.propose(b"after")
     assert await group.level() == [b"before", b"after"]
@@ -111,7 +112,7 @@ async def test_a_leader_that_stops_hands_over(group: Group) -> None:
     assert await group.level() == [b"before", b"after"]
 
 
-async def test_all_stop_and_start_again(group: Group) -> None:
+async def test_restart_of_all_members(group: Group) -> None:
     await asyncio.gather(*(node.propose(b"%d" % i) for i, node in enumerate(list(group.nodes.values()) * 30)))
     commands = await group.level()
     term = (await group.leader()).status().term
@@ -121,7 +122,7 @@ async def test_all_stop_and_start_again(group: Group) -> None:
     assert (await group.leader()).status().term > term
 
 
-async def test_a_member_that_was_away_catches_up(group: Group) -> None:
+async def test_member_catches_up_after_downtime(group: Group) -> None:
     follower = group.name((await group.followers())[0])
     await group.stop(follower)
     leader = await group.leader()
@@ -131,12 +132,12 @@ async def test_a_member_that_was_away_catches_up(group: Group) -> None:
     assert len(await group.level()) == 400
 
 
-async def test_a_leader_that_is_cut_off_answers_nothing(group: Group) -> None:
+async def test_partitioned_leader_serves_nothing(group: Group) -> None:
     leader = await group.leader()
     name = group.name(leader)
     await leader.propose(b"before")
-    told: list[bool] = []
-    leader.on_leadership(told.append)
+    leadership_changes: list[bool] = []
+    leader.on_leadership(leadership_changes.append)
     group.transports[name].cut()
     # It does not know yet that it is cut off, and must not answer all the same.
     assert leader.is_leader
@@ -147,7 +148,7 @@ async def test_a_leader_that_is_cut_off_answers_nothing(group: Group) -> None:
     await until(lambda: not leader.is_leader, "the old leader steps down")
     assert leader.status().leader is None
     # Handlers run in a turn of the loop of their own.
-    await until(lambda: told == [False], "the handler is told")
+    await until(lambda: leadership_changes == [False], "the handler is told")
     assert not read.done()
     assert not write.done()
     group.transports[name].heal()
@@ -156,7 +157,7 @@ async def test_a_leader_that_is_cut_off_answers_nothing(group: Group) -> None:
     assert await group.level() == [b"before", b"meanwhile", b"cut off"]
 
 
-async def test_a_member_that_is_cut_off_does_not_disturb_the_others(group: Group) -> None:
+async def test_partitioned_member_does_not_disrupt_the_others(group: Group) -> None:
     follower = group.name((await group.followers())[0])
     leader = await group.leader()
     term = leader.status().term
@@ -175,11 +176,11 @@ async def test_without_a_quorum_calls_end_with_unavailable(tmp_path: Path) -> No
     await group.start("s1")
     node = group.nodes["s1"]
     for call in (node.propose(b"x"), node.read_barrier()):
-        with pytest.raises(RaftUnavailable, match="in time"):
+        with pytest.raises(RaftUnavailableError, match="in time"):
             await call
     assert node.status().leader is None
     await group.stop()
-    with pytest.raises(RaftUnavailable, match="is not running"):
+    with pytest.raises(RaftUnavailableError, match="is not running"):
         await node.propose(b"x")
 
 

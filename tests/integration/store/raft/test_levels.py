@@ -14,8 +14,8 @@ from kybern.clock import Clock
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
 from store.raft.interface import Levels, MembershipError, MembershipReason
-from store.raft.standing import Standings
-from store.raft.transport import Listener
+from store.raft.storage.durable_state import PeerStates
+from store.raft.transport.tls import Listener
 from tests.integration.store.raft.cluster import CuttableTransport, Group, changed, configurations, until
 from tests.integration.store.raft.test_lost_disk import ends
 from tests.integration.store.raft.test_membership import joining
@@ -70,7 +70,7 @@ async def a_while(group: Group, text: bytes) -> None:
         await asyncio.sleep(group.configs["s1"].heartbeat_interval)
 
 
-async def test_a_group_rises_when_its_last_member_is_upgraded(tmp_path: Path) -> None:
+async def test_group_level_rises_when_the_last_member_is_upgraded(tmp_path: Path) -> None:
     async with running(configurations(tmp_path), s1=NEWER) as group:
         await all_connected(group)
         for name in ("s2", "s3"):
@@ -87,7 +87,7 @@ async def test_a_group_rises_when_its_last_member_is_upgraded(tmp_path: Path) ->
         assert levels(group) == {2}
 
 
-async def test_a_new_group_begins_as_it_rises(tmp_path: Path) -> None:
+async def test_new_group_starts_at_the_highest_common_level(tmp_path: Path) -> None:
     async with running(configurations(tmp_path), s1=NEWEST, s2=NEWER, s3=NEWEST) as group:
         await risen(group, 2)
         await upgrade(group, "s2", NEWEST)
@@ -95,7 +95,7 @@ async def test_a_new_group_begins_as_it_rises(tmp_path: Path) -> None:
         assert b"first" in await group.level()
 
 
-async def test_nobody_rises_while_a_member_is_away(tmp_path: Path) -> None:
+async def test_level_does_not_rise_while_a_member_is_offline(tmp_path: Path) -> None:
     async with running(configurations(tmp_path), s1=NEWER, s2=NEWER) as group:
         await group.level()
         await group.stop("s3")
@@ -106,7 +106,7 @@ async def test_nobody_rises_while_a_member_is_away(tmp_path: Path) -> None:
         await risen(group, 2)
 
 
-async def test_a_learner_counts_though_it_does_not_vote(tmp_path: Path) -> None:
+async def test_learner_counts_for_the_group_level(tmp_path: Path) -> None:
     configs = configurations(tmp_path, 1)
     async with running(configs) as group:
         learner = joining(tmp_path, group, "s2", "")
@@ -125,7 +125,7 @@ async def test_a_learner_counts_though_it_does_not_vote(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
-async def test_an_older_version_does_not_start_with_what_a_newer_one_wrote(tmp_path: Path, snapshot: bool) -> None:
+async def test_older_version_refuses_to_start_on_newer_data(tmp_path: Path, snapshot: bool) -> None:
     often = {"snapshot_entries": 10, "snapshot_keep_entries": 0, "snapshot_log_bytes": 4096} if snapshot else {}
     configs = [changed(config, **often) for config in configurations(tmp_path)]
     async with running(configs, s1=NEWER, s2=NEWER, s3=NEWER) as group:
@@ -140,10 +140,10 @@ async def test_an_older_version_does_not_start_with_what_a_newer_one_wrote(tmp_p
         where = tmp_path / "s3" / ("snapshot" if snapshot else "log")
         with pytest.raises(StartupError) as caught:
             await group.start("s3")
-        said = str(caught.value)
+        output = str(caught.value)
         assert not caught.value.retry, "systemd must not start it again"
         for words in ("s3", str(where), "at level 2", "applies level 1.", "Install the version", "snapshot restore"):
-            assert words in said
+            assert words in output
         assert group.machines["s3"].commands == []
         del group.nodes["s3"]
         await (await group.leader()).propose(b"the others go on")
@@ -153,7 +153,7 @@ async def test_an_older_version_does_not_start_with_what_a_newer_one_wrote(tmp_p
         assert (await group.level())[-1] == b"the others go on"
 
 
-async def test_a_member_that_joins_with_an_older_version_is_told_and_ends(tmp_path: Path) -> None:
+async def test_member_joining_with_an_older_version_is_rejected_and_exits(tmp_path: Path) -> None:
     async with running(configurations(tmp_path), s1=NEWER, s2=NEWER, s3=NEWER) as group:
         await risen(group, 2)
         leader = await group.leader()
@@ -161,10 +161,10 @@ async def test_a_member_that_joins_with_an_older_version_is_told_and_ends(tmp_pa
         added = await leader.add_member("", late.peer_address, "", learner=False)
         group.configs["s4"] = late
         await group.start("s4")
-        said = await ends(group, "s4")
-        assert "the group of s" in said
-        assert f"which {late.data_dir} is for, is at level 2" in said
-        assert "applies level 1." in said
+        output = await ends(group, "s4")
+        assert "the group of s" in output
+        assert f"which {late.data_dir} is for, is at level 2" in output
+        assert "applies level 1." in output
         assert group.machines["s4"].commands == []
         with pytest.raises(MembershipError) as caught:
             await leader.promote_member(added.id)
@@ -181,7 +181,7 @@ async def test_a_member_that_joins_with_an_older_version_is_told_and_ends(tmp_pa
 class Boasting(CuttableTransport):
     """Says that it can apply more than it can: what the checks behind the hello are for."""
 
-    async def start(self, listener: Listener, directory_id: int, standings: Standings, level: int = 1) -> None:
+    async def start(self, listener: Listener, directory_id: int, standings: PeerStates, level: int = 1) -> None:
         await super().start(listener, directory_id, standings, 2)
 
 
@@ -195,16 +195,16 @@ class BoastingGroup(Group):
         return self.transports[config.name]
 
 
-async def test_who_meets_the_rise_in_the_log_ends_before_it_applies_anything_of_it(tmp_path: Path) -> None:
+async def test_old_member_exits_before_applying_a_higher_level_log_entry(tmp_path: Path) -> None:
     group = BoastingGroup(configurations(tmp_path))
     group.software = {"s1": NEWER, "s2": NEWER}
     await group.start("s1", "s2")
     try:
         await (await group.leader()).propose(b"before")
         await group.start("s3")
-        said = await ends(group, "s3")
-        assert f"the log in {tmp_path / 's3' / 'log'}, from entry" in said
-        assert "is at level 2" in said
+        output = await ends(group, "s3")
+        assert f"the log in {tmp_path / 's3' / 'log'}, from entry" in output
+        assert "is at level 2" in output
         await (await group.leader(but="s3")).propose(b"after")
         assert group.machines["s3"].commands == [b"before"]
         assert group.machines["s3"].level == 1
@@ -216,7 +216,7 @@ async def test_who_meets_the_rise_in_the_log_ends_before_it_applies_anything_of_
         await group.stop()
 
 
-async def test_who_is_sent_a_snapshot_of_the_level_ends_and_installs_nothing(tmp_path: Path) -> None:
+async def test_old_member_exits_without_installing_a_higher_level_snapshot(tmp_path: Path) -> None:
     often = {"snapshot_entries": 10, "snapshot_keep_entries": 0, "snapshot_log_bytes": 4096}
     group = BoastingGroup([changed(config, **often) for config in configurations(tmp_path)])
     group.software = dict.fromkeys(group.configs, NEWER)
@@ -236,9 +236,9 @@ async def test_who_is_sent_a_snapshot_of_the_level_ends_and_installs_nothing(tmp
         group.configs["s3"] = changed(group.configs["s3"], initial_state="existing")
         group.software["s3"] = OLDER
         await group.start("s3")
-        said = await ends(group, "s3")
-        assert "the leader's snapshot up to entry" in said
-        assert f"for {tmp_path / 's3'}, is at level 2" in said
+        output = await ends(group, "s3")
+        assert "the leader's snapshot up to entry" in output
+        assert f"for {tmp_path / 's3'}, is at level 2" in output
         assert group.machines["s3"].commands == []
         await group.stop("s3")
         assert not list((tmp_path / "s3" / "snapshot").glob("*.installed"))
@@ -246,13 +246,13 @@ async def test_who_is_sent_a_snapshot_of_the_level_ends_and_installs_nothing(tmp
         await group.stop()
 
 
-async def test_a_version_that_no_longer_knows_the_groups_level_applies_nothing(tmp_path: Path) -> None:
+async def test_version_that_dropped_the_groups_level_applies_nothing(tmp_path: Path) -> None:
     async with running(configurations(tmp_path, 1)) as group:
         await group.stop()
         group.software["s1"] = Levels(2, 3)
         await group.start()
-        said = await ends(group, "s1")
-        assert "is at level 1" in said
-        assert "applies levels 2 to 3" in said
-        assert "an intermediate version" in said
+        output = await ends(group, "s1")
+        assert "is at level 1" in output
+        assert "applies levels 2 to 3" in output
+        assert "an intermediate version" in output
         assert group.machines["s1"].commands == []

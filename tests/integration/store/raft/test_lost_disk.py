@@ -16,7 +16,7 @@ import pytest
 
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
-from store.raft.interface import NoLeader, RaftUnavailable
+from store.raft.interface import NoLeaderError, RaftUnavailableError
 from tests.integration.store.raft.cluster import Group, changed, configurations, until
 
 
@@ -45,7 +45,7 @@ async def ends(group: Group, name: str) -> str:
     return str(caught.value)
 
 
-async def test_it_elects_no_leader_without_what_it_acknowledged(tmp_path: Path) -> None:
+async def test_wiped_member_elects_no_stale_leader(tmp_path: Path) -> None:
     async with acquainted(configurations(tmp_path)) as group:
         leader = await group.leader()
         keeps, loses, lags = [group.name(leader), *(group.name(node) for node in await group.followers())]
@@ -57,10 +57,10 @@ async def test_it_elects_no_leader_without_what_it_acknowledged(tmp_path: Path) 
         await group.stop(keeps)
         group.transports[lags].heal()
         await group.start(loses)
-        said = await ends(group, loses)
-        assert f"{lags} knows {loses} with another data directory than {tmp_path / loses}. The writes" in said
-        assert "kybern store join" in said
-        with pytest.raises((NoLeader, RaftUnavailable)):
+        output = await ends(group, loses)
+        assert f"{lags} knows {loses} with another data directory than {tmp_path / loses}. The writes" in output
+        assert "kybern store join" in output
+        with pytest.raises((NoLeaderError, RaftUnavailableError)):
             await group.nodes[lags].propose(b"not by a quorum")
         # With the one that has everything they are a quorum again.
         await group.start(keeps)
@@ -69,7 +69,7 @@ async def test_it_elects_no_leader_without_what_it_acknowledged(tmp_path: Path) 
         assert await group.level() == [b"before", b"acknowledged", b"after"]
 
 
-async def test_the_others_do_without_it_and_let_it_join_anew(tmp_path: Path) -> None:
+async def test_wiped_member_can_rejoin(tmp_path: Path) -> None:
     async with acquainted(configurations(tmp_path)) as group:
         gone = group.name((await group.followers())[0])
         member = next(m for m in group.nodes[gone].status().members if m.name == gone)
@@ -95,7 +95,7 @@ async def test_the_others_do_without_it_and_let_it_join_anew(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("known", [True, False])
-async def test_one_that_joined_and_lost_its_disk_ends_though_its_file_says_that_it_joins(
+async def test_wiped_joined_member_exits_although_configured_to_join(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, known: bool
 ) -> None:
     """It has no id, and is told by the leader alone, which its file may not know."""
@@ -117,7 +117,7 @@ async def test_one_that_joined_and_lost_its_disk_ends_though_its_file_says_that_
         assert group.machines[gone].commands == []
 
 
-async def test_one_that_joins_waits_while_followers_alone_know_another_of_its_name(tmp_path: Path) -> None:
+async def test_joining_member_waits_while_only_followers_know_a_member_of_its_name(tmp_path: Path) -> None:
     """They may have missed that the name was given to it."""
     async with acquainted(configurations(tmp_path, 5)) as group:
         leader = await group.leader()
@@ -142,7 +142,7 @@ async def test_one_that_joins_waits_while_followers_alone_know_another_of_its_na
         await until(lambda: joins.member_id != member.id and not joins.status().member.learner, "it votes")
 
 
-async def test_one_that_was_emptied_before_it_was_heard_of_ends(tmp_path: Path) -> None:
+async def test_member_wiped_before_first_contact_exits(tmp_path: Path) -> None:
     """What `kybern store join` left in the data directory is gone, so it takes itself for a founder."""
     *founders, config = configurations(tmp_path, 4)
     members = {founder.name: founder.peer_address for founder in founders}
@@ -150,9 +150,9 @@ async def test_one_that_was_emptied_before_it_was_heard_of_ends(tmp_path: Path) 
         await (await group.leader()).add_member("", config.peer_address, "", learner=False)
         group.configs["s4"] = config
         await group.start("s4")
-        said = await ends(group, "s4")
-        assert f"expects a joining member at {config.peer_address}, but {tmp_path / 's4'} does not say that" in said
-        assert "kybern store join" in said
+        output = await ends(group, "s4")
+        assert f"expects a joining member at {config.peer_address}, but {tmp_path / 's4'} does not say that" in output
+        assert "kybern store join" in output
         # As it is prepared then.
         await group.stop("s4")
         shutil.rmtree(tmp_path / "s4")
@@ -162,7 +162,7 @@ async def test_one_that_was_emptied_before_it_was_heard_of_ends(tmp_path: Path) 
         await until(lambda: joins.status().applied_index > 1 and not joins.status().member.learner, "it votes")
 
 
-async def test_one_that_joined_and_whose_file_does_not_say_so_ends_too(tmp_path: Path) -> None:
+async def test_wiped_joined_member_exits_when_not_configured_to_join(tmp_path: Path) -> None:
     """`kybern store join` says it in the data directory, which is lost."""
     *founders, config = configurations(tmp_path, 4)
     members = {founder.name: founder.peer_address for founder in founders}
@@ -181,7 +181,7 @@ async def test_one_that_joined_and_whose_file_does_not_say_so_ends_too(tmp_path:
         assert "knows s4 with another data directory" in await ends(group, "s4")
 
 
-async def test_two_of_three_that_lost_theirs_are_no_new_group(tmp_path: Path) -> None:
+async def test_two_wiped_members_of_three_form_no_new_group(tmp_path: Path) -> None:
     async with acquainted(configurations(tmp_path)) as group:
         kept, *lost = group.configs
         await group.stop()
@@ -195,7 +195,7 @@ async def test_two_of_three_that_lost_theirs_are_no_new_group(tmp_path: Path) ->
         await group.stop(*lost)
 
 
-async def test_a_directory_that_was_moved_is_the_same(tmp_path: Path) -> None:
+async def test_moved_data_directory_keeps_its_identity(tmp_path: Path) -> None:
     async with acquainted(configurations(tmp_path)) as group:
         await group.stop("s2")
         (tmp_path / "s2").rename(tmp_path / "elsewhere")
@@ -205,7 +205,7 @@ async def test_a_directory_that_was_moved_is_the_same(tmp_path: Path) -> None:
         assert await group.level() == [b"before", b"all the same"]
 
 
-async def test_one_that_founded_the_group_alone_founds_no_other_for_long(tmp_path: Path) -> None:
+async def test_wiped_sole_founder_does_not_keep_running_a_second_group(tmp_path: Path) -> None:
     """Its file names nobody else, so it elects itself; the others find it, and tell it."""
     alone, other = configurations(tmp_path, 2)
     founder = changed(alone, members={"s1": alone.peer_address})

@@ -13,10 +13,10 @@ from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
 from store.raft import messages
 from store.raft.configuration import Configuration
-from store.raft.interface import Member, MembershipError, MembershipReason, RaftUnavailable
+from store.raft.interface import Member, MembershipError, MembershipReason, RaftUnavailableError
 from store.raft.node import RaftNode
-from store.raft.standing import Standings
-from store.raft.transport import Listener
+from store.raft.storage.durable_state import PeerStates
+from store.raft.transport.tls import Listener
 from tests.integration.store.raft.cluster import Group, Recorder, changed, configurations, issue, until
 from tests.ports import free_ports
 
@@ -39,7 +39,7 @@ class Load:
             names = sorted(self.group.nodes)
             try:
                 await self.group.nodes[names[number % len(names)]].propose(command)
-            except RaftUnavailable:
+            except RaftUnavailableError:
                 self.failed += 1
                 await asyncio.sleep(0.01)
             else:
@@ -85,8 +85,8 @@ def joining(directory: Path, group: Group, name: str, disk: str) -> StoreConfig:
 async def join(directory: Path, group: Group, name: str, *, learner: bool = False, disk: str = "") -> Member:
     """Add a member through any other one, start it and wait until it takes part."""
     config = joining(directory, group, name, disk)
-    asked = next(iter(group.nodes.values()))
-    added = await asked.add_member("", config.peer_address, "", learner=learner)
+    contact_node = next(iter(group.nodes.values()))
+    added = await contact_node.add_member("", config.peer_address, "", learner=learner)
     group.configs[name] = config
     await group.start(name)
     await until(lambda: member_of(group, name) is not None, f"{name} knows who it is")
@@ -97,9 +97,9 @@ async def join(directory: Path, group: Group, name: str, *, learner: bool = Fals
 
 def member_of(group: Group, name: str, *, expected: bool = False) -> Member:
     """What the member itself knows of itself."""
-    found = next((member for member in group.nodes[name].status().members if member.name == name), None)
-    assert found is not None or not expected
-    return found  # type: ignore[return-value]
+    match = next((member for member in group.nodes[name].status().members if member.name == name), None)
+    assert match is not None or not expected
+    return match  # type: ignore[return-value]
 
 
 async def refused(call: object) -> MembershipReason:
@@ -114,7 +114,7 @@ class Deaf:
     def __init__(self) -> None:
         self.sent: list[messages.Message] = []
 
-    async def start(self, listener: Listener, directory_id: int, standings: Standings, level: int = 1) -> None:
+    async def start(self, listener: Listener, directory_id: int, standings: PeerStates, level: int = 1) -> None:
         """Nobody is there."""
 
     async def stop(self) -> None:
@@ -139,9 +139,7 @@ class Deaf:
 
 
 @pytest.mark.parametrize(("state", "votes"), [("new", 2), ("existing", 0)])
-async def test_a_member_that_joins_votes_for_nobody_before_it_knows_its_group(
-    tmp_path: Path, state: str, votes: int
-) -> None:
+async def test_joining_member_does_not_vote_before_it_knows_its_group(tmp_path: Path, state: str, votes: int) -> None:
     config = changed(configurations(tmp_path)[0], initial_state=state)
     transport = Deaf()
     node = RaftNode(config, transport=lambda config, clock: transport)
@@ -149,7 +147,7 @@ async def test_a_member_that_joins_votes_for_nobody_before_it_knows_its_group(
     try:
         # A member of a group that was lost, to which one of the same name belonged.
         for trial in (True, False):
-            node.on_message("s2", messages.VoteRequest(9, last_index=1000, last_term=8, trial=trial))
+            node.on_message("s2", messages.VoteRequest(9, last_index=1000, last_term=8, pre_vote=trial))
         granted = [m for m in transport.sent if isinstance(m, messages.VoteReply) and m.granted]
         assert len(granted) == votes
         assert node.status().term == (9 if votes else 0)
@@ -201,11 +199,14 @@ async def test_a_member_is_replaced_under_load(tmp_path: Path) -> None:
         assert len(applied) == len(set(applied))
 
 
-async def test_a_removed_member_ends_and_stays_out(tmp_path: Path) -> None:
+async def test_removed_member_exits_and_cannot_rejoin(tmp_path: Path) -> None:
     async with running(configurations(tmp_path)) as group:
         leader = await group.leader()
         victim = next(name for name in group.nodes if name != group.name(leader))
         gone = member_of(group, victim)
+        # The leader refuses until it has heard from the third member, which the election did not need.
+        await leader.propose(b"first")
+        await group.level()
         # Through the very member that is removed.
         await group.nodes[victim].remove_member(gone.id)
         with pytest.raises(StartupError, match=r"was removed from the store's group"):
@@ -247,7 +248,7 @@ async def test_the_leader_is_removed_under_load(tmp_path: Path) -> None:
         assert sorted(m.name for m in (await group.leader()).status().members) == sorted(set(group.configs) - {name})
 
 
-async def test_leadership_is_handed_over_under_load(tmp_path: Path) -> None:
+async def test_leadership_transfer_under_load(tmp_path: Path) -> None:
     async with running(configurations(tmp_path)) as group:
         load = Load(group)
         for _ in range(5):
@@ -264,7 +265,7 @@ async def test_leadership_is_handed_over_under_load(tmp_path: Path) -> None:
         assert len(applied) == len(set(applied))
 
 
-async def test_a_leader_goes_on_when_nobody_takes_over(tmp_path: Path) -> None:
+async def test_leader_continues_after_leadership_transfer_timeout(tmp_path: Path) -> None:
     async with running(configurations(tmp_path)) as group:
         leader = await group.leader()
         target = next(name for name in group.nodes if name != group.name(leader))
@@ -277,22 +278,25 @@ async def test_a_leader_goes_on_when_nobody_takes_over(tmp_path: Path) -> None:
         assert leader.is_leader
 
 
-async def test_changes_that_are_not_allowed(tmp_path: Path) -> None:
+async def test_invalid_membership_changes_are_rejected(tmp_path: Path) -> None:
     async with running(configurations(tmp_path)) as group:
         leader = await group.leader()
         first, second = (name for name in group.nodes if name != group.name(leader))
-        asked = group.nodes[first]
+        contact_node = group.nodes[first]
         address = member_of(group, second).peer_address
-        assert await refused(asked.add_member("", address, "", learner=True)) == MembershipReason.ADDRESS_EXISTS
-        assert await refused(asked.add_member(second, "127.0.0.1:2", "", learner=True)) == MembershipReason.ID_EXISTS
-        assert await refused(asked.remove_member(7)) == MembershipReason.NOT_FOUND
-        assert await refused(asked.promote_member(member_of(group, second).id)) == MembershipReason.NOT_LEARNER
-        new = await asked.add_member("s8", "127.0.0.1:2", "", learner=True)
-        assert await refused(asked.promote_member(new.id)) == MembershipReason.LEARNER_NOT_READY
-        await asked.add_member("s9", "127.0.0.1:3", "", learner=True)
-        many = await refused(asked.add_member("", "127.0.0.1:4", "", learner=True))
+        assert await refused(contact_node.add_member("", address, "", learner=True)) == MembershipReason.ADDRESS_EXISTS
+        assert (
+            await refused(contact_node.add_member(second, "127.0.0.1:2", "", learner=True))
+            == MembershipReason.ID_EXISTS
+        )
+        assert await refused(contact_node.remove_member(7)) == MembershipReason.NOT_FOUND
+        assert await refused(contact_node.promote_member(member_of(group, second).id)) == MembershipReason.NOT_LEARNER
+        new = await contact_node.add_member("s8", "127.0.0.1:2", "", learner=True)
+        assert await refused(contact_node.promote_member(new.id)) == MembershipReason.LEARNER_NOT_READY
+        await contact_node.add_member("s9", "127.0.0.1:3", "", learner=True)
+        many = await refused(contact_node.add_member("", "127.0.0.1:4", "", learner=True))
         assert many == MembershipReason.TOO_MANY_LEARNERS
-        assert (await asked.update_member(new.id, "127.0.0.1:5")).peer_address == "127.0.0.1:5"
+        assert (await contact_node.update_member(new.id, "127.0.0.1:5")).peer_address == "127.0.0.1:5"
         group.transports[second].cut()
         await until(lambda: leader._raft is not None and second not in leader._raft.active(), "it is away")
         # Of the two that would be left, one is away.
@@ -320,7 +324,7 @@ async def test_a_learner_follows_without_a_vote_until_it_is_promoted(tmp_path: P
         assert await group.level() == [b"through the learner", b"without the learner"]
 
 
-async def test_a_change_that_was_not_committed_is_forgotten(tmp_path: Path) -> None:
+async def test_uncommitted_membership_change_is_discarded(tmp_path: Path) -> None:
     async with running(configurations(tmp_path)) as group:
         leader = await group.leader()
         name = group.name(leader)
@@ -338,7 +342,7 @@ async def test_a_change_that_was_not_committed_is_forgotten(tmp_path: Path) -> N
         assert len(other.status().members) == 3
         group.transports[name].heal()
         await until(lambda: len(leader.status().members) == 3, "the change is gone")
-        with pytest.raises(RaftUnavailable):
+        with pytest.raises(RaftUnavailableError):
             await adding
         assert await group.level() == [b"before", b"after"]
         # Members know it from their logs, whatever their files say.
@@ -349,7 +353,7 @@ async def test_a_change_that_was_not_committed_is_forgotten(tmp_path: Path) -> N
         assert all(len(node.status().members) == 4 for node in group.nodes.values())
 
 
-async def test_who_was_away_finds_a_group_of_others(tmp_path: Path) -> None:
+async def test_offline_member_rejoins_after_all_its_peers_were_replaced(tmp_path: Path) -> None:
     async with running(configurations(tmp_path)) as group:
         await group.nodes["s1"].propose(b"before")
         await group.stop("s3")

@@ -14,7 +14,7 @@ import pytest
 
 from kybern.daemon import StartupError
 from store.raft import messages
-from store.raft.interface import NoLeader, RaftUnavailable
+from store.raft.interface import NoLeaderError, RaftUnavailableError
 from tests.integration.store.raft.cluster import CuttableTransport, Group, configurations, until
 from tests.integration.store.raft.test_lost_disk import acquainted, ends
 
@@ -47,7 +47,7 @@ async def roles(group: Group) -> tuple[str, str, str]:
     return keeps, goes_back, lags
 
 
-async def test_it_elects_no_leader_without_what_it_acknowledged(group: Group) -> None:
+async def test_rolled_back_member_elects_no_stale_leader(group: Group) -> None:
     keeps, goes_back, lags = await roles(group)
     leader = group.nodes[keeps]
     group.transports[lags].cut()
@@ -59,15 +59,15 @@ async def test_it_elects_no_leader_without_what_it_acknowledged(group: Group) ->
     _send_no_entries(group.transports[keeps], goes_back)
     await group.start(goes_back)
     with contextlib.suppress(TimeoutError):
-        said = await ends(group, goes_back)
-        assert f"is an older copy of its data (it had the log up to entry {leader.status().commit_index}" in said
+        output = await ends(group, goes_back)
+        assert f"is an older copy of its data (it had the log up to entry {leader.status().commit_index}" in output
         # What it was told it keeps, although it ends before it has it again.
         await group.stop(goes_back)
         await group.start(goes_back)
     await until(lambda: group.transports[goes_back].hello(keeps) is not None, "it is let in")
     await group.stop(keeps)
     group.transports[lags].heal()
-    with pytest.raises((NoLeader, RaftUnavailable)):
+    with pytest.raises((NoLeaderError, RaftUnavailableError)):
         await group.nodes[lags].propose(b"by two that lack it")
     assert not group.nodes[goes_back].is_leader
     await group.start(keeps)
@@ -84,7 +84,7 @@ def _send_no_entries(transport: CuttableTransport, to: str) -> None:
     transport.send = sending  # type: ignore[method-assign]
 
 
-async def test_it_has_everything_again_by_itself_and_stands_for_election_then(group: Group) -> None:
+async def test_rolled_back_member_recovers_and_campaigns(group: Group) -> None:
     keeps, goes_back, lags = await roles(group)
     for number in range(50):
         await group.nodes[keeps].propose(b"%d" % number)
@@ -108,7 +108,7 @@ async def test_it_has_everything_again_by_itself_and_stands_for_election_then(gr
     assert lags in group.nodes
 
 
-async def test_one_that_was_not_set_back_is_let_in_as_ever(group: Group) -> None:
+async def test_member_without_rollback_is_admitted(group: Group) -> None:
     leader = await group.leader()
     for node in await group.followers():
         name = group.name(node)
@@ -119,7 +119,7 @@ async def test_one_that_was_not_set_back_is_let_in_as_ever(group: Group) -> None
         assert not (group.configs[name].data_dir / "owed").exists()
 
 
-async def test_a_vote_that_it_does_not_know_is_not_given_again(group: Group) -> None:
+async def test_rolled_back_member_does_not_vote_twice_in_a_term(group: Group) -> None:
     """The others know whom it voted for, and in which term."""
     keeps, goes_back, _ = await roles(group)
     member = next(m for m in group.nodes[keeps].status().members if m.name == goes_back)
@@ -129,7 +129,7 @@ async def test_a_vote_that_it_does_not_know_is_not_given_again(group: Group) -> 
     term = group.nodes[goes_back].term
     pings = group.configs[keeps].election_timeout_min
     await until(
-        lambda: group.nodes[keeps]._standings.of(goes_back, _directory(group, goes_back)).term == term,
+        lambda: group.nodes[keeps]._peer_states.of(goes_back, _directory(group, goes_back)).term == term,
         "told",
         pings * 20,
     )
@@ -150,7 +150,7 @@ def _directory(group: Group, name: str) -> int:
     return next(m.directory_id for m in group.nodes[name].status().members if m.name == name)
 
 
-async def test_what_it_owes_that_cannot_be_read_refuses_to_start(group: Group) -> None:
+async def test_corrupt_lost_state_file_refuses_to_start(group: Group) -> None:
     name = group.name((await group.followers())[0])
     await group.stop(name)
     owed = group.configs[name].data_dir / "owed"

@@ -25,7 +25,7 @@ async def _propose(node: RaftNode, name: str, count: int) -> None:
         await node.propose(b"%s-%d %s" % (name.encode(), number, b"x" * 100))
 
 
-async def test_followers_that_the_log_does_not_reach_get_a_snapshot(tmp_path: Path) -> None:
+async def test_followers_behind_the_compacted_log_get_a_snapshot(tmp_path: Path) -> None:
     group = Group([changed(config, **_OFTEN) for config in configurations(tmp_path)])
     await group.start()
     leader = await group.leader()
@@ -64,7 +64,7 @@ async def test_followers_that_the_log_does_not_reach_get_a_snapshot(tmp_path: Pa
     await group.stop()
 
 
-async def test_a_member_that_stops_leaves_little_to_be_applied_again(tmp_path: Path) -> None:
+async def test_stopped_member_has_little_log_to_replay(tmp_path: Path) -> None:
     group = Group([changed(config, snapshot_log_bytes=64 << 10) for config in configurations(tmp_path)])
     await group.start()
     await _propose(await group.leader(), "few", 20)
@@ -112,9 +112,9 @@ async def test_a_corrupt_snapshot_refuses_to_start(tmp_path: Path) -> None:
     await group.stop()
 
 
-async def test_a_full_disk_costs_a_snapshot_and_nothing_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_disk_fails_only_the_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLE, "snapshot.written=full@1;snapshot.renamed=raise@1;trim.unlinked=raise@1")
-    monkeypatch.setattr("store.raft.snapshotting._RETRY", 0.0)
+    monkeypatch.setattr("store.raft.snapshot.manager._RETRY", 0.0)
     monkeypatch.setattr("store.raft.failpoints._active", {})
     [config] = configurations(tmp_path, count=1)
     group = Group([changed(config, **_OFTEN)])

@@ -8,7 +8,7 @@ from __future__ import annotations
 import kopf
 from kubernetes import client, config
 
-MOST_REPLICAS = 5
+MAX_REPLICAS = 5
 CERTIFICATE = "/certificate"
 
 
@@ -39,8 +39,8 @@ def complete(spec, patch, **_):
 
 @kopf.on.validate("sites")
 def check(spec, **_):
-    if spec["replicas"] > MOST_REPLICAS:
-        raise kopf.AdmissionError(f"a site has at most {MOST_REPLICAS} replicas", code=422)
+    if spec["replicas"] > MAX_REPLICAS:
+        raise kopf.AdmissionError(f"a site has at most {MAX_REPLICAS} replicas", code=422)
 
 
 @kopf.on.create("sites")

@@ -8,11 +8,10 @@ from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 
 from kybern.client.interface import Propagation
+from kybern.document import Document
 from tests.integration.control.served import ServedWorld
 from tests.integration.control.test_workloads import JOBS, kind, template
 from tests.unit.master.cluster import IMAGE_THAT_FAILS, NAMESPACE, is_ready
-
-Document = dict[str, Any]
 
 NODES = ("n1", "n2", "n3", "n4")
 CLAIMS = kind("PersistentVolumeClaim")
@@ -236,11 +235,11 @@ class StatefulSet(Rolling):
             assert old["spec"].get("nodeName") not in self.world.agents.down, "a name is free while its pod may run"
 
     def converged(self) -> bool:
-        wanted = set(range(self.start, self.start + self.replicas))
+        ordinals = set(range(self.start, self.start + self.replicas))
         return (
             super().converged()
             and self.updated()
-            and set(map(number_of, self.pods.values())) == wanted
+            and set(map(number_of, self.pods.values())) == ordinals
             and self.status.get("currentRevision") == self.status.get("updateRevision")
         )
 

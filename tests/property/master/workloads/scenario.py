@@ -18,6 +18,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
+from kybern.document import Document
 from master.apiserver.local_client import LocalClient
 from master.auth import users
 from master.controllers.main import run_controllers
@@ -29,7 +30,7 @@ from tests.integration.control.test_evictions import BUDGETS, evict
 from tests.integration.control.test_workloads import JOBS, fail
 from tests.property.master.workloads import models
 from tests.property.master.workloads.link import Link
-from tests.property.master.workloads.models import NODES, Document, Workload, amount, live, serves
+from tests.property.master.workloads.models import NODES, Workload, amount, live, serves
 from tests.unit.master.cluster import CA, NAMESPACE
 
 ROUNDS = 3
@@ -45,8 +46,8 @@ class Scenario:
         self.link = Link(world.server.handlers, random.Random(seed))
         # Consecutive seeds cover every kind.
         chosen = [models.KINDS[seed % len(models.KINDS)], *self.rng.choices(models.KINDS[:4], k=2)]
-        made = [kind(world, f"{kind.kind.lower()}{number}", self.rng) for number, kind in enumerate(chosen)]
-        self.workloads: dict[str, Workload] = {w.name: w for w in made}
+        workloads = [kind(world, f"{kind.kind.lower()}{number}", self.rng) for number, kind in enumerate(chosen)]
+        self.workloads: dict[str, Workload] = {w.name: w for w in workloads}
         self.budgets: dict[str, Document] = {}
         self.seen: Counter[str] = Counter()
         self._violations: list[str] = []

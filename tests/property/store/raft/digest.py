@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from pysyncobj import syncobj as stock
 
-from store.raft import core
+from store.raft.consensus import replication
 from tests.property.store.raft import test_hosts, test_membership, test_world
 from tests.property.store.raft.test_membership import ChangingWorld
 from tests.property.store.raft.world import World
@@ -38,7 +38,7 @@ class Digest:
 def main(folder: Path, seed: int) -> None:
     """Print a line for each world."""
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(core, "_APPEND_BYTES", 60)
+        patched.setattr(replication, "_APPEND_BYTES", 60)
         plain = World(_made(folder / "plain"), random.Random(seed), ("a", "b", "c", "d", "e"))
         print("plain", _digest_of(plain, patched, lambda: test_world.play(plain, seed, _ROUNDS)))
         founders = ("a", "b", "c")

@@ -28,9 +28,13 @@ from pysyncobj import syncobj as stock
 from kybern.clock import VirtualTimeLoop
 from kybern.config.models import StoreConfig
 from kybern.pki import Identity
-from store.raft import connection, core, datadir, failpoints, pacing, segments, snapshotting, transfer, transport
-from store.raft.disk import DiskWriter
-from store.raft.journal import Batch
+from store.raft import failpoints, pacing
+from store.raft.consensus import replication
+from store.raft.snapshot import manager, transfer
+from store.raft.storage import datadir, segments
+from store.raft.storage.disk_writer import DiskWriter
+from store.raft.storage.journal import Batch
+from store.raft.transport import connection, tls
 
 _PROCESS: contextvars.ContextVar[Process | None] = contextvars.ContextVar("process", default=None)
 # Tasks of processes that died: to free them would run what stands in their `finally`.
@@ -447,13 +451,13 @@ class Hosts:
 
         virtual = SimpleNamespace(monotonic=loop.time, perf_counter=loop.time)
         monkeypatch.setattr(stock, "monotonicTime", monotonic)
-        for module in (snapshotting, pacing):
+        for module in (manager, pacing):
             monkeypatch.setattr(module, "time", virtual)
-        monkeypatch.setattr(snapshotting, "ThreadPoolExecutor", Thread)
+        monkeypatch.setattr(manager, "ThreadPoolExecutor", Thread)
         monkeypatch.setattr(DiskWriter, "_write", _write)
-        monkeypatch.setattr(transport, "check_files", lambda cert, *_: Identity(cert.name, ("kybern:store",)))
-        monkeypatch.setattr(transport, "server_context", lambda *_, **__: None)
-        monkeypatch.setattr(transport, "client_context", lambda *_: None)
+        monkeypatch.setattr(tls, "check_files", lambda cert, *_: Identity(cert.name, ("kybern:store",)))
+        monkeypatch.setattr(tls, "server_context", lambda *_, **__: None)
+        monkeypatch.setattr(tls, "client_context", lambda *_: None)
         monkeypatch.setattr(connection, "identity_of_der", lambda der: Identity(der.decode(), ("kybern:store",)))
         monkeypatch.setattr(fcntl, "flock", lambda *_: None)
         monkeypatch.setattr(datadir, "replace_durably", _replace(datadir.replace_durably))
@@ -464,9 +468,9 @@ class Hosts:
         monkeypatch.setattr(failpoints, "hit", self.hit)
         monkeypatch.setattr(failpoints, "armed", lambda: bool((process := _PROCESS.get()) and process.dies_at))
         # Small, so that members are often in the middle of something.
-        monkeypatch.setattr(core, "_APPEND_BYTES", 200)
-        monkeypatch.setattr(core, "_TURN_BYTES", 600)
-        monkeypatch.setattr(pacing, "_PORTION_BYTES", 1000)
+        monkeypatch.setattr(replication, "_APPEND_BYTES", 200)
+        monkeypatch.setattr(replication, "_TURN_BYTES", 600)
+        monkeypatch.setattr(pacing, "_CHUNK_BYTES", 1000)
         monkeypatch.setattr(transfer, "PART_BYTES", 700)
         monkeypatch.setattr(transfer, "WINDOW_BYTES", 2800)
 

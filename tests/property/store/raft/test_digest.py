@@ -22,7 +22,7 @@ def _digest(folder: Path, hash_seed: int) -> str:
     return done.stdout
 
 
-def test_the_same_seed_is_the_same_world_whatever_the_hashes_of_names_are(tmp_path: Path) -> None:
+def test_simulation_is_deterministic_across_hash_seeds(tmp_path: Path) -> None:
     first = _digest(tmp_path / "first", 1)
     assert [int(line.split()[1]) > 1000 for line in first.splitlines()] == [True, True, True]
     assert _digest(tmp_path / "second", 2) == first

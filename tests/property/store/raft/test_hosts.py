@@ -21,9 +21,9 @@ from kybern.clock import LoopClock
 from kybern.config.models import StoreConfig, Tls
 from kybern.daemon import StartupError
 from store.raft.configuration import Configuration, decode
-from store.raft.datadir import is_joining, vacate
-from store.raft.interface import Applied, Levels, Member, MembershipError, NoLeader, RaftUnavailable
+from store.raft.interface import Applied, Levels, Member, MembershipError, NoLeaderError, RaftUnavailableError
 from store.raft.node import RaftNode
+from store.raft.storage.datadir import is_joining, prepare_to_join
 from tests.property.store.raft.faults import Faults
 from tests.property.store.raft.hosts import Hosts, Process
 
@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 _SEEDS = int(os.environ.get("KYBERN_SEEDS", "5"))
 _FIRST = int(os.environ.get("KYBERN_FIRST_SEED", "0"))
 _ROUNDS = 40
-_MOST = 5
+_MAX_MEMBERS = 5
 # Seconds of virtual time in which all must be well again once there are no faults any more.
 _HEALED = 120.0
 
@@ -52,7 +52,7 @@ class Kept:
         self._world.commit(applied, command, self.level)
         return applied.index
 
-    def rise(self, level: int) -> None:
+    def raise_level(self, level: int) -> None:
         self.level = max(self.level, level)
 
     def caught_up(self) -> None:
@@ -135,9 +135,9 @@ class Cluster:
     # --- what is watched
 
     def commit(self, applied: Applied, command: bytes, level: int) -> None:
-        known = self.committed.setdefault(applied.index, (applied, command, level))
-        if known != (applied, command, level):
-            self.wrong.append(f"command {applied.index} differs: {known} and {(applied, command, level)}")
+        first_applied = self.committed.setdefault(applied.index, (applied, command, level))
+        if first_applied != (applied, command, level):
+            self.wrong.append(f"command {applied.index} differs: {first_applied} and {(applied, command, level)}")
 
     def leading(self, name: str, node: RaftNode, leads: bool) -> None:
         if leads and node.is_leader and self.leaders.setdefault(node.term, name) != name:
@@ -171,8 +171,8 @@ class Cluster:
         return self.configs[name]
 
     def address(self, name: str) -> str:
-        known = self.configs.get(name)
-        address = known.peer_address if known is not None else f"10.0.0.1:{_port(name)}"
+        saved_config = self.configs.get(name)
+        address = saved_config.peer_address if saved_config is not None else f"10.0.0.1:{_port(name)}"
         host, _, port = address.partition(":")
         self.hosts.addresses[host, int(port)] = name
         return address
@@ -206,8 +206,8 @@ class Cluster:
         committed = node._configuration_committed
 
         def note(index: int, entry: bytes) -> None:
-            found = self.configurations.setdefault(index, decode(entry))
-            if found != decode(entry):
+            first_configuration = self.configurations.setdefault(index, decode(entry))
+            if first_configuration != decode(entry):
                 self.wrong.append(f"configuration {index} differs")
             committed(index, entry)
 
@@ -282,9 +282,9 @@ class Cluster:
     async def propose(self, life: Life, command: bytes) -> None:
         try:
             index = await life.node.propose(command)
-        except NoLeader:
+        except NoLeaderError:
             self.untaken.add(command)
-        except RaftUnavailable:
+        except RaftUnavailableError:
             return
         else:
             self.acknowledged.add(command)
@@ -295,14 +295,14 @@ class Cluster:
         least = len(self.committed)
         try:
             await life.node.read_barrier()
-        except RaftUnavailable:
+        except RaftUnavailableError:
             return
         self.reads += 1
         if len(life.machine.commands) < least:
             self.wrong.append(f"a read of {life.process.name} sees {len(life.machine.commands)} of {least}")
 
     async def change(self, what: str, call: Coroutine[Any, Any, Any]) -> None:
-        with contextlib.suppress(MembershipError, RaftUnavailable):
+        with contextlib.suppress(MembershipError, RaftUnavailableError):
             self.granted.append((what, await call))
             self.counts[what] += 1
 
@@ -366,48 +366,52 @@ async def _leave(world: Cluster, name: str, life: Life) -> None:
 
 def _operate(world: Cluster, founders: tuple[str, ...]) -> None:
     """Ask somebody for a change of members, as an operator does."""
-    rng, known, running = world.rng, world.newest, world.running()
-    if not running or not known.members:
+    rng, configuration, running = world.rng, world.newest, world.running()
+    if not running or not configuration.members:
         return
-    within = [name for name in running if known.named(name) is not None]
-    asked = world.lives[rng.choice(within or running)].node
-    asker = asked._config.name
+    within = [name for name in running if configuration.named(name) is not None]
+    target_node = world.lives[rng.choice(within or running)].node
+    asker = target_node._config.name
     kind = rng.random()
     if kind < 0.3:
-        _add(world, asker, asked, founders)
-    elif kind < 0.5 and len(known.members) > rng.choice((1, 2, 2, 3)):
-        gone = rng.choice(known.members)
-        world.ask(asker, world.change("remove", asked.remove_member(gone.id)))
+        _add(world, asker, target_node, founders)
+    elif kind < 0.5 and len(configuration.members) > rng.choice((1, 2, 2, 3)):
+        gone = rng.choice(configuration.members)
+        world.ask(asker, world.change("remove", target_node.remove_member(gone.id)))
     elif kind < 0.6:
-        for member in [member for member in known.members if member.learner]:
-            world.ask(asker, world.change("promote", asked.promote_member(member.id)))
+        for member in [member for member in configuration.members if member.learner]:
+            world.ask(asker, world.change("promote", target_node.promote_member(member.id)))
     elif kind < 0.75:
-        _update(world, asker, asked, rng.choice(known.members))
+        _update(world, asker, target_node, rng.choice(configuration.members))
     elif kind < 0.9:
         for name in [name for name in running if world.lives[name].node.is_leader]:
-            node, target = world.lives[name].node, rng.choice(known.members)
+            node, target = world.lives[name].node, rng.choice(configuration.members)
             world.ask(name, world.change("transfer", node.transfer_leadership(target.id)))
-    elif not world.wiped and len(known.voters) >= 3:
-        _wipe(world, asker, asked, rng.choice(known.members))
+    elif not world.wiped and len(configuration.voters) >= 3:
+        _wipe(world, asker, target_node, rng.choice(configuration.members))
 
 
 def _add(world: Cluster, asker: str, asked: RaftNode, founders: tuple[str, ...]) -> None:
     """Somebody new, or with nothing under a name that is free again."""
-    rng, known = world.rng, world.newest
+    rng, configuration = world.rng, world.newest
     if world.faults is not None and (waiting := world.waiting()):
         # Who was refused is not left to wait.
         address = world.configs[rng.choice(waiting)].peer_address
         world.ask(asker, world.change("add", asked.add_member("", address, "", learner=rng.random() < 0.2)))
         return
-    free = [name for name in sorted(world.removed) if known.named(name) is None]
+    free = [name for name in sorted(world.removed) if configuration.named(name) is None]
     name = rng.choice(free) if free and rng.random() < 0.7 else f"m{len(world.configs)}"
     taken = name in world.lives or (name in world.configs and name not in world.removed)
     address = world.address(name)
-    if taken or len(known.members) >= _MOST or any(member.peer_address == address for member in known.members):
+    if (
+        taken
+        or len(configuration.members) >= _MAX_MEMBERS
+        or any(member.peer_address == address for member in configuration.members)
+    ):
         return
     config = world.configure(name, founders, joins=rng.random() < 0.5)
     if config.data_dir.exists() or config.initial_state == "new":
-        vacate(config.data_dir, f"before-{rng.getrandbits(32)}")
+        prepare_to_join(config.data_dir, f"before-{rng.getrandbits(32)}")
     world.removed.discard(name)
     world.wiped.discard(name)
     world.ask(asker, world.change("add", asked.add_member("", address, "", learner=rng.random() < 0.2)))
@@ -432,14 +436,14 @@ def _update(world: Cluster, asker: str, asked: RaftNode, member: Member) -> None
 def _wipe(world: Cluster, asker: str, asked: RaftNode, member: Member) -> None:
     """Its disk is lost, when all who run know what it was known by; it is removed, and may come again before that."""
     name = member.name
-    known = all(
+    all_agree = all(
         (own := life.node.status().members)
         and all(each.directory_id for each in own)
         and {each.id for each in own} == {each.id for each in world.newest.members}
         for life in world.lives.values()
     )
     everybody = {each.name for each in world.newest.members} <= set(world.lives)
-    if not name or not known or not everybody or name == asker:
+    if not name or not all_agree or not everybody or name == asker:
         return
     if name in world.lives:
         world.kill(name)
@@ -491,9 +495,9 @@ async def _settle(world: Cluster) -> None:
     _mend_addresses(world)
     where = {member.name: member.peer_address for member in world.newest.members}
     for name in list(world.lives):
-        known = world.lives[name].process.config
-        moved = any(where.get(other, address) != address for other, address in known.members.items())
-        if moved and not (known.data_dir / "id").exists():
+        member_config = world.lives[name].process.config
+        moved = any(where.get(other, address) != address for other, address in member_config.members.items())
+        if moved and not (member_config.data_dir / "id").exists():
             # It joins, and its file had the others elsewhere.
             world.kill(name)
     if world.faults is not None:
@@ -520,9 +524,9 @@ async def _settle(world: Cluster) -> None:
         world.wrong.append(f"not all is well after {_HEALED} s: {_state(world)}")
         return
     # Whoever belongs to it serves.
-    asked = [world.lives[member.name] for member in world.newest.members if member.name in world.lives]
-    last = [b"last of " + life.process.name.encode() for life in asked]
-    for life, command in zip(asked, last, strict=True):
+    member_lives = [world.lives[member.name] for member in world.newest.members if member.name in world.lives]
+    last = [b"last of " + life.process.name.encode() for life in member_lives]
+    for life, command in zip(member_lives, last, strict=True):
         world.ask(life.process.name, world.propose(life, command))
         world.ask(life.process.name, world.read(life))
     await asyncio.sleep(10)
@@ -541,8 +545,8 @@ async def _go_on_without(world: Cluster) -> None:
         running = world.running()
         nodes = [world.lives[name].node for name in running]
         # One that is not committed counts as well where a log has it.
-        known = [world.newest.voters, *(node._configurations.current.voters for node in nodes)]
-        if world.wiped or not all(2 * len(voters & set(running)) > len(voters) for voters in known if voters):
+        voter_sets = [world.newest.voters, *(node._configurations.current.voters for node in nodes)]
+        if world.wiped or not all(2 * len(voters & set(running)) > len(voters) for voters in voter_sets if voters):
             return
         for name in running:
             world.ask(name, world.propose(world.lives[name], b"without the lost %d %s" % (number, name.encode())))
@@ -640,7 +644,9 @@ def check(world: Cluster) -> None:
 @pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 @pytest.mark.parametrize("more", [False, True], ids=["faults", "more-faults"])
 @pytest.mark.parametrize("seed", range(_FIRST, _FIRST + _SEEDS))
-def test_promises_hold(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, more: bool) -> None:
+def test_raft_invariants_hold_on_simulated_hosts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, more: bool
+) -> None:
     world = make(tmp_path, seed, monkeypatch, more=more)
     founders = tuple("abcde"[: (3, 2, 4, 5, 1)[seed % 5]])
     play(world, founders, _ROUNDS)

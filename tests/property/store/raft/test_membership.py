@@ -14,12 +14,13 @@ from typing import cast
 import pytest
 from pysyncobj import syncobj as stock
 
-from store.raft import core, messages
+from store.raft import messages
 from store.raft.configuration import Add, Change, Configuration, Promote, Remove, decode
-from store.raft.entries import CONFIGURATION
+from store.raft.consensus import replication
 from store.raft.interface import Member
-from store.raft.membership import Changes, Seen, Wish
+from store.raft.membership.changes import MembershipChanges, PeerInfo, PendingChange
 from store.raft.messages import Message
+from store.raft.storage.entries import CONFIGURATION
 from tests.property.store.raft.test_world import disturb
 from tests.property.store.raft.world import Answer, SimulatedMember, World
 from tests.unit.store.raft.rig import group
@@ -27,7 +28,7 @@ from tests.unit.store.raft.rig import group
 _SEEDS = int(os.environ.get("KYBERN_SEEDS", "5"))
 _ROUNDS = 80
 _STEPS = 25
-_MOST = 5
+_MAX_MEMBERS = 5
 # How many configurations each world commits at least.
 _CHANGES = 3
 # And how many writes are acknowledged in each, and how many reads answered.
@@ -64,7 +65,7 @@ class ChangingWorld(World):
         answer = Answer(self)
         self.wishes.append((change, answer))
         future = cast("asyncio.Future[Member]", answer)
-        member.changes.add(Wish(change, self.now + 5.0, future))
+        member.changes.add(PendingChange(change, self.now + 5.0, future))
 
     @property
     def newest(self) -> Configuration:
@@ -78,23 +79,25 @@ class ChangingMember(SimulatedMember):
     def __init__(self, world: ChangingWorld, name: str) -> None:
         self.changing = world
         super().__init__(world, name)
-        self.changes = Changes(name, "world", self.send, patience=1.0, next_id=world.rng.getrandbits(48))
+        self.changes = MembershipChanges(name, "world", self.send, timeout=1.0, next_id=world.rng.getrandbits(48))
 
     def meet(self, other: str) -> None:
         """A connection: what the other says of itself is known."""
-        self.changes.heard(other, Seen(0, other, other))
+        self.changes.heard(other, PeerInfo(0, other, other))
         self.raft.connected(other)
 
     def receive(self, source: str, message: Message) -> None:
-        known = self.raft.configurations.as_of(self.raft.commit_index), self.raft.configurations.current
-        peers = {name for each in known for member in each.members for name in (member.name, member.peer_address)}
+        configurations = self.raft.configurations.as_of(self.raft.commit_index), self.raft.configurations.current
+        peers = {
+            name for each in configurations for member in each.members for name in (member.name, member.peer_address)
+        }
         raft = self.raft
         behind = raft.leader is None or (not raft.leads and raft.applied_index < raft.leader_commit)
         if source not in peers and not behind:
             return
         match message:
             case messages.ChangeRequest():
-                wish = Wish(message.change, self.world.now + 5.0, None, source, message.id)
+                wish = PendingChange(message.change, self.world.now + 5.0, None, source, message.id)
                 self.changes.add(wish)
             case messages.ChangeReply():
                 self.changes.answered(source, message)
@@ -122,12 +125,12 @@ class ChangingMember(SimulatedMember):
 
 
 @pytest.mark.parametrize("seed", range(_SEEDS))
-def test_promises_hold_while_members_change(
+def test_raft_invariants_hold_during_membership_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, seed: int
 ) -> None:
     world = ChangingWorld(tmp_path, random.Random(seed), ("a", "b", "c"), founders=("a", "b", "c"))
     monkeypatch.setattr(stock, "monotonicTime", lambda: world.now)
-    monkeypatch.setattr(core, "_APPEND_BYTES", 60)
+    monkeypatch.setattr(replication, "_APPEND_BYTES", 60)
     play(world, seed, _ROUNDS)
     _settle(world)
     _check(world)
@@ -165,28 +168,28 @@ def _change(world: ChangingWorld) -> None:
     if not world.members or world.rng.random() < 0.3:
         return
     rng = world.rng
-    known = world.newest
+    configuration = world.newest
     # Most often one that belongs to the group: of those whose addition came to nothing, there are more and more.
-    within = [member for name, member in world.members.items() if known.named(name) is not None]
-    asked = cast(ChangingMember, rng.choice(within if within and rng.random() < 0.8 else [*world.members.values()]))
+    within = [member for name, member in world.members.items() if configuration.named(name) is not None]
+    target = cast(ChangingMember, rng.choice(within if within and rng.random() < 0.8 else [*world.members.values()]))
     kind = rng.random()
-    if kind < 0.5 and len(known.members) < _MOST:
+    if kind < 0.5 and len(configuration.members) < _MAX_MEMBERS:
         name = f"m{len(world.names)}"
         world.names = (*world.names, name)
         world.members[name] = world.make(name)
-        world.wish(asked, Add(rng.choice((name, "")), name, name, rng.random() < 0.3))
+        world.wish(target, Add(rng.choice((name, "")), name, name, rng.random() < 0.3))
     elif kind < 0.6:
-        for member in known.members:
+        for member in configuration.members:
             if member.learner:
-                world.wish(asked, Promote(member.id))
-    elif kind < 0.9 and len(known.members) > 2:
-        world.wish(asked, Remove(rng.choice(known.members).id))
-    elif asked.raft.leads:
+                world.wish(target, Promote(member.id))
+    elif kind < 0.9 and len(configuration.members) > 2:
+        world.wish(target, Remove(rng.choice(configuration.members).id))
+    elif target.raft.leads:
         # Nothing ends it here but an election: another member takes over, or the world's next change does.
-        asked.raft.transfer()
+        target.raft.transfer()
         for _ in range(20):
             world.step()
-        asked.raft.end_transfer()
+        target.raft.end_transfer()
 
 
 def _settle(world: ChangingWorld) -> None:
@@ -231,7 +234,7 @@ def _check(world: ChangingWorld) -> None:
     assert len(history) > _CHANGES
     for change, answer in world.wishes:
         if isinstance(answer.result, Member):
-            known = [answer.result.id in {member.id for member in each.members} for each in history]
+            was_member = [answer.result.id in {member.id for member in each.members} for each in history]
             # What was granted was committed; who was removed never came back.
-            assert any(known)
-            assert not isinstance(change, Remove) or not known[-1]
+            assert any(was_member)
+            assert not isinstance(change, Remove) or not was_member[-1]

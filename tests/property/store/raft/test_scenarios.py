@@ -50,9 +50,11 @@ async def votes(world: Cluster, name: str) -> None:
 
 async def add(world: Cluster, name: str) -> None:
     """Have the leader await a member at its address."""
-    asked = leader(world)
+    leader_node = leader(world)
     address = world.configs[name].peer_address
-    world.ask(asked, world.change("add", world.lives[asked].node.add_member("", address, "", learner=False)))
+    world.ask(
+        leader_node, world.change("add", world.lives[leader_node].node.add_member("", address, "", learner=False))
+    )
     await until(lambda: world.counts["add"] > 0, "the member is awaited")
     world.counts["add"] = 0
 
@@ -63,7 +65,7 @@ def run(world: Cluster, scenario: Callable[[], Coroutine[Any, Any, None]]) -> No
     assert not world.wrong
 
 
-def test_one_that_joins_is_found_by_a_leader_that_its_file_does_not_name(world: Cluster) -> None:
+def test_joining_member_is_found_by_a_leader_missing_from_its_config(world: Cluster) -> None:
     async def scenario() -> None:
         await found(world, "a", "b")
         # Their files are of the same time, and neither names the other.
@@ -72,10 +74,12 @@ def test_one_that_joins_is_found_by_a_leader_that_its_file_does_not_name(world: 
             world.start(name)
         await add(world, "m1")
         await votes(world, "m1")
-        asked = leader(world)
+        leader_node = leader(world)
         world.ask(
-            asked,
-            world.change("transfer", world.lives[asked].node.transfer_leadership(world.lives["m1"].node.member_id)),
+            leader_node,
+            world.change(
+                "transfer", world.lives[leader_node].node.transfer_leadership(world.lives["m1"].node.member_id)
+            ),
         )
         await until(lambda: leader(world) == "m1", "m1 leads")
         await add(world, "m2")

@@ -116,7 +116,9 @@ async def unsettle(world: Cluster) -> None:
 
 @pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 @pytest.mark.parametrize("seed", range(_FIRST, _FIRST + _SEEDS))
-def test_nothing_is_lost_while_one_remembers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_rollback_loses_nothing_while_a_peer_remembers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
     world = make(tmp_path, seed, monkeypatch)
     founders = ("a", "b", "c")
 
@@ -153,7 +155,7 @@ def test_nothing_is_lost_while_one_remembers(tmp_path: Path, monkeypatch: pytest
 
 @pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 @pytest.mark.parametrize("seed", range(_FIRST, _FIRST + _SEEDS))
-def test_the_group_goes_on_and_has_it_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_group_recovers_from_a_rollback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     world = make(tmp_path, seed, monkeypatch)
     founders = tuple("abcde"[: (3, 5)[seed % 2]])
 

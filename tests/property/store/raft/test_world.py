@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from pysyncobj import syncobj as stock
 
-from store.raft import core
+from store.raft.consensus import replication
 from tests.property.store.raft.world import World
 
 # KYBERN_SEEDS=500 looks further than CI does.
@@ -22,13 +22,13 @@ _STEPS = 25
 
 @pytest.mark.parametrize("seed", range(_SEEDS))
 @pytest.mark.parametrize("count", [3, 5])
-def test_promises_hold(
+def test_raft_invariants_hold(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, seed: int, count: int
 ) -> None:
     world = World(tmp_path, random.Random(seed), tuple("abcde"[:count]))
     monkeypatch.setattr(stock, "monotonicTime", lambda: world.now)
     # Small appends, so that a follower is often in the middle of catching up.
-    monkeypatch.setattr(core, "_APPEND_BYTES", 60)
+    monkeypatch.setattr(replication, "_APPEND_BYTES", 60)
     play(world, seed, _ROUNDS)
     _heal(world)
     settled = {name: member.applied for name, member in world.members.items()}

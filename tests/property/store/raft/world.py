@@ -14,16 +14,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from store.raft import messages, segments
+from store.raft import messages
 from store.raft.configuration import Configuration, Configurations
-from store.raft.core import HardenedRaft
-from store.raft.datadir import Vote
-from store.raft.elections import Timing
-from store.raft.entries import decode_group
-from store.raft.journal import Journal
+from store.raft.consensus.elections import Timing
+from store.raft.consensus.proposals import ForwardedRun, Proposals
+from store.raft.consensus.read_index import Reader, ReadIndexQueue
+from store.raft.consensus.replication import HardenedRaft
 from store.raft.messages import Message
-from store.raft.proposals import Proposals, Taken
-from store.raft.reads import Reader, Reads
+from store.raft.storage import segments
+from store.raft.storage.datadir import Vote
+from store.raft.storage.entries import decode_group
+from store.raft.storage.journal import Journal
 from tests.unit.store.raft.rig import group
 
 TIMING = Timing(heartbeat=0.1, election_min=1.0, election_max=2.5)
@@ -31,7 +32,7 @@ STEP = 0.02
 
 
 class Waiter(Protocol):
-    """What `Proposals` and `Reads` use of a future."""
+    """What `Proposals` and `ReadIndexQueue` use of a future."""
 
     def done(self) -> bool: ...
 
@@ -134,8 +135,8 @@ class World:
 
     def commit(self, index: int, term: int, entry: bytes) -> None:
         """A member applies an entry: it must be the one that every other member applies there."""
-        known = self.committed.setdefault(index, (term, entry))
-        assert known == (term, entry), f"entry {index} differs between members"
+        first_committed = self.committed.setdefault(index, (term, entry))
+        assert first_committed == (term, entry), f"entry {index} differs between members"
 
     @property
     def highest_commit(self) -> int:
@@ -163,7 +164,7 @@ class SimulatedMember:
         (world.directory / name).mkdir(exist_ok=True)
         self.journal.open()
         self.proposals = Proposals(world.rng.getrandbits(63), self.refuse)
-        self.reads = Reads(name, self.send, patience=0.5, next_id=world.rng.getrandbits(48))
+        self.reads = ReadIndexQueue(name, self.send, timeout=0.5, next_id=world.rng.getrandbits(48))
         # How likely the disk finishes a write within a step.
         self.disk_speed = 0.7
         # It has to crash at once.
@@ -203,7 +204,7 @@ class SimulatedMember:
     def receive(self, source: str, message: Message) -> None:
         match message:
             case messages.Forward():
-                taken = Taken(source, message.term, message.run)
+                taken = ForwardedRun(source, message.term, message.run)
                 if self.raft.leads and self.raft.term == message.term:
                     self.proposals.accept(taken)
                 else:
@@ -354,12 +355,12 @@ class SimulatedMember:
     def kick(self) -> None:
         return
 
-    def remind(self) -> None:
-        self.raft.news_awaited = True
+    def schedule_commit_update(self) -> None:
+        self.raft.commit_update_awaited = True
 
     def configured(self) -> None:
         return
 
-    def refuse(self, taken: Taken) -> None:
+    def refuse(self, taken: ForwardedRun) -> None:
         run = taken.run
         self.send(taken.peer, messages.ForwardRefused(taken.term, run.first_sequence, len(run.commands)))

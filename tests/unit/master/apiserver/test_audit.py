@@ -9,7 +9,7 @@ import pytest
 from kybern.api.resources import CONFIG_MAPS, DEPLOYMENTS, PODS
 from kybern.daemon import StartupError
 from master.apiserver.audit import read_policy
-from master.apiserver.seen import Seen
+from master.apiserver.request_info import RequestInfo
 from master.interface import User
 
 POLICY = """
@@ -31,20 +31,20 @@ JANE = User("jane", ("people",))
 @pytest.mark.parametrize(
     ("seen", "path", "level"),
     [
-        (Seen("GET", User("system:kube-scheduler"), "get", PODS), "", None),
-        (Seen("GET", JANE), "/healthz/ping", None),
-        (Seen("GET", JANE), "/version", None),
-        (Seen("GET", JANE), "/metrics", "Metadata"),
-        (Seen("GET", JANE, "watch", PODS), "", None),
-        (Seen("POST", JANE, "create", PODS, "shop", "p", "exec"), "", "RequestResponse"),
-        (Seen("GET", JANE, "get", PODS, "shop", "p"), "", "Metadata"),
-        (Seen("PUT", JANE, "update", DEPLOYMENTS, "shop", "d"), "", "Request"),
-        (Seen("PUT", JANE, "update", DEPLOYMENTS, "other", "d"), "", "Metadata"),
-        (Seen("GET", JANE, "get", CONFIG_MAPS, "shop", "leader"), "", None),
-        (Seen("GET", JANE, "get", CONFIG_MAPS, "shop", "other"), "", "Metadata"),
+        (RequestInfo("GET", User("system:kube-scheduler"), "get", PODS), "", None),
+        (RequestInfo("GET", JANE), "/healthz/ping", None),
+        (RequestInfo("GET", JANE), "/version", None),
+        (RequestInfo("GET", JANE), "/metrics", "Metadata"),
+        (RequestInfo("GET", JANE, "watch", PODS), "", None),
+        (RequestInfo("POST", JANE, "create", PODS, "shop", "p", "exec"), "", "RequestResponse"),
+        (RequestInfo("GET", JANE, "get", PODS, "shop", "p"), "", "Metadata"),
+        (RequestInfo("PUT", JANE, "update", DEPLOYMENTS, "shop", "d"), "", "Request"),
+        (RequestInfo("PUT", JANE, "update", DEPLOYMENTS, "other", "d"), "", "Metadata"),
+        (RequestInfo("GET", JANE, "get", CONFIG_MAPS, "shop", "leader"), "", None),
+        (RequestInfo("GET", JANE, "get", CONFIG_MAPS, "shop", "other"), "", "Metadata"),
     ],
 )
-def test_the_first_rule_that_fits_decides(tmp_path: Path, seen: Seen, path: str, level: str | None) -> None:
+def test_first_matching_audit_rule_wins(tmp_path: Path, seen: RequestInfo, path: str, level: str | None) -> None:
     file = tmp_path / "policy.yaml"
     file.write_text(POLICY)
     rule = read_policy(file).rule(seen, path)
@@ -60,7 +60,7 @@ def test_the_first_rule_that_fits_decides(tmp_path: Path, seen: Seen, path: str,
         ("{}", "rules"),
     ],
 )
-def test_a_policy_that_cannot_be_read_is_named_with_its_fault(tmp_path: Path, text: str, message: str) -> None:
+def test_invalid_audit_policy_is_reported(tmp_path: Path, text: str, message: str) -> None:
     file = tmp_path / "policy.yaml"
     file.write_text(text)
     with pytest.raises(StartupError, match=message):

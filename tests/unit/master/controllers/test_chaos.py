@@ -94,7 +94,7 @@ def settled(world: World, chaos: Chaos) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_everything_comes_right_after_faults_of_every_kind(seed: int) -> None:
+def test_cluster_converges_after_faults_of_every_kind(seed: int) -> None:
     async def main() -> None:
         world, rng = World(), random.Random(seed)
         for name in NODES:

@@ -6,7 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kybern.api.tolerations import tolerates
+from kybern.api.helpers import conditions
+from kybern.api.helpers.tolerations import tolerates
 from kybern.api.types import (
     Condition,
     Deployment,
@@ -23,11 +24,16 @@ from kybern.api.types import (
 )
 from kybern.api.types.apps import ReplicaSetSpec
 from kybern.client.interface import Propagation
-from master.controllers import conditions
-from master.controllers.deployments import revisions
-from master.controllers.garbage.references import Action, Decision, Owner, decide
+from master.controllers.garbage_collector.references import Action, GcDecision, OwnerState, decide
 from master.controllers.nodes import taints
-from master.controllers.nodes.health import RATE, SLOW_RATE, Bucket, Vitals, eviction_rate
+from master.controllers.nodes.health import (
+    EVICTION_RATE,
+    SECONDARY_EVICTION_RATE,
+    EvictionRateLimiter,
+    NodeHealthTracker,
+    eviction_rate,
+)
+from master.controllers.workloads.deployments import revisions
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 GONE = Taint("node.kubernetes.io/unreachable", "", "NoExecute")
@@ -57,12 +63,12 @@ def test_the_shortest_toleration_counts_and_a_taint_without_one_evicts_at_once()
     other = Taint("other", "", "NoExecute")
     long, short = (Toleration(GONE.key, "Exists", toleration_seconds=s) for s in (60, 5))
     ever = Toleration("other", "Exists")
-    assert taints.patience([], [GONE]) == 0
-    assert taints.patience([long, short], [GONE]) == 5
-    assert taints.patience([long], [GONE, other]) == 0
-    assert taints.patience([long, ever], [GONE, other]) == 60
-    assert taints.patience([ever], [other]) is None
-    assert taints.patience([Toleration("other", "Exists", toleration_seconds=-3)], [other]) == 0
+    assert taints.toleration_seconds([], [GONE]) == 0
+    assert taints.toleration_seconds([long, short], [GONE]) == 5
+    assert taints.toleration_seconds([long], [GONE, other]) == 0
+    assert taints.toleration_seconds([long, ever], [GONE, other]) == 60
+    assert taints.toleration_seconds([ever], [other]) is None
+    assert taints.toleration_seconds([Toleration("other", "Exists", toleration_seconds=-3)], [other]) == 0
 
 
 def node(ready: str | None, *present: Taint, unschedulable: bool = False, **pressures: str) -> Node:
@@ -77,9 +83,9 @@ def node(ready: str | None, *present: Taint, unschedulable: bool = False, **pres
 
 def test_taints_follow_the_state_and_leave_those_of_others() -> None:
     theirs = Taint("dedicated", "db", "NoExecute")
-    assert taints.merged(node("True", theirs), taints.wanted(node("True"), evict=False), NOW) is None
+    assert taints.merged(node("True", theirs), taints.desired_taints(node("True"), evict=False), NOW) is None
     sick = node("Unknown", theirs, unschedulable=True, DiskPressure="True", MemoryPressure="False")
-    after = taints.merged(sick, taints.wanted(sick, evict=True), NOW)
+    after = taints.merged(sick, taints.desired_taints(sick, evict=True), NOW)
     assert after is not None
     assert after[0] == theirs
     assert {(t.key.rpartition("/")[2], t.effect) for t in after[1:]} == {
@@ -89,15 +95,15 @@ def test_taints_follow_the_state_and_leave_those_of_others() -> None:
         ("disk-pressure", "NoSchedule"),
     }
     well = node("True", *after)
-    assert taints.merged(well, taints.wanted(well, evict=False), NOW) == (theirs,)
+    assert taints.merged(well, taints.desired_taints(well, evict=False), NOW) == (theirs,)
     assert taints.problem(node("False")) == taints.problem(node(None)) == taints.NOT_READY
 
 
 # --- signs of life
 
 
-def test_silence_is_counted_from_the_last_new_sign() -> None:
-    vitals = Vitals(grace=20, interval=5)
+def test_grace_period_starts_at_the_last_heartbeat() -> None:
+    vitals = NodeHealthTracker(grace=20, interval=5)
     assert vitals.sign("a", 1, now=0)
     assert not vitals.sign("a", 1, now=15)
     assert not vitals.lost("a", 19.9)
@@ -108,7 +114,7 @@ def test_silence_is_counted_from_the_last_new_sign() -> None:
 
 
 def test_a_node_with_a_longer_lease_is_waited_for() -> None:
-    vitals = Vitals(grace=8, interval=2)
+    vitals = NodeHealthTracker(grace=8, interval=2)
     vitals.sign("old", 1, now=0, lease=20)
     vitals.sign("new", 1, now=0, lease=8)
     assert vitals.lost("new", 8)
@@ -120,8 +126,8 @@ def test_a_node_with_a_longer_lease_is_waited_for() -> None:
     assert vitals.lost("old", 29)
 
 
-def test_everybody_is_silent_only_while_nobody_gives_a_sign() -> None:
-    vitals = Vitals(grace=20, interval=5)
+def test_full_disruption_ends_with_any_heartbeat() -> None:
+    vitals = NodeHealthTracker(grace=20, interval=5)
     assert not vitals.all_silent(1000)
     for name in "abc":
         vitals.sign(name, 1, now=0)
@@ -135,15 +141,15 @@ def test_everybody_is_silent_only_while_nobody_gives_a_sign() -> None:
     assert not vitals.lost("a", 1000)
 
 
-def test_many_losses_at_once_slow_evictions_down() -> None:
-    assert eviction_rate(10, 2, elsewhere=False) == RATE
-    assert eviction_rate(3, 2, elsewhere=False) == RATE
+def test_eviction_rate_drops_in_an_unhealthy_zone() -> None:
+    assert eviction_rate(10, 2, elsewhere=False) == EVICTION_RATE
+    assert eviction_rate(3, 2, elsewhere=False) == EVICTION_RATE
     assert eviction_rate(10, 6, elsewhere=True) == 0
-    assert eviction_rate(100, 60, elsewhere=True) == SLOW_RATE
-    assert eviction_rate(100, 10, elsewhere=False) == RATE
-    assert eviction_rate(10, 10, elsewhere=True) == RATE
+    assert eviction_rate(100, 60, elsewhere=True) == SECONDARY_EVICTION_RATE
+    assert eviction_rate(100, 10, elsewhere=False) == EVICTION_RATE
+    assert eviction_rate(10, 10, elsewhere=True) == EVICTION_RATE
     assert eviction_rate(10, 10, elsewhere=False) == 0
-    bucket = Bucket()
+    bucket = EvictionRateLimiter()
     assert bucket.take(0.1, now=100) == 0
     assert bucket.take(0.1, now=104) == 6
     assert bucket.take(0.1, now=110) == 0
@@ -164,33 +170,37 @@ def item(*refs: OwnerReference, uid: str = "me", finalizers: tuple[str, ...] = (
     return Object(metadata=meta)
 
 
-def test_one_living_owner_is_enough() -> None:
+def test_garbage_collector_keeps_a_dependent_with_one_owner_left() -> None:
     a, b, c = ref("a"), ref("b"), ref("c")
     mine = item(a, b, c)
-    assert decide(mine, [(a, Owner.THERE), (b, Owner.THERE), (c, Owner.THERE)], []).action is Action.NOTHING
-    loose = decide(mine, [(a, Owner.GONE), (b, Owner.THERE), (c, Owner.WAITING)], [])
-    assert loose == Decision(Action.LOOSEN, keep=(b,))
+    assert (
+        decide(mine, [(a, OwnerState.THERE), (b, OwnerState.THERE), (c, OwnerState.THERE)], []).action is Action.NOTHING
+    )
+    loose = decide(mine, [(a, OwnerState.GONE), (b, OwnerState.THERE), (c, OwnerState.WAITING)], [])
+    assert loose == GcDecision(Action.LOOSEN, keep=(b,))
     assert decide(item(), [], []).action is Action.NOTHING
 
 
-def test_nothing_is_deleted_on_behalf_of_a_kind_that_nobody_serves() -> None:
+def test_garbage_collector_keeps_dependents_of_an_unserved_kind() -> None:
     a, b = ref("a"), ref("b")
-    assert decide(item(a), [(a, Owner.UNKNOWN)], []).action is Action.NOTHING
-    assert decide(item(a, b), [(a, Owner.UNKNOWN), (b, Owner.GONE)], []) == Decision(Action.LOOSEN, keep=(a,))
+    assert decide(item(a), [(a, OwnerState.UNKNOWN)], []).action is Action.NOTHING
+    assert decide(item(a, b), [(a, OwnerState.UNKNOWN), (b, OwnerState.GONE)], []) == GcDecision(
+        Action.LOOSEN, keep=(a,)
+    )
 
 
-def test_the_way_of_deletion_is_handed_down() -> None:
+def test_propagation_policy_passes_to_dependents() -> None:
     a = ref("a")
-    gone = [(a, Owner.GONE)]
-    assert decide(item(a), gone, []) == Decision(Action.DELETE, propagation=Propagation.BACKGROUND)
+    gone = [(a, OwnerState.GONE)]
+    assert decide(item(a), gone, []) == GcDecision(Action.DELETE, propagation=Propagation.BACKGROUND)
     assert decide(item(a, finalizers=("orphan",)), gone, []).propagation is Propagation.ORPHAN
-    waiting = [(a, Owner.WAITING)]
+    waiting = [(a, OwnerState.WAITING)]
     child = item(ref("me"), uid="child")
     assert decide(item(a), waiting, [child]).propagation is Propagation.FOREGROUND
     assert decide(item(a), waiting, []).propagation is Propagation.BACKGROUND
 
 
-def test_a_deletion_in_the_foreground_waits_for_those_that_block_it() -> None:
+def test_foreground_deletion_waits_for_blocking_dependents() -> None:
     owner = item(finalizers=("foregroundDeletion",), deleting=True)
     blocking = item(ref("me", blocks=True), uid="child")
     assert decide(owner, [], [blocking]).action is Action.NOTHING
@@ -224,7 +234,7 @@ def test_a_template_is_the_same_without_its_empty_values() -> None:
     assert not revisions.same_template(plain, {**stored_before, "spec": {"containers": [{"name": "d"}]}})
 
 
-def test_the_oldest_of_several_sets_with_the_template_is_the_new_one() -> None:
+def test_oldest_matching_replica_set_is_the_new_replica_set() -> None:
     def made(name: str, image: str, age: int) -> ReplicaSet:
         meta = ObjectMeta(name=name, creation_timestamp=NOW - timedelta(days=age))
         return ReplicaSet(metadata=meta, spec=ReplicaSetSpec(template=template(image, **{revisions.HASH: name})))
@@ -249,17 +259,17 @@ def test_annotations_are_inherited_but_for_those_that_are_the_deployments_own() 
 # --- conditions
 
 
-def test_a_transition_time_moves_with_the_status_alone() -> None:
+def test_last_transition_time_changes_only_with_the_status() -> None:
     before = conditions.with_condition((), Condition("Ready", "True", "A"), NOW)
     later = NOW + timedelta(minutes=1)
     same = conditions.with_condition(before, Condition("Ready", "True", "B"), later)
     assert (same[0].reason, same[0].last_transition_time) == ("B", NOW)
     changed = conditions.with_condition(same, Condition("Ready", "False", "C"), later)
     assert changed[0].last_transition_time == later
-    assert conditions.document(changed[0]) == {
+    assert conditions.to_document(changed[0]) == {
         "type": "Ready",
         "status": "False",
         "reason": "C",
         "lastTransitionTime": "2026-01-01T00:01:00Z",
     }
-    assert conditions.document(Condition("Ready"))["status"] == "Unknown"
+    assert conditions.to_document(Condition("Ready"))["status"] == "Unknown"

@@ -6,12 +6,12 @@ import asyncio
 
 from kybern.api import resources
 from kybern.api.errors import StatusError, forbidden, unavailable
-from kybern.client.acting import LeadershipLost
 from kybern.client.fake import FakeClient
+from kybern.client.fenced import LeadershipLostError
 from kybern.client.interface import Fence
 from kybern.clock import run_virtual
 from master.controllers import main as controllers_main
-from master.controllers.service_accounts import ServiceAccountController
+from master.controllers.auth.service_accounts import ServiceAccountController
 from tests.unit.master.cluster import NAMESPACE, World, deployment, image_patch
 
 
@@ -19,7 +19,7 @@ async def create(world: World, **spec: object) -> None:
     await world.client.create(resources.DEPLOYMENTS, deployment(**spec), NAMESPACE)  # type: ignore[arg-type]
 
 
-def test_failing_writes_cost_time_and_nothing_else() -> None:
+def test_failed_writes_are_retried() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
@@ -55,7 +55,7 @@ class LosesAnswers(FakeClient):
         return result
 
 
-def test_a_lost_answer_makes_no_pod_too_many() -> None:
+def test_lost_response_creates_no_extra_pod() -> None:
     async def main() -> None:
         world = World()
         world.client = LosesAnswers(world.clock)
@@ -73,26 +73,26 @@ def test_a_lost_answer_makes_no_pod_too_many() -> None:
     run_virtual(main())
 
 
-def test_a_used_up_quota_is_asked_a_few_times_only_and_reported() -> None:
+def test_exceeded_quota_backs_off_and_is_reported() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
             original = world.client.create
-            asked = 0
+            attempts = 0
 
             async def refuse(resource, *args, **more):  # type: ignore[no-untyped-def]
-                nonlocal asked
+                nonlocal attempts
                 if resource == resources.PODS:
-                    asked += 1
+                    attempts += 1
                     # As the API does, with a name that it has made up for this attempt.
-                    name = f"{args[0]['metadata']['generateName']}{asked:05}"
+                    name = f"{args[0]['metadata']['generateName']}{attempts:05}"
                     raise forbidden("pods", "", name, "exceeded quota")
                 return await original(resource, *args, **more)
 
             world.client.create = refuse  # type: ignore[method-assign]
             await create(world, replicas=100)
             await asyncio.sleep(20)
-            assert 1 <= asked < 20
+            assert 1 <= attempts < 20
             (owner,) = world.sets().values()
             assert sum(e["reason"] == "FailedCreate" for e in world.client.all(resources.EVENTS)) == 1
             (condition,) = owner["status"]["conditions"]
@@ -104,32 +104,32 @@ def test_a_used_up_quota_is_asked_a_few_times_only_and_reported() -> None:
     run_virtual(main())
 
 
-def test_a_refusal_that_is_worded_differently_each_time_is_retried_slowly() -> None:
+def test_rejection_with_a_varying_message_backs_off() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
             original = world.client.create
-            asked, cause = 0, "unsigned image"
+            attempts, cause = 0, "unsigned image"
 
             async def refuse(resource, *args, **more):  # type: ignore[no-untyped-def]
-                nonlocal asked
+                nonlocal attempts
                 # Without the bound, a busy loop would keep virtual time from passing.
-                if resource == resources.PODS and asked < 500:
-                    asked += 1
-                    raise forbidden("pods", "", "", f"the webhook denied request {asked}: {cause}")
+                if resource == resources.PODS and attempts < 500:
+                    attempts += 1
+                    raise forbidden("pods", "", "", f"the webhook denied request {attempts}: {cause}")
                 return await original(resource, *args, **more)
 
             world.client.create = refuse  # type: ignore[method-assign]
             await create(world, replicas=1)
             await asyncio.sleep(20)
-            assert 1 <= asked < 20
+            assert 1 <= attempts < 20
             cause = "missing label"
             await world.until(lambda: cause in str(world.deployment("web")["status"]), within=200)
 
     run_virtual(main())
 
 
-def test_a_new_leader_goes_on_in_the_middle_of_a_rollout() -> None:
+def test_rollout_continues_after_leader_failover() -> None:
     async def main() -> None:
         world = World(start=3.0)
         for name in ("n1", "n2"):
@@ -158,12 +158,12 @@ def test_a_new_leader_goes_on_in_the_middle_of_a_rollout() -> None:
     run_virtual(main())
 
 
-def test_who_no_longer_leads_writes_nothing() -> None:
+def test_deposed_leader_writes_nothing() -> None:
     async def main() -> None:
         world = World()
 
         def no_fence() -> Fence:
-            raise LeadershipLost
+            raise LeadershipLostError
 
         async with world.agents_running(), world.leading(fence=no_fence):
             world.add_node("n1")
@@ -177,7 +177,7 @@ def test_who_no_longer_leads_writes_nothing() -> None:
     run_virtual(main())
 
 
-def test_every_write_of_a_reign_carries_its_fence_and_its_writer() -> None:
+def test_every_write_carries_its_fence_and_field_manager() -> None:
     async def main() -> None:
         world = World()
         fence = Fence("kube-system", "kybern-controllers", 7)
@@ -194,7 +194,7 @@ def test_every_write_of_a_reign_carries_its_fence_and_its_writer() -> None:
     run_virtual(main())
 
 
-def test_a_controller_that_fails_is_started_again_and_the_others_go_on(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_crashed_controller_restarts_without_stopping_others(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     async def main() -> None:
         class Failing(ServiceAccountController):
             tries = 0

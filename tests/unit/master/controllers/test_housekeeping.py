@@ -6,11 +6,11 @@ import asyncio
 
 from kybern.api import resources
 from kybern.client.controller import ControllerContext
-from kybern.client.fake import Document
 from kybern.client.informer import Informers
 from kybern.client.interface import Propagation
 from kybern.clock import run_virtual
-from master.controllers.pod_gc import PodGarbageCollector
+from kybern.document import Document
+from master.controllers.workloads.pod_gc import PodGarbageCollector
 from tests.unit.master.cluster import CA, NAMESPACE, World, deployment
 
 
@@ -38,11 +38,11 @@ def names(world: World) -> set[str]:
 
 
 def owners(world: World, name: str) -> list[Document]:
-    found = world.client.read(resources.CONFIG_MAPS, name, NAMESPACE) or {"metadata": {}}
-    return list(found["metadata"].get("ownerReferences", []))
+    config_map = world.client.read(resources.CONFIG_MAPS, name, NAMESPACE) or {"metadata": {}}
+    return list(config_map["metadata"].get("ownerReferences", []))
 
 
-def test_every_namespace_has_an_account_and_the_authority() -> None:
+def test_every_namespace_has_a_service_account_and_the_root_ca() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
@@ -54,15 +54,15 @@ def test_every_namespace_has_an_account_and_the_authority() -> None:
             await world.client.patch(resources.CONFIG_MAPS, "kube-root-ca.crt", {"data": {"ca.crt": "forged"}}, "shop")
 
             def mended() -> bool:
-                found = world.client.read(resources.CONFIG_MAPS, "kube-root-ca.crt", "shop")
-                return found is not None and found["data"] == {"ca.crt": CA.decode()}
+                config_map = world.client.read(resources.CONFIG_MAPS, "kube-root-ca.crt", "shop")
+                return config_map is not None and config_map["data"] == {"ca.crt": CA.decode()}
 
             await world.until(mended)
 
     run_virtual(main())
 
 
-def test_a_deleted_namespace_goes_with_all_that_is_in_it() -> None:
+def test_namespace_deletion_removes_its_contents() -> None:
     async def main() -> None:
         world = World(stop=3.0)
         async with world.running():
@@ -75,9 +75,9 @@ def test_a_deleted_namespace_goes_with_all_that_is_in_it() -> None:
             await world.client.create(resources.CONFIG_MAPS, held, "shop")
             await world.client.delete(resources.NAMESPACES, "shop")
             await asyncio.sleep(30)
-            found = world.client.read(resources.NAMESPACES, "shop")
-            assert found is not None
-            assert "example.com/mine in 1 resource instances" in str(found["status"]["conditions"])
+            stored_namespace = world.client.read(resources.NAMESPACES, "shop")
+            assert stored_namespace is not None
+            assert "example.com/mine in 1 resource instances" in str(stored_namespace["status"]["conditions"])
             assert world.client.read(resources.CONFIG_MAPS, "settings", "shop") is None
             await world.client.patch(resources.CONFIG_MAPS, "held", {"metadata": {"finalizers": None}}, "shop")
             await world.until(lambda: world.client.read(resources.NAMESPACES, "shop") is None)
@@ -88,7 +88,7 @@ def test_a_deleted_namespace_goes_with_all_that_is_in_it() -> None:
     run_virtual(main())
 
 
-def test_dependents_go_after_their_last_owner() -> None:
+def test_dependents_are_garbage_collected_after_their_last_owner() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
@@ -108,7 +108,7 @@ def test_dependents_go_after_their_last_owner() -> None:
     run_virtual(main())
 
 
-def test_in_the_foreground_the_owner_goes_last() -> None:
+def test_foreground_deletion_removes_the_owner_last() -> None:
     async def main() -> None:
         world = World(stop=5.0)
         async with world.running():
@@ -144,7 +144,7 @@ def test_orphans_stay_and_are_adopted_again() -> None:
     run_virtual(main())
 
 
-def test_an_owner_of_another_uid_is_no_owner() -> None:
+def test_owner_reference_with_another_uid_is_dangling() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
@@ -160,7 +160,7 @@ def test_an_owner_of_another_uid_is_no_owner() -> None:
     run_virtual(main())
 
 
-def test_ended_pods_beyond_the_limit_go_the_oldest_first() -> None:
+def test_pod_gc_deletes_the_oldest_terminated_pods() -> None:
     async def main() -> None:
         world = World()
         for number in range(8):
@@ -188,7 +188,7 @@ def test_ended_pods_beyond_the_limit_go_the_oldest_first() -> None:
     run_virtual(main())
 
 
-def test_a_deleted_pod_that_never_had_a_node_goes() -> None:
+def test_pod_gc_deletes_unscheduled_terminating_pods() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=0):

@@ -7,12 +7,9 @@ from functools import partial
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.client.fake import Document
 from kybern.clock import run_virtual
 from kybern.config.models import Cluster
-from master.admission.request import Admission, Verb
-from master.admission.tolerations import DefaultTolerations
-from master.auth import users
+from kybern.document import Document
 from tests.unit.master.cluster import NAMESPACE, World, deployment, is_ready
 
 
@@ -24,16 +21,16 @@ def patient(seconds: int | None) -> list[Document]:
 
 
 async def deployed(world: World, replicas: int, tolerations: list[Document]) -> None:
-    wanted = deployment(replicas=replicas)
-    wanted["spec"]["template"]["spec"]["tolerations"] = tolerations
-    await world.client.create(resources.DEPLOYMENTS, wanted, NAMESPACE)
+    manifest = deployment(replicas=replicas)
+    manifest["spec"]["template"]["spec"]["tolerations"] = tolerations
+    await world.client.create(resources.DEPLOYMENTS, manifest, NAMESPACE)
     await world.until(lambda: world.rolled_out("web"))
 
 
 def taints(world: World, node: str) -> set[tuple[str, str]]:
-    found = world.client.read(resources.NODES, node)
-    assert found is not None
-    return {(t["key"].rpartition("/")[2], t["effect"]) for t in found["spec"].get("taints") or ()}
+    stored_node = world.client.read(resources.NODES, node)
+    assert stored_node is not None
+    return {(t["key"].rpartition("/")[2], t["effect"]) for t in stored_node["spec"].get("taints") or ()}
 
 
 def on(world: World, node: str) -> list[Document]:
@@ -44,9 +41,9 @@ def test_pods_pinned_to_a_lost_node_do_not_pile_up_and_run_when_it_is_back() -> 
     async def main() -> None:
         world = World()
         async with world.running(nodes=3):
-            wanted = deployment(replicas=1)
-            wanted["spec"]["template"]["spec"] |= {"nodeName": "n1", "tolerations": patient(1)}
-            await world.client.create(resources.DEPLOYMENTS, wanted, NAMESPACE)
+            manifest = deployment(replicas=1)
+            manifest["spec"]["template"]["spec"] |= {"nodeName": "n1", "tolerations": patient(1)}
+            await world.client.create(resources.DEPLOYMENTS, manifest, NAMESPACE)
             await world.until(lambda: world.rolled_out("web"))
             world.agents.down.add("n1")
             await asyncio.sleep(300)
@@ -57,7 +54,7 @@ def test_pods_pinned_to_a_lost_node_do_not_pile_up_and_run_when_it_is_back() -> 
     run_virtual(main())
 
 
-def test_pods_of_a_lost_node_are_replaced_without_its_word_and_end_when_it_is_back() -> None:
+def test_pods_of_a_lost_node_are_replaced_and_terminated_when_it_returns() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=3):
@@ -83,26 +80,23 @@ def test_pods_of_a_lost_node_are_replaced_without_its_word_and_end_when_it_is_ba
     run_virtual(main())
 
 
-async def usual() -> list[Document]:
-    """The tolerations that pods get when nothing is configured and they say nothing."""
-    pod: Document = {"metadata": {"name": "p"}, "spec": {}}
-    seconds = Cluster().default_toleration_seconds
-    admission = Admission(users.CONTROLLERS, Verb.CREATE, resources.PODS, NAMESPACE, "p", document=pod)
-    await DefaultTolerations(seconds).admit(admission)
-    found: list[Document] = pod["spec"]["tolerations"]
-    return found
+def as_they_come() -> World:
+    """A cluster with the default settings; pods without tolerations get the default ones."""
+    world = World()
+    world.cluster = Cluster()
+    return world
 
 
 def moved(world: World) -> bool:
     return len([p for p in world.ready() if p["spec"]["nodeName"] != "n1"]) == 6
 
 
-def test_with_the_settings_as_they_come_a_lost_machines_pods_run_elsewhere_within_ten_seconds() -> None:
+def test_default_settings_reschedule_pods_of_a_lost_node_within_ten_seconds() -> None:
     async def main() -> None:
         for moment in (0.0, 0.7, 1.4, 1.9):  # since the last renewal
-            world = World()
+            world = as_they_come()
             async with world.running(nodes=3):
-                await deployed(world, 6, await usual())
+                await deployed(world, 6, [])
                 await asyncio.sleep(30 + moment)
                 world.agents.down.add("n1")
                 took = await world.until(partial(moved, world))
@@ -111,12 +105,12 @@ def test_with_the_settings_as_they_come_a_lost_machines_pods_run_elsewhere_withi
     run_virtual(main())
 
 
-def test_a_machine_that_is_slow_for_five_seconds_loses_no_pod() -> None:
+def test_node_that_is_slow_for_five_seconds_causes_no_eviction() -> None:
     async def main() -> None:
         for moment in (0.0, 0.7, 1.4, 1.9):
-            world = World()
+            world = as_they_come()
             async with world.running(nodes=3):
-                await deployed(world, 6, await usual())
+                await deployed(world, 6, [])
                 before = {p["metadata"]["uid"] for p in world.pods()}
                 await asyncio.sleep(30 + moment)
                 world.agents.down.add("n1")
@@ -128,7 +122,7 @@ def test_a_machine_that_is_slow_for_five_seconds_loses_no_pod() -> None:
     run_virtual(main())
 
 
-def test_a_zone_that_is_lost_as_a_whole_moves_to_the_others() -> None:
+def test_zone_outage_reschedules_pods_to_other_zones() -> None:
     async def main() -> None:
         world = World()
         for number in range(6):
@@ -144,7 +138,7 @@ def test_a_zone_that_is_lost_as_a_whole_moves_to_the_others() -> None:
     run_virtual(main())
 
 
-def test_pods_stay_as_long_as_their_own_tolerations_say() -> None:
+def test_eviction_honors_toleration_seconds() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=2):
@@ -157,7 +151,7 @@ def test_pods_stay_as_long_as_their_own_tolerations_say() -> None:
     run_virtual(main())
 
 
-def test_a_node_that_is_back_in_time_loses_no_pod() -> None:
+def test_node_that_recovers_in_time_causes_no_eviction() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=2):
@@ -174,7 +168,7 @@ def test_a_node_that_is_back_in_time_loses_no_pod() -> None:
     run_virtual(main())
 
 
-def test_a_second_outage_gives_pods_their_full_time_again() -> None:
+def test_second_outage_resets_toleration_seconds() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=3):
@@ -194,7 +188,7 @@ def test_a_second_outage_gives_pods_their_full_time_again() -> None:
     run_virtual(main())
 
 
-def test_each_pod_and_each_taint_has_its_own_time() -> None:
+def test_eviction_timers_are_per_pod_and_taint() -> None:
     async def main() -> None:
         world = World()
         taint = {"key": "maintenance", "value": "soon", "effect": "NoExecute"}
@@ -209,8 +203,8 @@ def test_each_pod_and_each_taint_has_its_own_time() -> None:
             await world.client.create(resources.PODS, {"metadata": {"name": name}, "spec": spec}, NAMESPACE)
 
         def going(name: str) -> bool:
-            found = world.client.read(resources.PODS, name, NAMESPACE)
-            return found is None or "deletionTimestamp" in found["metadata"]
+            stored_pod = world.client.read(resources.PODS, name, NAMESPACE)
+            return stored_pod is None or "deletionTimestamp" in stored_pod["metadata"]
 
         async with world.running(nodes=2):
             await pod("first")
@@ -228,7 +222,7 @@ def test_each_pod_and_each_taint_has_its_own_time() -> None:
     run_virtual(main())
 
 
-def test_nobody_is_evicted_when_every_node_falls_silent_at_once() -> None:
+def test_no_eviction_during_a_full_disruption() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=2):
@@ -246,7 +240,7 @@ def test_nobody_is_evicted_when_every_node_falls_silent_at_once() -> None:
     run_virtual(main())
 
 
-def test_a_node_that_does_not_come_back_after_a_general_silence_is_given_up_after_its_full_grace() -> None:
+def test_node_still_down_after_full_disruption_is_lost_after_a_full_grace_period() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=3):
@@ -282,7 +276,7 @@ def test_a_new_leader_gives_every_node_a_full_grace_period() -> None:
     run_virtual(main())
 
 
-def test_nodes_that_are_lost_one_after_the_other_are_given_up_slowly() -> None:
+def test_node_evictions_are_rate_limited() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=6):
@@ -313,7 +307,7 @@ def test_pods_of_a_deleted_node_are_removed_and_replaced() -> None:
     run_virtual(main())
 
 
-def test_terminating_pods_go_at_once_when_somebody_vouches_for_the_node() -> None:
+def test_out_of_service_taint_force_deletes_terminating_pods() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=2):
@@ -322,10 +316,10 @@ def test_terminating_pods_go_at_once_when_somebody_vouches_for_the_node() -> Non
             await world.until(lambda: any(p["metadata"].get("deletionTimestamp") for p in on(world, "n1")))
             await asyncio.sleep(60)
             assert on(world, "n1")
-            found = world.client.read(resources.NODES, "n1")
-            assert found is not None
+            stored_node = world.client.read(resources.NODES, "n1")
+            assert stored_node is not None
             out = {"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}
-            patch = {"spec": {"taints": [*found["spec"]["taints"], out]}}
+            patch = {"spec": {"taints": [*stored_node["spec"]["taints"], out]}}
             await world.client.patch(resources.NODES, "n1", patch)
             await world.until(lambda: not on(world, "n1"))
 
@@ -346,7 +340,7 @@ def test_cordoned_nodes_are_tainted_and_take_no_pods() -> None:
     run_virtual(main())
 
 
-def test_a_lost_race_with_the_agent_is_tried_again() -> None:
+def test_conflict_with_the_agent_is_retried() -> None:
     async def main() -> None:
         world = World()
         async with world.running(nodes=2):

@@ -26,9 +26,9 @@ def test_a_deployment_becomes_ready_pods_on_all_nodes() -> None:
             await created(world, replicas=4)
             assert len(world.ready(app="web")) == 4
             assert sorted(p["spec"]["nodeName"] for p in world.pods()) == ["n1", "n1", "n2", "n2"]
-            found = world.deployment("web")
-            assert found["metadata"]["annotations"]["deployment.kubernetes.io/revision"] == "1"
-            conditions = {c["type"]: c for c in found["status"]["conditions"]}
+            stored_deployment = world.deployment("web")
+            assert stored_deployment["metadata"]["annotations"]["deployment.kubernetes.io/revision"] == "1"
+            conditions = {c["type"]: c for c in stored_deployment["status"]["conditions"]}
             await world.until(lambda: "has successfully progressed" in str(world.deployment("web")["status"]))
             assert conditions["Available"]["status"] == "True"
             (owner,) = world.sets().values()
@@ -63,7 +63,7 @@ def test_a_rolling_update_keeps_to_its_bounds() -> None:
     run_virtual(main())
 
 
-def test_going_back_reuses_the_old_set_and_makes_it_the_newest_revision() -> None:
+def test_rollback_reuses_the_old_replica_set_as_the_newest_revision() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
@@ -82,7 +82,7 @@ def test_going_back_reuses_the_old_set_and_makes_it_the_newest_revision() -> Non
     run_virtual(main())
 
 
-def test_a_rollout_that_is_overtaken_ends_with_the_last_template() -> None:
+def test_rollover_ends_with_the_last_template() -> None:
     async def main() -> None:
         world = World(start=5.0)
         async with world.running():
@@ -98,7 +98,7 @@ def test_a_rollout_that_is_overtaken_ends_with_the_last_template() -> None:
     run_virtual(main())
 
 
-def test_a_stuck_rollout_says_so_and_keeps_what_serves() -> None:
+def test_progress_deadline_is_reported_and_available_pods_stay() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
@@ -149,7 +149,7 @@ def test_a_paused_deployment_scales_but_does_not_roll() -> None:
     run_virtual(main())
 
 
-def test_old_revisions_beyond_the_limit_go() -> None:
+def test_revision_history_limit() -> None:
     async def main() -> None:
         world = World()
         async with world.running():
@@ -163,7 +163,7 @@ def test_old_revisions_beyond_the_limit_go() -> None:
     run_virtual(main())
 
 
-def test_what_a_deleted_deployment_made_goes_with_it() -> None:
+def test_deployment_deletion_cascades() -> None:
     async def main() -> None:
         world = World()
         async with world.running():

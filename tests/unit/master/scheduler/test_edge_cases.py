@@ -15,7 +15,7 @@ from master.scheduler.plugins.base import Handle
 from master.scheduler.pods import PodInfo
 from master.scheduler.profile import Profile, Shared, check_profiles, make_plugins, standard
 from master.scheduler.snapshot import Snapshot
-from master.scheduler.volumes import Document
+from master.scheduler.volumes import JsonObject
 from tests.property.master.checker import REQUIRED
 from tests.unit.master.scheduler.objects import NAMESPACE, info, node, snapshot
 from tests.unit.master.scheduler.test_scheduler import Cluster
@@ -55,12 +55,12 @@ def test_a_soft_spread_does_not_favour_nodes_without_the_label() -> None:
     assert standard().decide(info("second", labels=WEB, topologySpreadConstraints=spread), on) == "zoned"
 
 
-def test_preemption_finds_the_one_node_where_no_budget_breaks() -> None:
+def test_preemption_finds_the_only_node_without_pdb_violation() -> None:
     on, shared = snapshot(*(node(f"n{n}") for n in range(300))), Shared()
     for n in range(299):
         on.place(info(f"p{n}", requests={"cpu": "3"}, labels=WEB), f"n{n}")
     on.place(info("unprotected", requests={"cpu": "4"}), "n299")
-    budget = Document(metadata=ObjectMeta(namespace=NAMESPACE), spec={"selector": {"matchLabels": WEB}})
+    budget = JsonObject(metadata=ObjectMeta(namespace=NAMESPACE), spec={"selector": {"matchLabels": WEB}})
     shared.budgets.follow(None, budget)
     profile = Profile(make_plugins(SchedulerProfile(), Handle(), shared), Handle())
     idea = profile.make_room(info("urgent", requests={"cpu": "2"}, priority=10), on)

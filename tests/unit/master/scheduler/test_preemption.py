@@ -14,7 +14,7 @@ from master.scheduler.plugins.preemption import Budgets
 from master.scheduler.pods import PodInfo
 from master.scheduler.profile import Profile, Shared, make_plugins
 from master.scheduler.snapshot import Snapshot
-from master.scheduler.volumes import Document
+from master.scheduler.volumes import JsonObject
 from tests.unit.master.scheduler.objects import info, node, snapshot
 from tests.unit.master.scheduler.test_profile import EXPRESSIONS, pod_term
 
@@ -23,25 +23,25 @@ def preempt(pod: PodInfo, on: Snapshot, budgets: Budgets | None = None) -> tuple
     handle = Handle(rng=random.Random(0))
     profile = Profile(make_plugins(SchedulerProfile(), handle, Shared(budgets or Budgets())), handle)
     before = on.requested.copy(), len(on)
-    found: Preemption | None = profile.make_room(pod, on)
+    preemption: Preemption | None = profile.make_room(pod, on)
     assert (on.requested == before[0]).all() and len(on) == before[1]
-    return None if found is None else (found.node, {v.key.name for v in found.victims})
+    return None if preemption is None else (preemption.node, {v.key.name for v in preemption.victims})
 
 
 def lesser(name: str, priority: int = 0, cpu: str = "1", **more: Any) -> PodInfo:
     return info(name, priority=priority, requests={"cpu": cpu}, **more)
 
 
-def budget(allowed: int, version: str = "1", **labels: str) -> Document:
+def budget(allowed: int, version: str = "1", **labels: str) -> JsonObject:
     document = {
         "metadata": {"name": "b", "namespace": "default", "uid": "b", "resourceVersion": version},
         "spec": {"selector": {"matchLabels": labels}},
         "status": {"disruptionsAllowed": allowed},
     }
-    return decode(msgspec.json.encode(document), Document)
+    return decode(msgspec.json.encode(document), JsonObject)
 
 
-def test_the_least_important_pods_go_and_no_more_than_needed() -> None:
+def test_preemption_picks_the_fewest_and_lowest_priority_victims() -> None:
     on = snapshot(node("n1", cpu="4"), node("n2", cpu="4"))
     for number, priority in enumerate((1, 1, 5, 5)):
         on.place(lesser(f"a{number}", priority), "n1")
@@ -53,7 +53,7 @@ def test_the_least_important_pods_go_and_no_more_than_needed() -> None:
     assert preempt(lesser("p", 10, preemptionPolicy="Never"), on) is None
 
 
-def test_budgets_are_broken_only_when_nothing_else_helps() -> None:
+def test_preemption_violates_pdbs_only_as_a_last_resort() -> None:
     on = snapshot(node("n1", cpu="1"), node("n2", cpu="1"))
     on.place(lesser("guarded", 1, labels={"app": "db"}), "n1")
     on.place(lesser("free", 5), "n2")
@@ -69,7 +69,7 @@ def test_budgets_are_broken_only_when_nothing_else_helps() -> None:
     assert preempt(lesser("p", 10), on, budgets) == ("n1", {"guarded"})
 
 
-def test_what_a_budget_allows_is_used_up_by_pods_that_are_on_their_way() -> None:
+def test_pdb_allowance_is_used_up_by_disruptions_in_flight() -> None:
     on = snapshot(node("n1", cpu="1"), node("n2", cpu="1"), node("n3", cpu="1"))
     for number in (1, 2):
         on.place(lesser(f"db{number}", 1, labels={"app": "db"}), f"n{number}")
@@ -84,7 +84,7 @@ def test_what_a_budget_allows_is_used_up_by_pods_that_are_on_their_way() -> None
     assert preempt(lesser("p", 10), on, budgets) == ("n3", {"free"})
 
 
-def test_ports_and_anti_affinity_are_made_room_for_too() -> None:
+def test_preemption_for_host_ports_and_anti_affinity() -> None:
     ports = [{"containerPort": 80, "hostPort": 80}]
     on = snapshot(node("n1"), node("n2"))
     on.place(info("web1", priority=1, ports=ports), "n1")
@@ -98,13 +98,13 @@ def test_ports_and_anti_affinity_are_made_room_for_too() -> None:
     assert preempt(info("p", priority=10, labels={"app": "db"}, affinity=apart), on) == ("n1", {"db"})
 
 
-def test_nodes_that_no_end_of_a_pod_would_open_stay_closed() -> None:
+def test_preemption_skips_unresolvable_nodes() -> None:
     on = snapshot(node("n1", cpu="1", taints=[{"key": "special", "effect": "NoSchedule"}]))
     on.place(lesser("there"), "n1")
     assert preempt(lesser("p", 10), on) is None
 
 
-def test_pods_that_end_already_make_room_without_a_victim() -> None:
+def test_terminating_pods_make_room_without_a_victim() -> None:
     on = snapshot(node("n1", cpu="2"), node("n2", cpu="2"))
     for name, at in (("a", "n1"), ("b", "n2")):
         on.place(lesser(name, 1, "2"), at)

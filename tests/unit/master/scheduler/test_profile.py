@@ -84,7 +84,7 @@ def test_extended_resources_are_columns_of_their_own() -> None:
     )
 
 
-def test_a_pod_that_asks_for_nothing_fits_where_something_is_overdrawn() -> None:
+def test_pod_without_requests_fits_on_an_overcommitted_node() -> None:
     on = snapshot(node("n1", cpu="1"))
     on.place(info("big", requests={"cpu": "4"}), "n1")
     assert decide(info("p"), on) == "n1"
@@ -108,7 +108,7 @@ def test_node_affinity(expression: dict[str, Any], wanted: set[str]) -> None:
     assert possible(info("p", affinity=node_affinity(expression)), on) == wanted
 
 
-def test_several_terms_are_alternatives_and_fields_can_be_asked_for() -> None:
+def test_node_selector_terms_are_ored_and_support_match_fields() -> None:
     on = snapshot(node("n1", labels={"zone": "a"}), node("n2", labels={"zone": "b"}), node("n3"))
     either = node_affinity(
         {"key": "zone", "operator": "In", "values": ["a"]}, {"key": "zone", "operator": "DoesNotExist"}
@@ -128,7 +128,7 @@ def test_preferred_nodes_win_while_they_have_room() -> None:
     assert decide(info("p", affinity=liking), on) == "liked"
 
 
-def test_tolerated_taints_do_not_matter_and_mild_ones_are_avoided() -> None:
+def test_tolerated_taints_are_ignored_and_prefer_no_schedule_is_avoided() -> None:
     taint = {"key": "dedicated", "value": "db", "effect": "NoSchedule"}
     on = snapshot(node("n1", taints=[taint]))
     assert isinstance(decide(info("p"), on), Refusal)
@@ -195,7 +195,7 @@ def test_affinity_follows_pods_and_lets_the_first_of_a_group_in() -> None:
     assert possible(info("guest", labels={"app": "other"}, affinity=near), on) == {"n0", "n1"}
 
 
-def test_preferences_about_other_pods_tip_the_scale() -> None:
+def test_preferred_pod_affinity_is_scored() -> None:
     on = snapshot(node("n1"), node("n2"))
     on.place(info("cache", labels={"app": "cache"}), "n1")
     wish = {"weight": 100, "podAffinityTerm": pod_term(app="cache")}
@@ -240,7 +240,7 @@ def test_pods_of_one_owner_are_spread_over_nodes() -> None:
     assert sorted(siblings.rows.values()) == [2, 2, 2, 2]
 
 
-def test_the_emptier_and_the_more_balanced_node_win() -> None:
+def test_least_allocated_and_balanced_allocation_scores() -> None:
     on = snapshot(node("n1"), node("n2"))
     on.place(info("a", requests={"cpu": "1", "memory": "2Gi"}), "n1")
     assert decide(info("p", requests={"cpu": "1", "memory": "1Gi"}), on) == "n2"
@@ -274,7 +274,7 @@ def test_init_containers_and_sidecars_count_as_they_run() -> None:
     assert overhead.requests["cpu"] == 1250
 
 
-def test_what_the_pod_asks_for_as_a_whole_counts_instead_of_its_containers() -> None:
+def test_pod_level_requests_replace_container_requests() -> None:
     whole = info("p", requests={"cpu": "1", "memory": "1Gi"}, resources={"requests": {"cpu": "3"}})
     assert (whole.requests["cpu"], whole.requests["memory"]) == (3000, 2**30)
     limited = info("p", resources={"limits": {"cpu": "2", "memory": "1Gi"}}, overhead={"cpu": "100m"})
@@ -283,7 +283,7 @@ def test_what_the_pod_asks_for_as_a_whole_counts_instead_of_its_containers() -> 
     assert stated.requests["cpu"] == 1000
 
 
-def test_a_pod_that_ends_still_keeps_others_away_and_makes_no_crowd() -> None:
+def test_terminating_pod_counts_for_anti_affinity_but_not_topology_spread() -> None:
     on = snapshot(node("n1", labels={"zone": "a"}), node("n2", labels={"zone": "b"}))
     on.place(info("old", labels={"app": "db"}).leaves(), "n1")
     apart = {"podAntiAffinity": {EXPRESSIONS: [pod_term(app="db")]}}
@@ -304,7 +304,7 @@ def test_tainted_nodes_are_no_domain_when_the_constraint_honors_taints() -> None
     assert decide(info("p1", labels={"app": "web"}, topologySpreadConstraints=[honoring]), on) == "n1"
 
 
-def test_too_few_domains_count_as_an_empty_one() -> None:
+def test_topology_spread_min_domains() -> None:
     on = snapshot(node("n1", labels={"zone": "a"}), node("n2", labels={"zone": "b"}))
     even = {"maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "minDomains": 3, **pod_term("zone", app="web")}
     for number, name in enumerate(("n1", "n2")):
@@ -314,7 +314,7 @@ def test_too_few_domains_count_as_an_empty_one() -> None:
     assert decide(info("p", labels={"app": "web"}, topologySpreadConstraints=[even]), on) == "n3"
 
 
-def test_a_large_image_that_is_there_decides_between_equal_nodes() -> None:
+def test_image_locality_decides_between_equal_nodes() -> None:
     def with_image(name: str) -> Any:
         document = node_document(name)
         document["status"]["images"] = [{"names": ["registry/big:1"], "sizeBytes": 900 * 2**20}]
@@ -333,7 +333,7 @@ def test_a_large_image_that_is_there_decides_between_equal_nodes() -> None:
     assert len(choices) == 5
 
 
-def test_a_profile_leaves_plugins_out_weighs_and_adds() -> None:
+def test_profile_disables_weights_and_adds_plugins() -> None:
     settings = SchedulerProfile(
         name="packing",
         disabled=["PodTopologySpread", "NodeResourcesBalancedAllocation"],
@@ -363,12 +363,12 @@ def test_a_profile_leaves_plugins_out_weighs_and_adds() -> None:
         ({"arguments": {"NodeResourcesFit": {"strategy": "Random"}}}, "strategy: 'Random'"),
     ],
 )
-def test_a_profile_that_cannot_be_made_says_what_is_wrong(settings: dict[str, Any], wrong: str) -> None:
+def test_invalid_profile_is_reported(settings: dict[str, Any], wrong: str) -> None:
     with pytest.raises(ValueError, match=re.escape(wrong)):
         make_plugins(SchedulerProfile(**settings), Handle(), Shared())
 
 
-def test_profiles_have_names_of_their_own() -> None:
+def test_profile_names_are_unique() -> None:
     check_profiles(SchedulerConfig())
     with pytest.raises(ValueError, match="each with a name of its own"):
         check_profiles(SchedulerConfig(profiles=[SchedulerProfile(), SchedulerProfile()]))

@@ -6,7 +6,7 @@ import asyncio
 
 from kybern.clock import LoopClock, run_virtual
 from master.scheduler.plugins.base import Change, What
-from master.scheduler.queue import FLUSH, SchedulingQueue
+from master.scheduler.queue import FLUSH_INTERVAL, SchedulingQueue
 from tests.unit.master.scheduler.objects import info
 
 
@@ -20,7 +20,7 @@ def test_priority_comes_first_and_then_age() -> None:
     run_virtual(main())
 
 
-def test_a_refused_pod_waits_for_a_change_and_for_its_back_off() -> None:
+def test_unschedulable_pod_waits_for_a_cluster_event_and_backoff() -> None:
     async def main() -> None:
         clock = LoopClock()
         queue = SchedulingQueue(clock)
@@ -38,7 +38,7 @@ def test_a_refused_pod_waits_for_a_change_and_for_its_back_off() -> None:
     run_virtual(main())
 
 
-def test_without_any_change_it_is_tried_again_in_the_end() -> None:
+def test_unschedulable_pods_are_flushed() -> None:
     async def main() -> None:
         clock = LoopClock()
         queue = SchedulingQueue(clock)
@@ -47,7 +47,7 @@ def test_without_any_change_it_is_tried_again_in_the_end() -> None:
         assert queue.take() is None
         began = clock.monotonic()
         await queue.pop()
-        assert clock.monotonic() - began == FLUSH
+        assert clock.monotonic() - began == FLUSH_INTERVAL
 
     run_virtual(main())
 
@@ -66,7 +66,7 @@ def test_a_change_during_the_decision_counts() -> None:
     run_virtual(main())
 
 
-def test_removed_pods_are_not_handed_out_and_changed_ones_come_as_they_are() -> None:
+def test_queue_drops_removed_pods_and_returns_updated_ones() -> None:
     async def main() -> None:
         queue = SchedulingQueue(LoopClock())
         queue.add(info("a"))

@@ -19,7 +19,7 @@ from kybern.clock import LoopClock, run_virtual
 from kybern.config.models import SchedulerConfig
 from master.scheduler.main import run_scheduler
 from master.scheduler.pods import PodInfo
-from master.scheduler.scheduler import Decision, Scheduler
+from master.scheduler.scheduler import Scheduler, ScheduleResult
 from tests.unit.master.scheduler.objects import NAMESPACE, node_document, pod_document
 
 
@@ -38,14 +38,14 @@ class Cluster:
         await self.client.create(resources.PODS, pod_document(name, **more), NAMESPACE)
 
     def where(self, name: str) -> str:
-        found = self.client.read(resources.PODS, name, NAMESPACE)
-        assert found is not None
-        return str(found["spec"].get("nodeName", ""))
+        stored_pod = self.client.read(resources.PODS, name, NAMESPACE)
+        assert stored_pod is not None
+        return str(stored_pod["spec"].get("nodeName", ""))
 
     def condition(self, name: str) -> dict[str, Any]:
-        found = self.client.read(resources.PODS, name, NAMESPACE)
-        assert found is not None
-        (condition,) = found["status"]["conditions"]
+        stored_pod = self.client.read(resources.PODS, name, NAMESPACE)
+        assert stored_pod is not None
+        (condition,) = stored_pod["status"]["conditions"]
         assert isinstance(condition, dict)
         return condition
 
@@ -61,7 +61,7 @@ class Cluster:
             self.scheduler.close()
 
 
-def test_a_refusal_is_told_and_ends_when_there_is_room() -> None:
+def test_unschedulable_condition_is_set_until_there_is_room() -> None:
     async def main() -> None:
         cluster = Cluster()
         cluster.node("n1", cpu="1")
@@ -104,7 +104,7 @@ def test_room_that_a_deleted_pod_leaves_is_used() -> None:
     run_virtual(main())
 
 
-def test_no_node_gets_more_than_it_has_although_the_cache_is_late() -> None:
+def test_assumed_pods_prevent_overcommit_with_a_stale_cache() -> None:
     class Late(FakeClient):
         async def watch(self, *args: Any, **more: Any) -> Any:
             async for events in super().watch(*args, **more):
@@ -132,7 +132,7 @@ def test_no_node_gets_more_than_it_has_although_the_cache_is_late() -> None:
     run_virtual(main())
 
 
-def test_a_binding_that_fails_is_tried_again_and_gives_its_room_back() -> None:
+def test_failed_binding_is_retried_and_releases_assumed_resources() -> None:
     async def main() -> None:
         cluster = Cluster()
         cluster.node("n1", cpu="2")
@@ -152,7 +152,7 @@ def test_a_binding_that_fails_is_tried_again_and_gives_its_room_back() -> None:
     run_virtual(main())
 
 
-def test_a_pod_that_somebody_else_bound_counts_where_it_is() -> None:
+def test_externally_bound_pod_counts_on_its_node() -> None:
     async def main() -> None:
         cluster = Cluster()
         cluster.node("n1", cpu="1")
@@ -183,7 +183,7 @@ def test_gated_pods_and_those_of_other_schedulers_are_left_alone() -> None:
     run_virtual(main())
 
 
-def test_a_pod_or_node_that_cannot_be_read_stops_nobody() -> None:
+def test_undecodable_pod_or_node_does_not_block_scheduling() -> None:
     async def main() -> None:
         cluster = Cluster()
         cluster.node("bad", cpu="lots")
@@ -213,11 +213,11 @@ def test_pods_deleted_before_their_turn_leave_nothing() -> None:
     run_virtual(main())
 
 
-def test_a_scheduler_that_fails_is_started_again_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crashed_scheduler_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Scheduler.decide
     tries = 0
 
-    def failing(self: Scheduler, info: PodInfo) -> list[Decision]:
+    def failing(self: Scheduler, info: PodInfo) -> list[ScheduleResult]:
         nonlocal tries
         tries += 1
         if tries == 2:

@@ -13,7 +13,7 @@ from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import run_virtual
 from kybern.config.models import SchedulerConfig, SchedulerProfile
-from master.scheduler.following import PATIENCE
+from master.scheduler.event_handlers import SYNC_TIMEOUT
 from master.scheduler.scheduler import Scheduler
 from tests.unit.master.scheduler.objects import NAMESPACE
 from tests.unit.master.scheduler.test_profile import EXPRESSIONS, pod_term
@@ -31,7 +31,7 @@ def group(name: str, least: int) -> dict[str, Any]:
     return {"metadata": {"name": name, "namespace": NAMESPACE}, "spec": spec}
 
 
-def test_a_pod_that_must_be_near_another_follows_it_at_once() -> None:
+def test_pod_affinity_requeues_the_waiting_pod() -> None:
     async def main() -> None:
         cluster = Cluster()
         cluster.node("n1")
@@ -43,8 +43,8 @@ def test_a_pod_that_must_be_near_another_follows_it_at_once() -> None:
             calls = len(cluster.client.calls)
             await cluster.pod("stranger", labels={"app": "other"})
             await asyncio.sleep(3)
-            said = [c for c in cluster.client.calls[calls:] if c.key.name == "guest"]
-            assert not said  # nothing that it waits for has happened
+            guest_calls = [c for c in cluster.client.calls[calls:] if c.key.name == "guest"]
+            assert not guest_calls  # nothing that it waits for has happened
             await cluster.pod("web", labels={"app": "web"})
             await asyncio.sleep(2)
             assert cluster.where("guest") == "n1"
@@ -52,7 +52,7 @@ def test_a_pod_that_must_be_near_another_follows_it_at_once() -> None:
     run_virtual(main())
 
 
-def test_a_gate_shows_in_the_status_until_it_is_gone() -> None:
+def test_scheduling_gate_shows_in_the_status_until_removed() -> None:
     async def main() -> None:
         cluster = Cluster()
         cluster.node("n1")
@@ -61,7 +61,7 @@ def test_a_gate_shows_in_the_status_until_it_is_gone() -> None:
             await asyncio.sleep(1)
             condition = cluster.condition("gated")
             assert (condition["status"], condition["reason"]) == ("False", "SchedulingGated")
-            assert "example.com/wait" in condition["message"]
+            assert condition["message"] == "Scheduling is blocked due to non-empty scheduling gates"
             calls = len(cluster.client.calls)
             await asyncio.sleep(100)
             assert len(cluster.client.calls) == calls
@@ -73,7 +73,7 @@ def test_a_gate_shows_in_the_status_until_it_is_gone() -> None:
     run_virtual(main())
 
 
-def test_an_important_pod_takes_the_place_of_lesser_ones() -> None:
+def test_higher_priority_pod_preempts_others() -> None:
     async def main() -> None:
         cluster = Cluster()
         for name in ("n1", "n2"):
@@ -84,9 +84,9 @@ def test_an_important_pod_takes_the_place_of_lesser_ones() -> None:
             await asyncio.sleep(2)
             await cluster.pod("big", requests={"cpu": "1"}, priority=1000)
             await asyncio.sleep(2)
-            found = cluster.client.read(resources.PODS, "big", NAMESPACE)
-            assert found is not None
-            assert found["status"]["nominatedNodeName"] == cluster.where("small0")
+            stored_pod = cluster.client.read(resources.PODS, "big", NAMESPACE)
+            assert stored_pod is not None
+            assert stored_pod["status"]["nominatedNodeName"] == cluster.where("small0")
             victim = cluster.client.read(resources.PODS, "small0", NAMESPACE)
             assert victim is not None
             assert victim["metadata"]["deletionTimestamp"]
@@ -98,7 +98,7 @@ def test_an_important_pod_takes_the_place_of_lesser_ones() -> None:
             assert (cluster.where("big"), cluster.where("late")) == ("", "")
             await cluster.client.delete(resources.PODS, "small0", NAMESPACE, grace_seconds=0)
             await asyncio.sleep(1)
-            assert cluster.where("big") == found["status"]["nominatedNodeName"]
+            assert cluster.where("big") == stored_pod["status"]["nominatedNodeName"]
             await asyncio.sleep(20)
             assert cluster.where("late") == ""
             deleted = [c.key.name for c in cluster.client.calls if c.verb == "delete" and c.body["grace"] is None]
@@ -126,7 +126,7 @@ def test_victims_that_cannot_be_ended_stay_and_the_pod_tries_again() -> None:
     run_virtual(main())
 
 
-def test_a_gang_gets_room_for_all_or_for_none() -> None:
+def test_gang_scheduling_is_all_or_nothing() -> None:
     async def main() -> None:
         cluster = Cluster()
         cluster.node("n1", cpu="2")
@@ -153,7 +153,7 @@ def test_a_gang_gets_room_for_all_or_for_none() -> None:
     run_virtual(main())
 
 
-def test_a_gang_takes_the_places_of_lesser_pods_for_all_or_for_none() -> None:
+def test_gang_preemption_is_all_or_nothing() -> None:
     async def main() -> None:
         cluster = Cluster()
         for name in ("n1", "n2"):
@@ -222,7 +222,7 @@ def bind(cluster: Cluster, name: str, volume: str) -> None:
     cluster.client.put(CLAIMS, {**claim, "status": {"phase": "Bound"}})
 
 
-def test_a_claim_that_waits_gets_a_volume_of_the_node_that_is_chosen() -> None:
+def test_wait_for_first_consumer_binds_a_volume_of_the_chosen_node() -> None:
     async def main() -> None:
         cluster = Cluster()
         for name in ("n1", "n2", "n3"):
@@ -256,7 +256,7 @@ def test_a_claim_that_waits_gets_a_volume_of_the_node_that_is_chosen() -> None:
     run_virtual(main())
 
 
-def test_a_provisioner_is_told_the_node_and_the_pod_waits_for_the_volume() -> None:
+def test_selected_node_is_annotated_and_the_pod_waits_for_provisioning() -> None:
     async def main() -> None:
         cluster = Cluster()
         for name in ("n1", "n2"):
@@ -280,7 +280,7 @@ def test_a_provisioner_is_told_the_node_and_the_pod_waits_for_the_volume() -> No
     run_virtual(main())
 
 
-def test_a_pod_waits_for_its_claim_and_one_pod_at_a_time_uses_it() -> None:
+def test_pod_waits_for_its_read_write_once_pod_claim() -> None:
     async def main() -> None:
         cluster = Cluster()
         cluster.node("n1")
@@ -299,7 +299,7 @@ def test_a_pod_waits_for_its_claim_and_one_pod_at_a_time_uses_it() -> None:
     run_virtual(main())
 
 
-def test_kinds_that_an_older_api_server_lacks_hold_nobody_up() -> None:
+def test_kinds_missing_from_an_older_api_server_do_not_block_scheduling() -> None:
     class Older(FakeClient):
         async def list(self, resource: Any, *args: Any, **more: Any) -> Any:
             if resource in (POD_GROUPS, CLAIMS):
@@ -316,7 +316,7 @@ def test_kinds_that_an_older_api_server_lacks_hold_nobody_up() -> None:
         cluster.node("n1")
         async with cluster.running():
             await cluster.pod("a")
-            await asyncio.sleep(PATIENCE + 1)
+            await asyncio.sleep(SYNC_TIMEOUT + 1)
             assert cluster.where("a") == "n1"
 
     run_virtual(main())

@@ -40,15 +40,15 @@ def names(outcome: Outcome) -> dict[str, str]:
 def test_pods_that_come_take_room_from_each_other() -> None:
     on = snapshot(node("n1", cpu="2"))
     on.place(info("there", requests={"cpu": "1"}, priority=-1), "n1")
-    wanted = [info(f"p{n}", requests={"cpu": "1"}, priority=n) for n in range(2)]
-    outcome = ask(on, pods=wanted)
+    new_pods = [info(f"p{n}", requests={"cpu": "1"}, priority=n) for n in range(2)]
+    outcome = ask(on, pods=new_pods)
     assert names(outcome) == {"p1": "n1"}
     assert {k.name: str(r) for k, r in outcome.refused.items()} == {
         "p0": "0/1 nodes are available: 1 Insufficient cpu."
     }
     assert [v.key.name for p in outcome.preemptions.values() for v in p.victims] == ["there"]
-    assert names(ask(on, pods=wanted, ended=["uid-there"])) == {"p0": "n1", "p1": "n1"}
-    assert len(ask(on, pods=wanted, nodes=[node("n2")]).placed) == 2
+    assert names(ask(on, pods=new_pods, ended=["uid-there"])) == {"p0": "n1", "p1": "n1"}
+    assert len(ask(on, pods=new_pods, nodes=[node("n2")]).placed) == 2
 
 
 def test_pods_of_a_lost_node_move_or_say_why_not() -> None:
@@ -64,5 +64,5 @@ def test_pods_of_a_lost_node_move_or_say_why_not() -> None:
 def test_every_reason_of_every_node_can_be_asked_for() -> None:
     taint = {"key": "gpu", "value": "yes", "effect": "NoSchedule"}
     on = snapshot(node("n1", cpu="1", taints=[taint]), node("n2"))
-    found = reasons(info("p", requests={"cpu": "2"}), on, standard())
-    assert found == {"n1": ("node(s) had untolerated taint {gpu: yes}", "Insufficient cpu"), "n2": ()}
+    node_reasons = reasons(info("p", requests={"cpu": "2"}), on, standard())
+    assert node_reasons == {"n1": ("node(s) had untolerated taint {gpu: yes}", "Insufficient cpu"), "n2": ()}

@@ -11,9 +11,9 @@ import pytest
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import prefix_end
 from kybern.clock import run_virtual
-from master.simulation import copies
+from master.simulation import initial_objects
+from master.simulation.cluster import Report, play
 from master.simulation.scenario import ScenarioError, of
-from master.simulation.world import Report, play
 
 CLUSTER: dict[str, Any] = {
     "duration": "10m",
@@ -32,7 +32,7 @@ def simulated(**changes: Any) -> Report:
     return run_virtual(play(of({**CLUSTER, **changes}, Path()), [], lambda _: None))
 
 
-def test_what_happens_to_a_cluster_is_told_and_the_same_each_time() -> None:
+def test_simulation_report_is_deterministic() -> None:
     report = simulated()
     assert (report.nodes, report.pods, report.seconds) == (8, 12, 600)
     lost, started, emptied, grown = report.events
@@ -49,22 +49,23 @@ def test_what_happens_to_a_cluster_is_told_and_the_same_each_time() -> None:
     assert msgspec.json.encode(simulated()) == msgspec.json.encode(report)
 
 
-def test_a_copy_goes_on_as_it_was(tmp_path: Path) -> None:
+def test_simulation_from_a_cluster_snapshot_keeps_its_state(tmp_path: Path) -> None:
     """Pods that run in the copy stay where they are, and are moved when their node is lost."""
     moment = "2026-03-01T10:00:00Z"
-    nodes = list(copies.nodes(of({"nodes": [{"count": 2}]}, tmp_path).nodes[0], 1, copies.newest([])))
+    nodes = list(initial_objects.nodes(of({"nodes": [{"count": 2}]}, tmp_path).nodes[0], 1, initial_objects.newest([])))
     pod = {
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "alone", "namespace": "default", "uid": "1", "creationTimestamp": moment},
         "spec": {"nodeName": "node-1", "containers": [{"name": "main", "image": "a"}]},
         "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
     }  # fmt: skip
-    asked = of({"duration": "2m", "events": [{"at": 10, "lose": ["node-1"]}]}, tmp_path)
-    report = run_virtual(play(asked, [*nodes, pod], lambda _: None))
+    scenario = of({"duration": "2m", "events": [{"at": 10, "lose": ["node-1"]}]}, tmp_path)
+    report = run_virtual(play(scenario, [*nodes, pod], lambda _: None))
     assert (report.beginning.moved, report.beginning.ready) == ([], 1)
     # Nobody makes a pod anew that belongs to nobody.
     (moved,) = report.events[0].moved
     assert (moved.workload, moved.gone, moved.came, moved.whole) == ("default/pod/alone", 1, 0, None)
+    assert [(h.workload, h.pods) for h in report.events[0].held] == [("default/pod/alone", 1)]
 
 
 @pytest.mark.parametrize(
@@ -80,7 +81,7 @@ def test_a_copy_goes_on_as_it_was(tmp_path: Path) -> None:
         ({"events": [{"scale": [{"name": "nobody", "replicas": 1}]}]}, "nobody is refused"),
     ],
 )
-def test_scenarios_that_cannot_be_played(changes: dict[str, Any], message: str) -> None:
+def test_invalid_scenarios(changes: dict[str, Any], message: str) -> None:
     with pytest.raises(ScenarioError) as raised:
         simulated(**{"nodes": [{"count": 1}], "workloads": [], **changes})
     assert message in str(raised.value)
@@ -92,7 +93,7 @@ async def test_metrics_do_not_take_the_place_of_their_nodes():
         {"apiVersion": version, "kind": kind, "metadata": {"name": "n1"}}
         for version, kind in (("v1", "Node"), ("metrics.k8s.io/v1beta1", "NodeMetrics"))
     ]
-    assert await copies.put(store, nodes) == 1
+    assert await initial_objects.put(store, nodes) == 1
     (stored,) = (await store.range(b"/registry/", prefix_end(b"/registry/"))).items
     assert b'"Node"' in stored.value
     await store.close()

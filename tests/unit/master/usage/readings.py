@@ -12,13 +12,13 @@ MIB = 2**20
 
 def reading(seconds: float, *pods: pb.PodStats, cores: float = 0.0, now: datetime = EPOCH) -> pb.StatsResponse:
     """A node that was started at `now`, `seconds` later; its processors have been busy with `cores` all the time."""
-    found = pb.StatsResponse(
+    response = pb.StatsResponse(
         node=pb.Usage(cpu_nanoseconds=int(cores * seconds * 1e9), memory_working_set_bytes=512 * MIB),
         network=pb.Traffic(received_bytes=int(1000 * seconds), sent_bytes=int(10 * seconds)),
         pods=pods,
     )
-    found.time.FromDatetime(now + timedelta(seconds=seconds))
-    return found
+    response.time.FromDatetime(now + timedelta(seconds=seconds))
+    return response
 
 
 def running(

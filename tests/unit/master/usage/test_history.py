@@ -8,15 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from master.usage.history import TIERS, History, Subject, decode, encode
-from master.usage.rates import Use
+from master.usage.rates import ResourceUsage
 
 WEB, DB = Subject("default", "web"), Subject("default", "db")
 BEGIN = 1_800_000_000 // 900 * 900
 
 
 def cpu(history: History, subject: Subject, window: str) -> list[float | None]:
-    (found,) = history.series([subject], TIERS[window])
-    return list(found.values["cpu"])
+    (series,) = history.series([subject], TIERS[window])
+    return list(series.values["cpu"])
 
 
 @given(st.lists(st.floats(0, 1e14), min_size=1))
@@ -26,20 +26,20 @@ def test_two_bytes_are_exact_to_a_tenth_of_a_percent(values: list[float]) -> Non
     np.testing.assert_allclose(decode(encode(table)), table, rtol=1e-3, atol=1.0)
 
 
-def test_nothing_known_is_not_zero() -> None:
-    found = decode(encode(np.array([[0.0, np.nan, 0.0, np.nan]])))
-    assert found[0, 0] == 0
-    assert np.isnan(found[0, 1])
+def test_missing_sample_is_not_zero() -> None:
+    decoded = decode(encode(np.array([[0.0, np.nan, 0.0, np.nan]])))
+    assert decoded[0, 0] == 0
+    assert np.isnan(decoded[0, 1])
 
 
 @given(st.dictionaries(st.integers(0, 40 * 60), st.floats(0.001, 64), min_size=1, max_size=200), st.integers(0, 59))
 def test_every_window_has_the_means_of_what_was_recorded(minutes: dict[int, float], second: int) -> None:
     history = History()
     for minute in sorted(minutes):
-        history.record([(WEB, Use(minutes[minute], 0))], BEGIN + minute * 60 + second)
+        history.record([(WEB, ResourceUsage(minutes[minute], 0))], BEGIN + minute * 60 + second)
     newest = max(minutes)
     # The present minute is complete when the next one has begun.
-    history.record([(DB, Use(0, 0))], BEGIN + (newest + 1) * 60)
+    history.record([(DB, ResourceUsage(0, 0))], BEGIN + (newest + 1) * 60)
     for window, tier in TIERS.items():
         start = (history.start(tier) - BEGIN) // 60
         for index, value in enumerate(cpu(history, WEB, window)):
@@ -48,21 +48,21 @@ def test_every_window_has_the_means_of_what_was_recorded(minutes: dict[int, floa
             assert value == (pytest.approx(sum(within) / len(within), rel=3e-3) if within else None)
 
 
-def test_the_present_minute_is_left_out_until_all_nodes_have_told_theirs() -> None:
+def test_current_minute_is_omitted_until_all_nodes_have_reported() -> None:
     history = History()
-    history.record([(WEB, Use(1, 0))], BEGIN)
-    history.record([(WEB, Use(2, 0))], BEGIN + 60)
+    history.record([(WEB, ResourceUsage(1, 0))], BEGIN)
+    history.record([(WEB, ResourceUsage(2, 0))], BEGIN + 60)
     assert cpu(history, WEB, "1h")[-2:] == [None, 1]
     assert cpu(history, WEB, "24h")[-1] == 1
 
 
-def test_who_is_gone_makes_room_and_who_lives_does_not() -> None:
+def test_deleted_subjects_are_evicted_and_live_ones_are_not() -> None:
     history = History(most=2)
-    history.record([(WEB, Use(1, 0)), (DB, Use(1, 0))], BEGIN)
-    history.record([(DB, Use(1, 0)), (Subject("", "new"), Use(1, 0))], BEGIN + 60)
+    history.record([(WEB, ResourceUsage(1, 0)), (DB, ResourceUsage(1, 0))], BEGIN)
+    history.record([(DB, ResourceUsage(1, 0)), (Subject("", "new"), ResourceUsage(1, 0))], BEGIN + 60)
     assert (set(history.subjects()), history.left_out) == ({WEB, DB}, 1)
     for minute in range(2, 5):
-        history.record([(DB, Use(1, 0)), (Subject("", "new"), Use(3, 0))], BEGIN + 60 * minute)
+        history.record([(DB, ResourceUsage(1, 0)), (Subject("", "new"), ResourceUsage(3, 0))], BEGIN + 60 * minute)
     assert (set(history.subjects()), history.left_out) == ({Subject("", "new"), DB}, 0)
     # Nothing of the one before is left in the row.
     assert [v for v in cpu(history, Subject("", "new"), "1h") if v] == [pytest.approx(3, rel=1e-3)]
@@ -70,22 +70,22 @@ def test_who_is_gone_makes_room_and_who_lives_does_not() -> None:
 
 def test_a_day_after_its_end_a_pod_is_forgotten() -> None:
     history = History()
-    history.record([(WEB, Use(1, 0))], BEGIN)
+    history.record([(WEB, ResourceUsage(1, 0))], BEGIN)
     for hour in range(1, 26):
-        history.record([(DB, Use(1, 0))], BEGIN + hour * 3600)
+        history.record([(DB, ResourceUsage(1, 0))], BEGIN + hour * 3600)
     assert set(history.subjects()) == {DB}
 
 
-def test_a_clock_that_is_set_back_begins_anew() -> None:
+def test_clock_rollback_resets_the_history() -> None:
     history = History()
-    history.record([(WEB, Use(1, 0))], BEGIN)
-    history.record([(DB, Use(1, 0))], BEGIN - 3600)
+    history.record([(WEB, ResourceUsage(1, 0))], BEGIN)
+    history.record([(DB, ResourceUsage(1, 0))], BEGIN - 3600)
     assert (set(history.subjects()), history.since) == ({DB}, BEGIN - 3600)
 
 
-def test_the_bound() -> None:
+def test_memory_limit() -> None:
     history = History()
     for at in range(0, 17_000, 1000):
-        history.record([(Subject("default", str(at + n)), Use(1, 1, 1, 1)) for n in range(1000)], BEGIN)
+        history.record([(Subject("default", str(at + n)), ResourceUsage(1, 1, 1, 1)) for n in range(1000)], BEGIN)
     assert history.left_out == 1000
     assert sum(codes.nbytes for codes in history._codes.values()) < 30e6

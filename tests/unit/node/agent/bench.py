@@ -18,12 +18,12 @@ from kybern.clock import LoopClock, run_virtual
 from kybern.config.models import Cluster, NodeConfig, Tls
 from kybern.config.models import FakeRuntime as FakeRuntimeConfig
 from kybern.config.thresholds import MEMORY, NODE_DISK
-from node.agent.agent import Agent, Edges
-from node.agent.eviction import Available, Use
-from node.agent.gate import NetworkGate
-from node.agent.probes import Answer
+from node.agent.agent import Agent, AgentDependencies
+from node.agent.eviction.manager import PodUsage, SignalObservation
+from node.agent.network_gate import NetworkGate
+from node.agent.prober.worker import ProbeResult
 from node.network.interface import FakePodNetwork
-from node.runtime.fake import FakeRuntime
+from node.runtime.fake.runtime import FakeRuntime
 from node.runtime.interface import Container, ContainerState
 from node.volumes.interface import run_inline
 
@@ -58,27 +58,32 @@ class FakeProber:
         self.bad: set[str] = set()
         self.asked: list[str] = []
 
-    async def probe(self, probe: Probe, pod: Pod, spec: ContainerSpec, container_id: str, address: str) -> Answer:
+    async def probe(self, probe: Probe, pod: Pod, spec: ContainerSpec, container_id: str, address: str) -> ProbeResult:
         self.asked.append(spec.name)
-        return Answer(spec.name not in self.bad, "" if spec.name not in self.bad else "no")
+        return ProbeResult(spec.name not in self.bad, "" if spec.name not in self.bad else "no")
 
 
 class FakeMeasure:
     """A node with enough of everything, and pods that use what they are said to."""
 
     def __init__(self) -> None:
-        self.left = {MEMORY: Available(2**33, 2**34), NODE_DISK: Available(2**36, 2**37)}
+        self.left = {MEMORY: SignalObservation(2**33, 2**34), NODE_DISK: SignalObservation(2**36, 2**37)}
         # By name of the pod: bytes of its container `main`, and of its volumes.
         self.used: dict[str, tuple[int, dict[str, int]]] = {}
 
-    async def available(self) -> Mapping[str, Available]:
+    async def available(self) -> Mapping[str, SignalObservation]:
         return self.left
 
-    async def memory(self, pods: Sequence[Pod]) -> Sequence[Use]:
-        return [Use(p, {"main": self.used.get(p.name, (0, {}))[0]}, {}) for p in pods]
+    async def memory(self, pods: Sequence[Pod]) -> Sequence[PodUsage]:
+        return [PodUsage(p, {"main": self.used.get(p.name, (0, {}))[0]}, {}) for p in pods]
 
-    async def disk(self, pods: Sequence[Pod]) -> Sequence[Use]:
-        return [Use(p, {"main": self.used.get(p.name, (0, {}))[0]}, self.used.get(p.name, (0, {}))[1]) for p in pods]
+    async def disk(self, pods: Sequence[Pod]) -> Sequence[PodUsage]:
+        return [
+            PodUsage(p, {"main": self.used.get(p.name, (0, {}))[0]}, self.used.get(p.name, (0, {}))[1]) for p in pods
+        ]
+
+    inodes = disk
+    pids = memory
 
 
 class Bench:
@@ -113,9 +118,16 @@ class Bench:
     def start(self) -> Agent:
         """Start an agent (again) on what there is."""
         informers = Informers(self.client)
-        edges = Edges(blocking=run_inline, mounter=self.mounter, prober=self.prober, measure=self.measure)
+        edges = AgentDependencies(blocking=run_inline, mounter=self.mounter, prober=self.prober, measure=self.measure)
         self.agent = Agent(
-            self.config, self.client, self.clock, self.runtime, self.network, informers, gate=self.gate, edges=edges
+            self.config,
+            self.client,
+            self.clock,
+            self.runtime,
+            self.network,
+            informers,
+            gate=self.gate,
+            dependencies=edges,
         )
         self._tasks = [asyncio.create_task(informers.run()), asyncio.create_task(self.agent.run())]
         return self.agent
@@ -137,9 +149,9 @@ class Bench:
 
     def status(self, name: str) -> dict[str, Any]:
         """The pod's status in the API."""
-        found = self.client.read(resources.PODS, name, "default")
-        assert found is not None
-        status: dict[str, Any] = found.get("status", {})
+        stored_pod = self.client.read(resources.PODS, name, "default")
+        assert stored_pod is not None
+        status: dict[str, Any] = stored_pod.get("status", {})
         return status
 
     def entry(self, name: str, container: str = "main") -> dict[str, Any]:
@@ -163,8 +175,8 @@ class Bench:
 
     async def containers(self, name: str = "", *, running: bool = True) -> list[Container]:
         """What the runtime has of a pod."""
-        found = [c for c in await self.runtime.containers() if not name or c.pod.name == name]
-        return [c for c in found if not running or c.state is ContainerState.RUNNING]
+        matching = [c for c in await self.runtime.containers() if not name or c.pod.name == name]
+        return [c for c in matching if not running or c.state is ContainerState.RUNNING]
 
     async def until(self, holds: Callable[[], bool], seconds: float = 30.0) -> float:
         """Wait for something; returns the virtual seconds that it took."""

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 
 from kybern.api.types import Pod
-from node.agent.model import BACKOFF_LABEL, HASH_LABEL, PodFacts, spec_of
-from node.agent.restarts import spec_hash
+from node.agent.state.model import BACKOFF_LABEL, HASH_LABEL, PodFacts, spec_of
+from node.agent.state.restarts import spec_hash
 from node.runtime.interface import Container, ContainerState, PodIdentity, Sandbox
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -75,9 +75,9 @@ def facts(wanted: Pod, *containers: Container, **more: Any) -> PodFacts:
     labelled = []
     for one in containers:
         spec = spec_of(wanted, one.name)
-        known = HASH_LABEL in one.labels or spec is None
+        keep_labels = HASH_LABEL in one.labels or spec is None
         labelled.append(
-            one if known or spec is None else replace(one, labels={**one.labels, HASH_LABEL: spec_hash(spec)})
+            one if keep_labels or spec is None else replace(one, labels={**one.labels, HASH_LABEL: spec_hash(spec)})
         )
     defaults: dict[str, Any] = {
         "now": NOW,

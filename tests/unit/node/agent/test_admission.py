@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from node.agent.model import CRITICAL
+from node.agent.state.model import SYSTEM_CRITICAL_PRIORITY
 from tests.unit.node.agent.bench import NODE, Bench, container, scenario
 
 
@@ -27,7 +27,7 @@ def listening(**more: str) -> list[dict[str, Any]]:
         ({"containers": asking("cpu", "9000")}, "OutOfcpu"),
         ({"containers": asking("memory", "1Pi")}, "OutOfmemory"),
         ({"overhead": {"ephemeral-storage": "9Pi"}}, "OutOfephemeral-storage"),
-        ({"containers": asking("cpu", "9000"), "priority": CRITICAL}, None),
+        ({"containers": asking("cpu", "9000"), "priority": SYSTEM_CRITICAL_PRIORITY}, None),
         ({"containers": asking("example.com/licence", "1")}, None),
         ({"containers": listening()}, "NodePorts"),
         ({"containers": listening(protocol="UDP")}, None),
@@ -57,7 +57,7 @@ def test_a_pod_that_does_not_fit_fails_with_the_reason(
     scenario(tmp_path, steps)
 
 
-def test_room_is_given_once_freed_again_and_kept_across_restarts(tmp_path: Path) -> None:
+def test_admitted_resources_are_reserved_released_and_kept_across_restarts(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         for name in "abc":
             node.pod(name)

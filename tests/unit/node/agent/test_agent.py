@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kybern.api import resources
 from kybern.api.errors import unavailable
-from node.agent.gate import NetworkGate
+from node.agent.network_gate import NetworkGate
 from node.network.interface import NetworkError
 from node.runtime.interface import ContainerState
 from tests.unit.node.agent.bench import Bench, container, pod, scenario
@@ -76,17 +76,17 @@ def test_a_shorter_grace_period_takes_the_place_of_a_longer_one(tmp_path: Path) 
     scenario(tmp_path, steps)
 
 
-def test_the_waits_of_a_crash_loop(tmp_path: Path) -> None:
+def test_crash_loop_backoff(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.start()
         node.pod("bad", containers=[container(command=["false"])])
         starts: list[float] = []
         loop = asyncio.get_running_loop()
-        known: set[str] = set()
+        seen_ids: set[str] = set()
         while loop.time() < 1300:
             for one in await node.runtime.containers():
-                if one.id not in known and one.started_at is not None:
-                    known.add(one.id)
+                if one.id not in seen_ids and one.started_at is not None:
+                    seen_ids.add(one.id)
                     starts.append(loop.time())
             await asyncio.sleep(0.1)
         waits = [round(b - a) for a, b in itertools.pairwise(starts)]
@@ -145,7 +145,7 @@ def test_an_agent_that_dies_in_the_middle_of_a_start_goes_on_with_it(tmp_path: P
     scenario(tmp_path, steps)
 
 
-def test_while_the_api_is_away_pods_run_on_and_are_restarted(tmp_path: Path) -> None:
+def test_pods_keep_running_and_restarting_during_an_api_outage(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.start()
         node.pod("web")
@@ -170,7 +170,7 @@ def test_while_the_api_is_away_pods_run_on_and_are_restarted(tmp_path: Path) -> 
     scenario(tmp_path, steps)
 
 
-def test_what_belongs_to_no_pod_is_removed_once_the_api_has_said_so(tmp_path: Path) -> None:
+def test_orphaned_containers_are_removed_after_the_informer_syncs(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.start()
         node.pod("old")
@@ -190,16 +190,16 @@ def test_what_belongs_to_no_pod_is_removed_once_the_api_has_said_so(tmp_path: Pa
     scenario(tmp_path, steps)
 
 
-def test_a_runtime_that_is_lost_and_comes_back(tmp_path: Path) -> None:
+def test_runtime_outage_and_recovery(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.start()
         node.pod("web")
         await node.running("web")
 
         def ready() -> str:
-            found = node.client.read(resources.NODES, "n1")
-            assert found is not None
-            return str(next(c["status"] for c in found["status"]["conditions"] if c["type"] == "Ready"))
+            stored_node = node.client.read(resources.NODES, "n1")
+            assert stored_node is not None
+            return str(next(c["status"] for c in stored_node["status"]["conditions"] if c["type"] == "Ready"))
 
         assert ready() == "True"
         before = await node.containers("web")
@@ -220,7 +220,7 @@ def test_a_runtime_that_is_lost_and_comes_back(tmp_path: Path) -> None:
     scenario(tmp_path, steps)
 
 
-def test_a_namesake_starts_only_when_its_predecessor_has_ended(tmp_path: Path) -> None:
+def test_recreated_pod_starts_only_after_its_predecessor_terminates(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.start()
         node.pod("db-0", containers=[container(command=["sh", "-c", "trap '' TERM; httpd"])])
@@ -239,7 +239,7 @@ def test_a_namesake_starts_only_when_its_predecessor_has_ended(tmp_path: Path) -
     scenario(tmp_path, steps)
 
 
-def test_a_pod_whose_object_is_taken_away_is_stopped(tmp_path: Path) -> None:
+def test_force_deleted_pod_is_stopped(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.start()
         node.pod("web")
@@ -253,7 +253,7 @@ def test_a_pod_whose_object_is_taken_away_is_stopped(tmp_path: Path) -> None:
     scenario(tmp_path, steps)
 
 
-def test_only_so_many_pods_start_at_once(tmp_path: Path) -> None:
+def test_parallel_starts_are_limited(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.runtime._start_seconds = 1.0
         node.start()
@@ -262,8 +262,8 @@ def test_only_so_many_pods_start_at_once(tmp_path: Path) -> None:
             node.pod(name)
         starting = 0
         for _ in range(200):
-            found = await node.runtime.containers()
-            starting = max(starting, sum(c.state is ContainerState.CREATED for c in found))
+            containers = await node.runtime.containers()
+            starting = max(starting, sum(c.state is ContainerState.CREATED for c in containers))
             await asyncio.sleep(0.05)
         assert starting == 3
         await node.running(*names)
@@ -281,9 +281,11 @@ def test_pods_that_come_before_the_network_wait_for_it(tmp_path: Path) -> None:
         await node.running("host")
         await node.client.delete(resources.PODS, "leaves", "default")
         await node.until(lambda: not node.exists("leaves"), 2)
-        found = node.client.read(resources.NODES, "n1")
-        assert found is not None
-        assert {c["status"] for c in found["status"]["conditions"] if c["type"] == "NetworkUnavailable"} == {"True"}
+        stored_node = node.client.read(resources.NODES, "n1")
+        assert stored_node is not None
+        assert {c["status"] for c in stored_node["status"]["conditions"] if c["type"] == "NetworkUnavailable"} == {
+            "True"
+        }
         node.gate.open()
         assert await node.until(lambda: node.status("early").get("phase") == "Running") < 1
         assert "FailedCreatePodSandBox" not in node.reasons("early")
@@ -291,7 +293,7 @@ def test_pods_that_come_before_the_network_wait_for_it(tmp_path: Path) -> None:
     scenario(tmp_path, steps)
 
 
-def test_a_host_that_goes_down_lets_its_pods_end(tmp_path: Path) -> None:
+def test_graceful_node_shutdown(tmp_path: Path) -> None:
     """Those that are always restarted begin again afterwards; work that was cut off has failed."""
 
     async def steps(node: Bench) -> None:

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from kybern.client.events import WARNING, EventRecorder
-from node.runtime.fake import FakeRuntime
+from node.runtime.fake.runtime import FakeRuntime
 from tests.unit.node.agent.bench import Bench, scenario
 from tests.unit.node.agent.facts import pod
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from node.runtime import pause
-from node.runtime.interface import RuntimeFailure
+from node.runtime.interface import ContainerRuntimeError
 
 
 @pytest.mark.parametrize(("machine", "number"), [("x86_64", 62), ("aarch64", 183)])
@@ -30,8 +30,8 @@ def test_the_file_is_an_elf_for_its_machine_and_fits_its_segment(machine: str, n
     assert signals in data[entry - start :]
 
 
-def test_a_machine_that_it_is_not_written_for() -> None:
-    with pytest.raises(RuntimeFailure, match="sparc"):
+def test_unsupported_architecture() -> None:
+    with pytest.raises(ContainerRuntimeError, match="sparc"):
         pause.program("sparc")
 
 
@@ -44,7 +44,7 @@ def test_the_image_holds_the_program() -> None:
         assert content.read() == pause.program("x86_64")
 
 
-def test_it_waits_through_an_interruption_and_ends_well_on_sigterm(tmp_path: Path) -> None:
+def test_pause_survives_an_interruption_and_exits_0_on_sigterm(tmp_path: Path) -> None:
     assert platform.machine() in ("x86_64", "aarch64")
     file = tmp_path / "pause"
     file.write_bytes(pause.program())

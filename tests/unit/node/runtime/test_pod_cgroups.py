@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from node.runtime import pod_cgroups
-from node.runtime.interface import Limits, RuntimeFailure
+from node.runtime.interface import ContainerResources, ContainerRuntimeError
 
 
-def test_version_2(tmp_path: Path) -> None:
+def test_cgroup_v2(tmp_path: Path) -> None:
     (tmp_path / "cgroup.controllers").touch()
-    limits = Limits(cpu_shares=1024, cpu_quota_us=50_000)
-    with pytest.raises(RuntimeFailure, match="cannot apply the pod's resources"):
+    limits = ContainerResources(cpu_shares=1024, cpu_quota_us=50_000)
+    with pytest.raises(ContainerRuntimeError, match="cannot apply the pod's resources"):
         pod_cgroups.limit("/pod", limits, tmp_path)
     (tmp_path / "pod").mkdir()
     pod_cgroups.limit("/pod", limits, tmp_path)
@@ -23,5 +23,5 @@ def test_version_2(tmp_path: Path) -> None:
 
 def test_a_slice_of_systemd() -> None:
     assert pod_cgroups.name_of("kybern.slice", "a-b") == "kybern-poda_b.slice"
-    limits = Limits(cpu_shares=2, cpu_quota_us=12_500, memory_bytes=4096)
+    limits = ContainerResources(cpu_shares=2, cpu_quota_us=12_500, memory_bytes=4096)
     assert pod_cgroups.properties(limits) == ["CPUWeight=1", "CPUQuota=13%", "MemoryMax=4096"]

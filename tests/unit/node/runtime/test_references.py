@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from node.runtime.interface import RuntimeFailure
-from node.runtime.references import Reference, is_id, normalise, parse
+from node.runtime.interface import ContainerRuntimeError
+from node.runtime.references import Reference, is_id, normalize, parse
 
 DIGEST = "sha256:" + "0" * 64
 
@@ -29,8 +29,8 @@ DIGEST = "sha256:" + "0" * 64
         ("0" * 64, "0" * 64),
     ],
 )
-def test_full_names(text: str, full: str) -> None:
-    assert normalise(text) == full
+def test_image_reference_normalization(text: str, full: str) -> None:
+    assert normalize(text) == full
 
 
 @pytest.mark.parametrize(
@@ -53,13 +53,13 @@ def test_full_names(text: str, full: str) -> None:
         "a" * 300,
     ],
 )
-def test_names_that_break_the_rules(text: str) -> None:
-    with pytest.raises(RuntimeFailure) as invalid:
-        normalise(text)
+def test_invalid_image_references(text: str) -> None:
+    with pytest.raises(ContainerRuntimeError) as invalid:
+        normalize(text)
     assert invalid.value.reason == "InvalidImageName"
 
 
-def test_parts() -> None:
+def test_image_reference_parts() -> None:
     assert parse(f"localhost:5000/a/b:1@{DIGEST}") == Reference("localhost:5000", "a/b", "1", DIGEST)
     assert parse("a").repository == "docker.io/library/a"
     assert not is_id("busybox")

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from node.volumes.csi import CsiVolumes
-from node.volumes.csi_drivers import Drivers
+from node.volumes.csi_drivers import DriverRegistry
 from node.volumes.interface import run_inline
 
 
@@ -14,5 +14,5 @@ def no_drivers(path: Path) -> CsiVolumes:
     """CSI volumes on a node where no driver has registered; nobody is asked anything."""
     nobody = cast(Any, None)
     return CsiVolumes(
-        Drivers(nobody, lambda: ("", ""), path, run_inline), nobody, nobody, run_inline, path / "kubelet", "n1"
+        DriverRegistry(nobody, lambda: ("", ""), path, run_inline), nobody, nobody, run_inline, path / "kubelet", "n1"
     )

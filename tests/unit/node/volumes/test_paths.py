@@ -6,9 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from node.runtime.interface import Mount
 from node.volumes import host_path, sub_path
+from node.volumes.fs.mounts import propagates
 from node.volumes.interface import VolumeError
-from node.volumes.mounts import propagates
+from node.volumes.nested_mounts import make_mount_points
+from node.volumes.sub_path import pin
+from tests.unit.node.agent.bench import FakeMounter
 
 
 def test_host_path_types(tmp_path: Path) -> None:
@@ -35,7 +39,7 @@ def test_host_path_types(tmp_path: Path) -> None:
         ("a/../b", "", "must not contain"),
     ],
 )
-def test_host_paths_that_are_not_what_they_should_be(tmp_path: Path, name: str, kind: str, message: str) -> None:
+def test_host_path_type_mismatch(tmp_path: Path, name: str, kind: str, message: str) -> None:
     (tmp_path / "file").write_text("x")
     (tmp_path / "dir").mkdir()
     with pytest.raises(VolumeError, match=message):
@@ -47,7 +51,7 @@ def resolve(volume: Path, part: str) -> Path:
         return held.resolve()
 
 
-def test_an_open_sub_path_stays_the_same_when_its_name_is_given_to_a_link(tmp_path: Path) -> None:
+def test_open_sub_path_survives_a_symlink_swap(tmp_path: Path) -> None:
     with sub_path.opened(tmp_path, "part") as held:
         (tmp_path / "part").rename(tmp_path / "moved")
         (tmp_path / "part").symlink_to("elsewhere")
@@ -67,7 +71,7 @@ def test_sub_paths_follow_links_inside_the_volume(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", ["../x", "/etc", "a/../../b", "out", "out/deeper"])
-def test_sub_paths_do_not_lead_out(tmp_path: Path, path: str) -> None:
+def test_sub_path_cannot_escape_the_volume(tmp_path: Path, path: str) -> None:
     volume = tmp_path / "volume"
     volume.mkdir()
     (tmp_path / "outside").mkdir()
@@ -77,7 +81,7 @@ def test_sub_paths_do_not_lead_out(tmp_path: Path, path: str) -> None:
     assert not list((tmp_path / "outside").iterdir())
 
 
-def test_which_mounts_propagate() -> None:
+def test_mount_propagation() -> None:
     table = """\
 20 1 0:1 / / rw - ext4 /dev/sda rw
 21 20 0:2 / /srv rw shared:7 - ext4 /dev/sdb rw
@@ -86,3 +90,31 @@ def test_which_mounts_propagate() -> None:
 """
     paths = {"/": False, "/etc": False, "/srv/a": True, "/srv/my data/b": True, "/srv/own": False, "/srvice": False}
     assert {path: propagates(Path(path), table) for path in paths} == paths
+
+
+def test_a_sub_path_mount_replaces_its_old_mount_point_but_deletes_no_files(tmp_path: Path) -> None:
+    volume, target, mounter = tmp_path.resolve() / "volume", tmp_path / "pod/0", FakeMounter()
+    volume.mkdir()
+    (volume / "file").touch()
+    pin(volume, "file", target, mounter)
+    assert target.is_file()
+    pin(volume, "folder", target, mounter)
+    assert mounter.sources == {target: (str(volume / "folder"), "bind")}
+    (target / "rows").touch()
+    with pytest.raises(OSError, match="not empty"):
+        pin(volume, "file", target, mounter)
+    assert (target / "rows").exists()
+
+
+def test_nested_mount_points_are_created_only_inside_the_volume(tmp_path: Path) -> None:
+    volume, outside = tmp_path / "volume", tmp_path / "outside"
+    volume.mkdir()
+    outside.mkdir()
+    (volume / "link").symlink_to(outside)
+    outer = Mount(volume, "/etc/app")
+    make_mount_points(outer, [outer, Mount(outside, "/etc/app/conf/d"), Mount(Path(__file__), "/etc/app/key")])
+    assert (volume / "conf/d").is_dir()
+    assert (volume / "key").is_file()
+    with pytest.raises(VolumeError, match="leads out of the volume"):
+        make_mount_points(outer, [Mount(outside, "/etc/app/link/d")])
+    assert not list(outside.iterdir())

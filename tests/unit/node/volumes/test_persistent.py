@@ -12,7 +12,7 @@ import pytest
 
 from kybern.api.types import Pod
 from node.volumes.interface import VolumeError, run_inline
-from node.volumes.persistent import PersistentVolumes, give, is_read_only
+from node.volumes.persistent import PersistentVolumes, is_read_only, set_volume_ownership
 from tests.unit.node.agent.bench import FakeMounter
 from tests.unit.node.volumes.drivers import no_drivers
 
@@ -41,8 +41,8 @@ class Node:
 
     def set_up(self, wanted: Pod) -> Path:
         async def read(plural: str, name: str, namespace: str) -> dict[str, Any] | None:
-            found = self._found[plural]
-            return found if found is not None and found["metadata"]["name"] == name else None
+            objects = self._found[plural]
+            return objects if objects is not None and objects["metadata"]["name"] == name else None
 
         volumes = PersistentVolumes(read, self.mounter, run_inline, no_drivers(self.path))
         return asyncio.run(volumes.set_up(wanted, wanted.spec.volumes[0], self.path / "mounted"))
@@ -51,14 +51,14 @@ class Node:
 CLAIMED = pod({"persistentVolumeClaim": {"claimName": "data"}})
 
 
-def test_directories_of_the_node(tmp_path: Path) -> None:
-    made = tmp_path / "a/b"
-    source = {"path": str(made), "type": "DirectoryOrCreate"}
-    assert Node(tmp_path, claim(), hostPath=source).set_up(CLAIMED) == made
-    assert made.is_dir()
-    assert Node(tmp_path, claim(), local={"path": str(made)}).set_up(CLAIMED) == made
+def test_host_path_and_local_volumes(tmp_path: Path) -> None:
+    directory = tmp_path / "a/b"
+    source = {"path": str(directory), "type": "DirectoryOrCreate"}
+    assert Node(tmp_path, claim(), hostPath=source).set_up(CLAIMED) == directory
+    assert directory.is_dir()
+    assert Node(tmp_path, claim(), local={"path": str(directory)}).set_up(CLAIMED) == directory
     with pytest.raises(VolumeError, match="is not a directory"):
-        Node(tmp_path, claim(), local={"path": str(made / "none")}).set_up(CLAIMED)
+        Node(tmp_path, claim(), local={"path": str(directory / "none")}).set_up(CLAIMED)
 
 
 def test_nfs_is_mounted_into_the_pods_directory(tmp_path: Path) -> None:
@@ -73,13 +73,13 @@ def test_nfs_is_mounted_into_the_pods_directory(tmp_path: Path) -> None:
     assert is_read_only(inline.spec.volumes[0])
 
 
-def test_claims_of_the_pods_own(tmp_path: Path) -> None:
-    wanted = pod({"ephemeral": {"volumeClaimTemplate": {}}})
+def test_generic_ephemeral_volumes(tmp_path: Path) -> None:
+    pod_view = pod({"ephemeral": {"volumeClaimTemplate": {}}})
     local = {"path": str(tmp_path)}
     mine = claim("db-0-data", ownerReferences=[{"uid": "u1"}])
-    assert Node(tmp_path, mine, local=local).set_up(wanted) == tmp_path
+    assert Node(tmp_path, mine, local=local).set_up(pod_view) == tmp_path
     with pytest.raises(VolumeError, match="was not created for pod shop/db-0"):
-        Node(tmp_path, claim("db-0-data"), local=local).set_up(wanted)
+        Node(tmp_path, claim("db-0-data"), local=local).set_up(pod_view)
 
 
 @pytest.mark.parametrize(
@@ -88,26 +88,30 @@ def test_claims_of_the_pods_own(tmp_path: Path) -> None:
         (None, {}, 'persistentvolumeclaim "data" not found'),
         (claim(status={"phase": "Pending"}), {}, "shop/data: PVC is not bound"),
         (claim(), {"claimRef": {"uid": "other"}}, "PV pv is bound to another claim"),
+        (claim(deletionTimestamp="2026-01-01T00:00:00Z"), {}, '"data" is being deleted'),
+        (claim(), {"nodeAffinity": {}}, "cannot tell whether volume pv is on this node"),
+        ({**claim(), "spec": {"volumeName": "gone"}}, {}, "its persistent volume does not exist"),
+        (claim(), {"csi": {"driver": "disks", "volumeHandle": "h"}}, "not found in the list of registered CSI"),
         (claim(), {"iscsi": {"iqn": "x"}}, "of the kind iscsi are not supported"),
         (claim(), {"volumeMode": "Block", "local": {"path": "/dev/null"}}, "/dev/null is not a block device"),
     ],
 )
-def test_what_cannot_be_had_is_said(
+def test_unusable_claims_are_refused(
     tmp_path: Path, claim: dict[str, Any] | None, volume: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(VolumeError, match=message):
         Node(tmp_path, claim, **volume).set_up(CLAIMED)
 
 
-def test_the_pods_group_gets_all_files(tmp_path: Path) -> None:
+def test_fs_group_is_applied_recursively(tmp_path: Path) -> None:
     root = tmp_path / "data"
     (root / "sub").mkdir(parents=True)
     (root / "sub/file").touch(mode=0o600)
     (root / "link").symlink_to("/etc/passwd")
     group = root.stat().st_gid
-    give(root, group, always=True)
+    set_volume_ownership(root, group, always=True)
     modes = {name: stat.S_IMODE((root / name).stat().st_mode) for name in ("sub", "sub/file", ".")}
     assert [mode & 0o2770 for mode in modes.values()] == [0o2770, 0o660, 0o2770]
     (root / "later").touch(mode=0o600)
-    give(root, group, always=False)
+    set_volume_ownership(root, group, always=False)
     assert stat.S_IMODE((root / "later").stat().st_mode) == 0o600

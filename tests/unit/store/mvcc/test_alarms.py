@@ -7,8 +7,8 @@ from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.alarms import grows
 from store.mvcc.dump import dump, load
 from store.mvcc.errors import NO_SPACE
-from store.mvcc.machine import StoreMachine
 from store.mvcc.outcomes import AlarmOutcome, DeleteOutcome, PutOutcome, TxnOutcome
+from store.mvcc.state_machine import StoreMachine
 from tests.unit.store.driver import Driver, delete, put, read, txn, version_is
 
 
@@ -19,7 +19,7 @@ def alarm(store: Driver, action: AlarmRequest.AlarmAction.ValueType, member: int
     return outcome
 
 
-def test_growth_is_refused_and_the_rest_goes_on() -> None:
+def test_nospace_alarm_rejects_only_growing_writes() -> None:
     store = Driver()
     store.do(put(b"a", b"1"))
     store.grant(7)
@@ -73,7 +73,7 @@ def test_a_dump_carries_alarms() -> None:
     assert not machine.alarms.no_space
 
 
-def test_what_grows() -> None:
+def test_which_requests_grow_the_store() -> None:
     assert grows(StoreCommand(put=put(b"a")))
     assert grows(StoreCommand(txn=txn(otherwise=(put(b"a"),))))
     assert not grows(StoreCommand(txn=txn(delete(b"a"), read(b"b"), txn(delete(b"c")))))

@@ -7,9 +7,9 @@ import gc
 import msgspec
 import pytest
 
-from store.mvcc.dump import BadDump, dump, load
-from store.mvcc.machine import StoreMachine
-from store.mvcc.walks import StateReplaced
+from store.mvcc.dump import InvalidDumpError, dump, load
+from store.mvcc.scans import StateReplacedError
+from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Levels
 from tests.unit.store.driver import Driver, delete, put, read, txn, version_is
 
@@ -27,7 +27,7 @@ def filled() -> Driver:
     return store
 
 
-def test_a_copy_goes_on_as_the_original() -> None:
+def test_loaded_dump_behaves_as_the_original() -> None:
     store = filled()
     copy = Driver()
     copy.index = store.index
@@ -49,7 +49,7 @@ def test_a_copy_goes_on_as_the_original() -> None:
     assert copy.revision == store.revision
 
 
-def test_a_dump_is_of_the_moment_in_which_it_was_begun() -> None:
+def test_dump_is_a_point_in_time_snapshot() -> None:
     store = filled()
     whole = b"".join(dump(store.machine))
     portions = dump(store.machine)
@@ -89,7 +89,7 @@ def test_compaction_goes_on_when_the_dump_has_ended() -> None:
     assert b"".join(dump(store.machine)) == b"".join(dump(other.machine))
 
 
-def test_a_load_replaces_a_running_state_and_tells_who_follows_it() -> None:
+def test_loading_a_dump_replaces_the_state_and_notifies_listeners() -> None:
     store = filled()
     other = Driver()
     other.grant(77)
@@ -125,12 +125,12 @@ def test_a_long_history_of_one_key_is_let_go_without_recursion() -> None:
     gc.collect()
 
 
-def test_what_is_not_a_dump_is_refused_and_changes_nothing() -> None:
+def test_invalid_dump_is_rejected_and_changes_nothing() -> None:
     store = filled()
     data = b"".join(dump(store.machine))
     machine = StoreMachine()
     for bad in (b"", b"\x00\x00\x00\x05hello", data[:-30], data[:3000], data[:200] + b"\xc1" * 50 + data[250:]):
-        with pytest.raises(BadDump):
+        with pytest.raises(InvalidDumpError):
             load(machine, [bad])
         assert machine.keys.revision == 1
         assert len(machine.keys.live) == 0
@@ -151,7 +151,7 @@ def test_a_frame_is_not_large_though_its_values_are() -> None:
     assert len(copy.machine.sessions.sessions[1].outcomes) == 6
 
 
-def test_dumps_of_the_format_before_are_read() -> None:
+def test_previous_dump_format_is_read() -> None:
     store = filled()
     for client in (11, 12):
         store.batch(client, {n: txn(put(b"s%d" % n, b"")) for n in range(1, 4)}, answered_below=2)
@@ -168,7 +168,7 @@ def test_dumps_of_the_format_before_are_read() -> None:
     assert b"".join(dump(copy)) == b"".join(frames)
 
 
-def test_a_dump_of_level_1_is_as_versions_read_it_that_know_of_no_levels() -> None:
+def test_level_1_dump_is_readable_by_versions_without_levels() -> None:
     store = filled()
     data = b"".join(dump(store.machine))
     assert msgspec.msgpack.decode(data[4 : 4 + int.from_bytes(data[:4], "big")])["format"] == 3
@@ -176,10 +176,10 @@ def test_a_dump_of_level_1_is_as_versions_read_it_that_know_of_no_levels() -> No
     assert store.machine.level == 1
 
 
-def test_a_dump_of_a_higher_level_is_read_by_who_can_apply_it_alone() -> None:
+def test_higher_level_dump_needs_a_version_that_supports_it() -> None:
     machine = StoreMachine(Levels(1, 3))
-    machine.rise(3)
-    machine.rise(2)
+    machine.raise_level(3)
+    machine.raise_level(2)
     data = b"".join(dump(machine))
     # Versions that know of no levels refuse formats that they do not know.
     assert msgspec.msgpack.decode(data[4 : 4 + int.from_bytes(data[:4], "big")])["format"] == 4
@@ -189,7 +189,7 @@ def test_a_dump_of_a_higher_level_is_read_by_who_can_apply_it_alone() -> None:
     for levels in (Levels(1, 2), Levels(4, 5)):
         store = filled()
         store.machine.levels, before = levels, store.checksum
-        with pytest.raises(BadDump, match=f"is of level 3 of the state machine.* applies {levels}"):
+        with pytest.raises(InvalidDumpError, match=f"is of level 3 of the state machine.* applies {levels}"):
             load(store.machine, [data])
         assert (store.checksum, store.machine.level) == (before, 1)
 
@@ -199,7 +199,7 @@ def test_a_dump_ends_when_its_state_was_replaced() -> None:
     portions = dump(store.machine)
     next(portions)
     load(store.machine, list(dump(filled().machine)))
-    with pytest.raises(StateReplaced):
+    with pytest.raises(StateReplacedError):
         list(portions)
     store.compact(store.revision)
-    assert store.machine.keys.superfluous == 0, "nothing holds up compaction any more"
+    assert store.machine.keys.unfreed == 0, "nothing holds up compaction any more"

@@ -19,15 +19,15 @@ from kybern.pb.etcd.maintenance_pb2 import NOSPACE, AlarmRequest
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.dump import dump
 from store.ops import commands
-from store.ops.recover import Survey, Survivor
-from store.ops.restore import Order, restore
+from store.ops.recover import MemberSummary, Survivor
+from store.ops.restore import RestoreOptions, restore
 from store.raft import failpoints
 from store.raft.configuration import Configuration, encode
-from store.raft.datadir import DataDir, Identity, Vote
-from store.raft.entries import Run, encode_group, encode_level
 from store.raft.failpoints import EXIT_STATUS
-from store.raft.journal import Journal
-from store.raft.snapshots import SnapshotDirectory
+from store.raft.snapshot.files import SnapshotDirectory
+from store.raft.storage.datadir import DataDir, Identity, Vote
+from store.raft.storage.entries import Run, encode_group, encode_level
+from store.raft.storage.journal import Journal
 from tests.unit.store.driver import put
 from tests.unit.store.ops.test_restore import MEMBERS, at_level, config, filled, sealed
 
@@ -35,7 +35,7 @@ NOW = datetime(2026, 5, 4, 12, tzinfo=UTC)
 ENTRIES = 20
 
 
-def write(order: Order, *entries: tuple[int, bytes]) -> None:
+def write(order: RestoreOptions, *entries: tuple[int, bytes]) -> None:
     """Entries (term, payload) at the end of the log, on disk as a member would have them that just died."""
     directory = DataDir.open(order.data_dir, Identity(order.cluster, order.name))
     journal = Journal(directory.log_path)
@@ -59,26 +59,26 @@ def command(number: int) -> bytes:
 
 
 @pytest.fixture
-def order(tmp_path: Path) -> Order:
+def order(tmp_path: Path) -> RestoreOptions:
     """A member of three, with a snapshot and entries after it that it does not know to be committed."""
     (tmp_path / "file").write_bytes(sealed(filled().machine))
-    made = Order(tmp_path / "file", tmp_path / "s1", "s1", MEMBERS, cluster="test")
-    restore(made)
-    write(made, *((2, command(n)) for n in range(ENTRIES)))
-    directory = DataDir.open(made.data_dir, Identity("test", "s1"))
+    restore_options = RestoreOptions(tmp_path / "file", tmp_path / "s1", "s1", MEMBERS, cluster="test")
+    restore(restore_options)
+    write(restore_options, *((2, command(n)) for n in range(ENTRIES)))
+    directory = DataDir.open(restore_options.data_dir, Identity("test", "s1"))
     directory.save_vote(Vote(9, "s2"))
     directory.close()
-    (tmp_path / "store.yaml").write_text(as_yaml(config(made)))
-    return made
+    (tmp_path / "store.yaml").write_text(as_yaml(config(restore_options)))
+    return restore_options
 
 
-def survey(order: Order) -> Survey:
+def survey(order: RestoreOptions) -> MemberSummary:
     survivor = Survivor.open(config(order))
     survivor.close()
-    return survivor.survey()
+    return survivor.summary()
 
 
-def recover(order: Order, bump: int = 0) -> tuple[Path, int]:
+def recover(order: RestoreOptions, bump: int = 0) -> tuple[Path, int]:
     survivor = Survivor.open(config(order))
     try:
         return survivor.recover(NOW, bump)
@@ -86,20 +86,20 @@ def recover(order: Order, bump: int = 0) -> tuple[Path, int]:
         survivor.close()
 
 
-def state(order: Order) -> bytes:
+def state(order: RestoreOptions) -> bytes:
     survivor = Survivor.open(config(order))
     survivor.close()
     return b"".join(dump(survivor.machine))
 
 
-def group(order: Order) -> Configuration:
+def group(order: RestoreOptions) -> Configuration:
     newest = SnapshotDirectory(order.data_dir / "snapshot").open()
     assert newest is not None
     return newest.header.configuration
 
 
-def test_all_that_the_log_has_is_kept_and_the_others_are_gone(order: Order) -> None:
-    before, was, known = state(order), survey(order), group(order)
+def test_recovery_keeps_the_log_and_removes_other_members(order: RestoreOptions) -> None:
+    before, was, old_group = state(order), survey(order), group(order)
     assert (was.belongs, was.last_index, was.last_term, was.term) == (True, 2 + ENTRIES, 2, 9)
     assert [member.name for member in was.others] == ["s2", "s3"]
     assert was.keys == 301 + ENTRIES
@@ -111,7 +111,7 @@ def test_all_that_the_log_has_is_kept_and_the_others_are_gone(order: Order) -> N
     assert now.others == []
     # In a term that nobody has voted or led in, after everything that it had.
     assert (now.last_index, now.last_term) == (was.last_index + 1, 10)
-    assert after.group != known.group
+    assert after.group != old_group.group
     assert after.voters == {"s1"}
     assert set(after.removed) == {member.id for member in was.others}
     # What was is as it was.
@@ -120,7 +120,7 @@ def test_all_that_the_log_has_is_kept_and_the_others_are_gone(order: Order) -> N
     assert (state(old), survey(old)) == (before, was)
 
 
-def test_an_alarm_of_the_old_group_is_not_taken_along(order: Order) -> None:
+def test_recovery_clears_alarms(order: RestoreOptions) -> None:
     raised = StoreCommand(alarm=AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=5, alarm=NOSPACE))
     write(order, (2, encode_group(20_000, [Run(7, 99, [raised.SerializeToString()])])))
     survivor = Survivor.open(config(order))
@@ -132,27 +132,27 @@ def test_an_alarm_of_the_old_group_is_not_taken_along(order: Order) -> None:
     assert not again.machine.alarms.no_space
 
 
-def test_watchers_may_be_told_to_begin_anew(order: Order) -> None:
+def test_bump_revision_compacts_watchers(order: RestoreOptions) -> None:
     was = survey(order)
     _, revision = recover(order, bump=1000)
     assert revision == was.revision + 1000 == survey(order).revision
 
 
-def test_the_newest_configuration_in_the_log_says_who_the_others_are(order: Order) -> None:
-    known = group(order)
-    smaller = Configuration(known.members[:2], removed=(known.members[2].id,), group=known.group)
+def test_recovery_reads_members_from_the_newest_configuration(order: RestoreOptions) -> None:
+    before = group(order)
+    smaller = Configuration(before.members[:2], removed=(before.members[2].id,), group=before.group)
     write(order, (2, encode(smaller)))
     assert [member.name for member in survey(order).others] == ["s2"]
     recover(order)
-    assert set(group(order).removed) == {member.id for member in known.members[1:]}
+    assert set(group(order).removed) == {member.id for member in before.members[1:]}
 
 
-def test_a_member_that_was_removed_says_so(order: Order) -> None:
-    known = group(order)
-    write(order, (2, encode(Configuration(known.members[1:], removed=(known.members[0].id,), group=known.group))))
-    found = survey(order)
-    assert not found.belongs
-    assert "was removed" in commands.described(config(order), found)
+def test_a_member_that_was_removed_says_so(order: RestoreOptions) -> None:
+    before = group(order)
+    write(order, (2, encode(Configuration(before.members[1:], removed=(before.members[0].id,), group=before.group))))
+    survey_result = survey(order)
+    assert not survey_result.belongs
+    assert "was removed" in commands.format_summary(config(order), survey_result)
     recover(order)
     assert group(order).voters == {"s1"}
 
@@ -170,7 +170,7 @@ STEPS = (
 )
 
 
-def run(order: Order, *words: str, point: str = "", stdin: str = "") -> subprocess.CompletedProcess[str]:
+def run(order: RestoreOptions, *words: str, point: str = "", stdin: str = "") -> subprocess.CompletedProcess[str]:
     """`kybern-store recover`."""
     file = order.file.with_name("store.yaml")
     return subprocess.run(
@@ -185,7 +185,7 @@ def run(order: Order, *words: str, point: str = "", stdin: str = "") -> subproce
 
 
 @pytest.mark.parametrize("point", STEPS)
-def test_whatever_interrupts_it_the_directory_is_the_old_or_the_new_one(order: Order, point: str) -> None:
+def test_interrupted_recovery_is_atomic(order: RestoreOptions, point: str) -> None:
     was, before = survey(order), state(order)
     assert run(order, "--yes", "--bump-revision=7", point=point).returncode == EXIT_STATUS
     now = survey(order)
@@ -199,14 +199,14 @@ def test_whatever_interrupts_it_the_directory_is_the_old_or_the_new_one(order: O
     assert (now.others, now.revision, now.keys) == ([], was.revision + 7, was.keys)
 
 
-def test_a_full_disk_leaves_all_as_it_was(order: Order) -> None:
+def test_a_full_disk_leaves_all_as_it_was(order: RestoreOptions) -> None:
     was, before = survey(order), state(order)
     with failpoints.enabled("snapshot.partial=full"), pytest.raises(StartupError, match="nothing was changed"):
         recover(order)
     assert (survey(order), state(order)) == (was, before)
 
 
-def test_it_asks_and_says_what_may_be_lost(order: Order) -> None:
+def test_recovery_warns_and_asks_for_confirmation(order: RestoreOptions) -> None:
     was, before = survey(order), state(order)
     for stdin in ("", "yes\n", "s2\n"):
         done = run(order, stdin=stdin)
@@ -222,7 +222,7 @@ def test_it_asks_and_says_what_may_be_lost(order: Order) -> None:
 
 
 def test_ctrl_c_at_the_question_changes_nothing(
-    order: Order, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    order: RestoreOptions, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def interrupted(prompt: str) -> str:
         raise KeyboardInterrupt
@@ -234,12 +234,12 @@ def test_ctrl_c_at_the_question_changes_nothing(
     assert (survey(order), state(order)) == (was, before)
 
 
-def test_a_directory_that_cannot_be_looked_into_is_said_to_be_one(order: Order, tmp_path: Path) -> None:
+def test_unreadable_data_directory_is_reported(order: RestoreOptions, tmp_path: Path) -> None:
     with pytest.raises(StartupError, match="cannot use the data directory"):
         Survivor.open(config(replace(order, data_dir=tmp_path / ("x" * 300))))
 
 
-def test_what_is_no_members_directory_is_left_alone(order: Order, tmp_path: Path) -> None:
+def test_non_member_directory_is_untouched(order: RestoreOptions, tmp_path: Path) -> None:
     shutil.move(order.data_dir, tmp_path / "away")
     assert "is not the data directory of a member" in run(order, "--yes").stderr
     assert not order.data_dir.exists()
@@ -256,7 +256,7 @@ def test_what_is_no_members_directory_is_left_alone(order: Order, tmp_path: Path
     assert segment.read_bytes() == bytes(data)
 
 
-def test_a_rise_in_the_log_is_kept(order: Order, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_level_entry_in_the_log_is_kept(order: RestoreOptions, monkeypatch: pytest.MonkeyPatch) -> None:
     write(order, (2, encode_level(2)), (2, command(ENTRIES)))
     with pytest.raises(StartupError, match=r"log, from entry .* at level 2 .* applies level 1"):
         survey(order)
@@ -270,7 +270,7 @@ def test_a_rise_in_the_log_is_kept(order: Order, monkeypatch: pytest.MonkeyPatch
     assert survivor.machine.level == 2
 
 
-def test_a_command_of_another_version_changes_nothing(order: Order) -> None:
+def test_a_command_of_another_version_changes_nothing(order: RestoreOptions) -> None:
     write(order, (2, encode_group(10_100, [Run(7, 99, [b"\xfa\x07\x00"])])))
     with pytest.raises(StartupError, match=r"the log of .* cannot be used: command .* of a kind"):
         recover(order)

@@ -14,16 +14,16 @@ import pytest
 from kybern.config.loading import dump as as_yaml
 from kybern.config.models import StoreConfig, Tls
 from kybern.daemon import StartupError
-from kybern.snapshots import Seal
+from kybern.snapshots import ChecksumTrailer
 from store.mvcc.dump import dump
-from store.mvcc.machine import StoreMachine
+from store.mvcc.state_machine import StoreMachine
 from store.ops.recover import Survivor
-from store.ops.restore import Order, restore
+from store.ops.restore import RestoreOptions, restore
 from store.raft import failpoints
-from store.raft.datadir import DataDir, Identity
 from store.raft.failpoints import EXIT_STATUS
 from store.raft.interface import Levels
-from store.raft.snapshots import SnapshotDirectory
+from store.raft.snapshot.files import SnapshotDirectory
+from store.raft.storage.datadir import DataDir, Identity
 from tests.unit.store.driver import Driver, put, txn
 
 MEMBERS = {"s1": "127.0.0.1:1", "s2": "127.0.0.1:2", "s3": "127.0.0.1:3"}
@@ -41,19 +41,19 @@ def filled() -> Driver:
 
 
 def sealed(machine: StoreMachine) -> bytes:
-    seal = Seal()
+    seal = ChecksumTrailer()
     data = b"".join(dump(machine))
     seal.add(data)
     return data + seal.end()
 
 
 @pytest.fixture
-def order(tmp_path: Path) -> Order:
+def order(tmp_path: Path) -> RestoreOptions:
     (tmp_path / "file").write_bytes(sealed(filled().machine))
-    return Order(tmp_path / "file", tmp_path / "data" / "s1", "s1", MEMBERS, cluster="test")
+    return RestoreOptions(tmp_path / "file", tmp_path / "data" / "s1", "s1", MEMBERS, cluster="test")
 
 
-def config(order: Order) -> StoreConfig:
+def config(order: RestoreOptions) -> StoreConfig:
     """The member's configuration."""
     return StoreConfig(
         name=order.name,
@@ -67,23 +67,23 @@ def config(order: Order) -> StoreConfig:
     )
 
 
-def found(order: Order) -> StoreMachine:
+def found(order: RestoreOptions) -> StoreMachine:
     """The state that a member would start with."""
     survivor = Survivor.open(config(order))
     survivor.close()
     return survivor.machine
 
 
-def group(order: Order) -> str:
+def group(order: RestoreOptions) -> str:
     newest = SnapshotDirectory(order.data_dir / "snapshot").open()
     assert newest is not None
     return newest.header.configuration.group
 
 
-def test_the_member_begins_with_the_files_state(order: Order) -> None:
-    said = restore(order)
+def test_restored_member_starts_with_the_snapshot_state(order: RestoreOptions) -> None:
+    summary = restore(order)
     original = filled().machine
-    assert (said.revision, said.keys, said.leases) == (original.keys.revision, 301, 1)
+    assert (summary.revision, summary.keys, summary.leases) == (original.keys.revision, 301, 1)
     machine = found(order)
     original.alarms.replace(())
     assert b"".join(dump(machine)) == b"".join(dump(original))
@@ -92,7 +92,7 @@ def test_the_member_begins_with_the_files_state(order: Order) -> None:
     assert 1 in machine.sessions.sessions[9].outcomes
 
 
-def test_watchers_of_revisions_that_may_be_lost_are_told_to_begin_anew(order: Order) -> None:
+def test_bump_revision_compacts_lost_revisions(order: RestoreOptions) -> None:
     revision = filled().machine.keys.revision
     assert restore(replace(order, bump=1000)).revision == revision + 1000
     keys = found(order).keys
@@ -104,7 +104,7 @@ def test_watchers_of_revisions_that_may_be_lost_are_told_to_begin_anew(order: Or
     assert len(keys.log) == 0
 
 
-def test_members_of_one_group_are_those_that_were_given_the_same(order: Order, tmp_path: Path) -> None:
+def test_members_restored_with_the_same_options_form_one_cluster(order: RestoreOptions, tmp_path: Path) -> None:
     variants = [
         replace(order, name="s2"),
         replace(order, bump=5),
@@ -118,8 +118,8 @@ def test_members_of_one_group_are_those_that_were_given_the_same(order: Order, t
     (tmp_path / "later").write_bytes(sealed(later.machine))
     groups = []
     for number, variant in enumerate([order, *variants]):
-        restore(made := replace(variant, data_dir=tmp_path / f"d{number}"))
-        groups.append(group(made))
+        restore(options := replace(variant, data_dir=tmp_path / f"d{number}"))
+        groups.append(group(options))
     assert groups[0] == groups[1]
     assert len(set(groups)) == len(groups) - 1
     ids = {name: (tmp_path / name / "id").read_text() for name in ("d0", "d1", "d3")}
@@ -127,7 +127,7 @@ def test_members_of_one_group_are_those_that_were_given_the_same(order: Order, t
     assert len(set(ids.values())) == 3
 
 
-def test_a_damaged_file_changes_nothing(order: Order) -> None:
+def test_corrupt_snapshot_changes_nothing(order: RestoreOptions) -> None:
     data = order.file.read_bytes()
     for at in range(0, len(data), len(data) // 40):
         order.file.write_bytes(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
@@ -142,7 +142,7 @@ def test_a_damaged_file_changes_nothing(order: Order) -> None:
     assert not order.data_dir.parent.exists()
 
 
-def test_a_file_without_its_checksum_is_restored_when_that_is_asked_for(order: Order) -> None:
+def test_snapshot_without_checksum_is_restored_on_request(order: RestoreOptions) -> None:
     data = order.file.read_bytes()
     order.file.write_bytes(data[:-32])
     with pytest.raises(StartupError, match="not a whole snapshot"):
@@ -154,7 +154,7 @@ def test_a_file_without_its_checksum_is_restored_when_that_is_asked_for(order: O
     assert restore(replace(order, check=False)).keys == 301
 
 
-def test_a_directory_that_is_used_is_left_alone(order: Order) -> None:
+def test_restore_leaves_a_used_data_directory_untouched(order: RestoreOptions) -> None:
     order.data_dir.mkdir(parents=True)
     (order.data_dir / "mine").write_text("mine")
     with pytest.raises(StartupError, match="is not empty"):
@@ -177,7 +177,7 @@ def test_a_directory_that_is_used_is_left_alone(order: Order) -> None:
         ({"members": {"s1": "127.0.0.1:99999"}}, "HOST:PORT"),
     ],
 )
-def test_members_that_cannot_be_are_refused(order: Order, change: dict[str, object], words: str) -> None:
+def test_invalid_members_are_refused(order: RestoreOptions, change: dict[str, object], words: str) -> None:
     with pytest.raises(StartupError, match=words):
         restore(replace(order, **change))  # type: ignore[arg-type] # what a change holds goes by its name
 
@@ -195,7 +195,7 @@ STEPS = (
 )
 
 
-def run(order: Order, point: str) -> int:
+def run(order: RestoreOptions, point: str) -> int:
     """`kybern-store restore`, which ends at a step."""
     name, _, times = point.partition("@")
     file = order.file.with_name("store.yaml")
@@ -211,7 +211,7 @@ def run(order: Order, point: str) -> int:
 
 
 @pytest.mark.parametrize("point", STEPS)
-def test_whatever_interrupts_it_nothing_half_made_starts(order: Order, point: str) -> None:
+def test_interrupted_restore_does_not_start(order: RestoreOptions, point: str) -> None:
     assert run(order, point) == EXIT_STATUS
     whole = replace(order, bump=7)
     identity = Identity(order.cluster, order.name)
@@ -227,7 +227,7 @@ def test_whatever_interrupts_it_nothing_half_made_starts(order: Order, point: st
     assert names == {"id", "identity.json", "lock", "log", "snapshot", "vote"}
 
 
-def test_an_unfinished_directory_of_a_full_disk_is_emptied(order: Order) -> None:
+def test_an_unfinished_directory_of_a_full_disk_is_emptied(order: RestoreOptions) -> None:
     with failpoints.enabled("snapshot.partial=full"), pytest.raises(StartupError, match="the restore is incomplete"):
         restore(order)
     assert {path.name for path in order.data_dir.iterdir()} == {"lock"}
@@ -240,11 +240,11 @@ def at_level(monkeypatch: pytest.MonkeyPatch, level: int) -> Driver:
     monkeypatch.setattr("store.ops.state.StoreMachine", lambda: StoreMachine(Levels(1, level)))
     monkeypatch.setattr("store.ops.recover.StoreMachine", lambda: StoreMachine(Levels(1, level)))
     store = filled()
-    store.machine.rise(level)
+    store.machine.raise_level(level)
     return store
 
 
-def test_a_restored_group_is_at_the_level_of_the_file(order: Order, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restored_group_is_at_the_level_of_the_file(order: RestoreOptions, monkeypatch: pytest.MonkeyPatch) -> None:
     order.file.write_bytes(sealed(at_level(monkeypatch, 3).machine))
     restore(order)
     newest = SnapshotDirectory(order.data_dir / "snapshot").open()
@@ -252,7 +252,9 @@ def test_a_restored_group_is_at_the_level_of_the_file(order: Order, monkeypatch:
     assert (newest.header.level, found(order).level) == (3, 3)
 
 
-def test_a_version_that_cannot_apply_the_level_restores_nothing(order: Order, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_version_that_cannot_apply_the_level_restores_nothing(
+    order: RestoreOptions, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with monkeypatch.context() as later:
         order.file.write_bytes(sealed(at_level(later, 2).machine))
     with pytest.raises(StartupError, match=r"file is not a snapshot that this version can restore: .* of level 2"):

@@ -20,17 +20,17 @@ def time(monkeypatch: pytest.MonkeyPatch) -> Time:
 @pytest.fixture
 def rig(time: Time, tmp_path: Path) -> Iterator[HardenedRig]:
     """The hardened class on a disk that is quick."""
-    made = HardenedRig(time, tmp_path)
-    yield made
-    made.journal.close()
+    hardened_rig = HardenedRig(time, tmp_path)
+    yield hardened_rig
+    hardened_rig.journal.close()
 
 
 @pytest.fixture
 def slow_rig(time: Time, tmp_path: Path) -> Iterator[HardenedRig]:
     """The hardened class on a disk that works when told to."""
-    made = HardenedRig(time, tmp_path, disk=False)
-    yield made
-    made.journal.close()
+    hardened_rig = HardenedRig(time, tmp_path, disk=False)
+    yield hardened_rig
+    hardened_rig.journal.close()
 
 
 @pytest.fixture(params=["stock", "hardened"])

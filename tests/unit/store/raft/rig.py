@@ -13,13 +13,13 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from store.raft import messages
-from store.raft.bridge import from_wire
 from store.raft.configuration import Configuration, Configurations
-from store.raft.core import HardenedRaft
-from store.raft.datadir import Vote
-from store.raft.elections import Timing
+from store.raft.consensus.elections import Timing
+from store.raft.consensus.pysyncobj_adapter import from_wire
+from store.raft.consensus.replication import HardenedRaft
 from store.raft.interface import Member
-from store.raft.journal import Journal
+from store.raft.storage.datadir import Vote
+from store.raft.storage.journal import Journal
 
 PEERS = ("b", "c")
 TIMING = Timing(heartbeat=0.1, election_min=1.0, election_max=2.5)
@@ -180,7 +180,7 @@ class HardenedRig:
     def kick(self) -> None:
         return
 
-    def remind(self) -> None:
+    def schedule_commit_update(self) -> None:
         self.reminded += 1
 
     def configured(self) -> None:

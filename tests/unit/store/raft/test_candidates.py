@@ -48,20 +48,20 @@ class Pair:
 
 @pytest.fixture
 def pair(time: Time, tmp_path: Path) -> Iterator[Pair]:
-    made = Pair(time, tmp_path)
-    yield made
-    for rig in made.rigs.values():
+    candidates = Pair(time, tmp_path)
+    yield candidates
+    for rig in candidates.rigs.values():
         rig.journal.close()
 
 
-def test_of_two_trials_at_once_that_of_the_later_name_goes_on(pair: Pair) -> None:
+def test_concurrent_pre_votes_later_name_wins(pair: Pair) -> None:
     pair.want("b", "c")
     pair.exchange()
     assert pair.leaders() == ["c"]
     assert {rig.hardened.term for rig in pair.rigs.values()} == {6}
 
 
-def test_of_two_trials_at_once_that_with_the_better_log_goes_on(pair: Pair) -> None:
+def test_concurrent_pre_votes_better_log_wins(pair: Pair) -> None:
     pair.rigs["b"].deliver(GONE, append(5, (1, 0), [(2, 5), (3, 5)], commit=1))
     pair.rigs["b"].hardened.disconnected(GONE)
     pair.want("b", "c")
@@ -69,7 +69,7 @@ def test_of_two_trials_at_once_that_with_the_better_log_goes_on(pair: Pair) -> N
     assert pair.leaders() == ["b"]
 
 
-def test_who_gave_a_trial_vote_holds_none_before_the_other_may_have_won(pair: Pair) -> None:
+def test_granting_a_pre_vote_delays_the_own(pair: Pair) -> None:
     # c's own trial is due in the moment in which it votes for b's.
     pair.want("b")
     pair.rigs["c"].raft._SyncObj__raftElectionDeadline = pair.time.now + 0.001
@@ -82,7 +82,7 @@ def test_who_gave_a_trial_vote_holds_none_before_the_other_may_have_won(pair: Pa
     assert pair.leaders() == ["b"]
 
 
-def test_who_gave_a_trial_vote_stands_when_the_other_is_not_heard_of_again(pair: Pair) -> None:
+def test_pre_voter_campaigns_if_the_candidate_is_silent(pair: Pair) -> None:
     pair.want("b")
     (request,) = pair.rigs["b"].replies("c", "request_vote")
     pair.rigs["c"].deliver("b", request)
@@ -90,7 +90,7 @@ def test_who_gave_a_trial_vote_stands_when_the_other_is_not_heard_of_again(pair:
     assert pair.rigs["c"].replies("b", "request_vote")
 
 
-def test_who_gave_way_does_not_count_the_votes_of_its_trial(pair: Pair) -> None:
+def test_yielding_discards_own_pre_votes(pair: Pair) -> None:
     pair.want("b", "c")
     (request,) = pair.rigs["c"].replies("b", "request_vote")
     pair.rigs["b"].deliver("c", request)
@@ -99,7 +99,7 @@ def test_who_gave_way_does_not_count_the_votes_of_its_trial(pair: Pair) -> None:
     assert pair.rigs["b"].hardened.term == 5
 
 
-def test_who_has_the_votes_for_a_campaign_gives_none(pair: Pair) -> None:
+def test_pre_vote_winner_grants_no_pre_vote(pair: Pair) -> None:
     pair.want("b", "c")
     (request,) = pair.rigs["c"].replies("b", "request_vote")
     rig = pair.rigs["b"]

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 import pytest
 
 from store.raft.configuration import Add, Change, Configuration, Configurations, Promote, Remove
-from store.raft.interface import Member, MembershipError, MembershipReason, RaftUnavailable
-from store.raft.membership import Changes, Seen, Wish
+from store.raft.interface import Member, MembershipError, MembershipReason, RaftUnavailableError
+from store.raft.membership.changes import MembershipChanges, PeerInfo, PendingChange
 from store.raft.messages import ChangeReply, ChangeRequest
 from tests.unit.store.raft.rig import group
 
@@ -68,7 +68,7 @@ class Desk:
     now: float = 0.0
 
     def __post_init__(self) -> None:
-        self.changes = Changes("a", "test", self.send, patience=1.0, next_id=1)
+        self.changes = MembershipChanges("a", "test", self.send, timeout=1.0, next_id=1)
 
     def send(self, peer: str, message: ChangeRequest | ChangeReply) -> bool:
         self.sent.append((peer, message))
@@ -76,7 +76,7 @@ class Desk:
 
     def wish(self, change: Change, deadline: float = 10.0) -> asyncio.Future[Member]:
         future: asyncio.Future[Member] = asyncio.get_running_loop().create_future()
-        self.changes.add(Wish(change, deadline, future))
+        self.changes.add(PendingChange(change, deadline, future))
         self.turn()
         return future
 
@@ -125,12 +125,12 @@ async def test_the_next_change_waits_for_the_one_before(desk: Desk) -> None:
     assert second.done()
 
 
-async def test_what_was_appended_and_lost_its_leader_is_unknown(desk: Desk) -> None:
-    made, waiting = desk.wish(add("d")), desk.wish(add("e"))
+async def test_appended_change_has_unknown_outcome_after_leader_loss(desk: Desk) -> None:
+    first_change, waiting = desk.wish(add("d")), desk.wish(add("e"))
     desk.raft.leader, desk.raft.term = "b", 2
     desk.turn()
-    with pytest.raises(RaftUnavailable):
-        made.result()
+    with pytest.raises(RaftUnavailableError):
+        first_change.result()
     # What was not appended goes to the next leader.
     assert not waiting.done()
     assert [(peer, type(message)) for peer, message in desk.sent] == [("b", ChangeRequest)]
@@ -156,10 +156,10 @@ async def test_the_leaders_answer_is_passed_on(desk: Desk, reply: ChangeReply, o
         assert wish.result() == reply.member
     else:
         error = wish.exception()
-        assert isinstance(error, MembershipError if outcome == "refused" else RaftUnavailable)
+        assert isinstance(error, MembershipError if outcome == "refused" else RaftUnavailableError)
 
 
-async def test_who_does_not_lead_any_more_says_so_and_another_is_asked(desk: Desk) -> None:
+async def test_change_is_retried_with_the_next_leader(desk: Desk) -> None:
     desk.raft.leader = "b"
     wish = desk.wish(add("d"))
     desk.changes.answered("b", ChangeReply(1, elsewhere=True))
@@ -169,12 +169,12 @@ async def test_who_does_not_lead_any_more_says_so_and_another_is_asked(desk: Des
     desk.expire(0.5)
     assert [peer for peer, _ in desk.sent] == ["b", "c"]
     desk.changes.disconnected("c")
-    assert isinstance(wish.exception(), RaftUnavailable)
+    assert isinstance(wish.exception(), RaftUnavailableError)
 
 
-async def test_a_member_asks_the_leader(desk: Desk) -> None:
-    desk.changes.add(Wish(add("d"), 10.0, None, "b", 5))
-    desk.changes.add(Wish(Promote(1), 10.0, None, "c", 6))
+async def test_follower_forwards_membership_changes_to_the_leader(desk: Desk) -> None:
+    desk.changes.add(PendingChange(add("d"), 10.0, None, "b", 5))
+    desk.changes.add(PendingChange(Promote(1), 10.0, None, "c", 6))
     desk.turn()
     desk.commit()
     (first, granted), (second, refused) = desk.sent
@@ -184,7 +184,7 @@ async def test_a_member_asks_the_leader(desk: Desk) -> None:
     assert (granted.id, granted.member.name) == (5, "d")
     assert refused == ChangeReply(6, refused=MembershipReason.NOT_LEARNER.value)
     desk.raft.leader = None
-    desk.changes.add(Wish(add("e"), 10.0, None, "b", 7))
+    desk.changes.add(PendingChange(add("e"), 10.0, None, "b", 7))
     desk.turn()
     assert desk.sent[-1] == ("b", ChangeReply(7, elsewhere=True))
 
@@ -201,9 +201,9 @@ async def test_a_learner_is_promoted_when_it_has_caught_up_and_not_before(desk: 
     desk.turn()
     desk.commit()
     assert desk.raft.configurations.current.voters == {"a", "b", "c", "d"}
-    asked = desk.wish(Promote(staying.result().id))
+    promotion = desk.wish(Promote(staying.result().id))
     desk.commit()
-    assert not asked.result().learner
+    assert not promotion.result().learner
 
 
 async def test_a_promotion_that_would_endanger_the_quorum_is_refused(desk: Desk) -> None:
@@ -216,12 +216,12 @@ async def test_a_promotion_that_would_endanger_the_quorum_is_refused(desk: Desk)
     assert error.reason == MembershipReason.UNHEALTHY
 
 
-async def test_names_and_client_addresses_are_learnt_from_those_who_come(desk: Desk) -> None:
+async def test_names_and_client_addresses_are_learned_from_connecting_peers(desk: Desk) -> None:
     nameless = desk.wish(Add("", "d:1", "", learner=True))
     desk.commit()
-    desk.changes.heard("d", Seen(0, "d:1", "d:2"))
+    desk.changes.heard("d", PeerInfo(0, "d:1", "d:2"))
     # Somebody else at another address is nobody's business.
-    desk.changes.heard("x", Seen(0, "x:1", "x:2"))
+    desk.changes.heard("x", PeerInfo(0, "x:1", "x:2"))
     desk.turn()
     member = desk.raft.configurations.current.with_id(nameless.result().id)
     assert member is not None
@@ -230,14 +230,14 @@ async def test_names_and_client_addresses_are_learnt_from_those_who_come(desk: D
     settled = desk.raft.last
     desk.turn()
     assert desk.raft.last == settled
-    desk.changes.heard("b", Seen(2, "b", "elsewhere:2"))
+    desk.changes.heard("b", PeerInfo(2, "b", "elsewhere:2"))
     desk.turn()
     moved = desk.raft.configurations.current.named("b")
     assert moved is not None
     assert moved.client_address == "elsewhere:2"
 
 
-async def test_the_first_leader_puts_the_files_members_into_the_log(desk: Desk) -> None:
+async def test_first_leader_logs_the_initial_members(desk: Desk) -> None:
     desk.raft.configurations = Configurations(group("a", "b", "c"))
     desk.turn()
     assert desk.raft.configurations.index == 3
@@ -247,7 +247,7 @@ async def test_the_first_leader_puts_the_files_members_into_the_log(desk: Desk) 
     assert desk.raft.last == 3
 
 
-async def test_a_leader_hands_over_before_it_is_removed(desk: Desk) -> None:
+async def test_leader_transfers_leadership_before_removal(desk: Desk) -> None:
     wish = desk.wish(Remove(1))
     assert desk.raft.handing_over
     assert desk.raft.configurations.current == group("a", "b", "c")
@@ -260,7 +260,7 @@ async def test_a_leader_hands_over_before_it_is_removed(desk: Desk) -> None:
     assert not other.done()
 
 
-async def test_a_leader_that_nobody_takes_over_from_stays(desk: Desk) -> None:
+async def test_leader_stays_when_leadership_transfer_fails(desk: Desk) -> None:
     wish = desk.wish(Remove(1))
     desk.now = 1.5
     desk.turn()
@@ -273,24 +273,24 @@ async def test_a_leader_that_nobody_takes_over_from_stays(desk: Desk) -> None:
     assert isinstance(again.exception(), MembershipError)
 
 
-async def test_everybody_is_told_when_the_member_ends(desk: Desk) -> None:
-    made, waiting = desk.wish(add("d")), desk.wish(add("e"))
+async def test_shutdown_fails_pending_changes(desk: Desk) -> None:
+    first_change, waiting = desk.wish(add("d")), desk.wish(add("e"))
     desk.changes.fail("over")
-    assert all(isinstance(wish.exception(), RaftUnavailable) for wish in (made, waiting))
+    assert all(isinstance(wish.exception(), RaftUnavailableError) for wish in (first_change, waiting))
     handing = Desk()
     wish = handing.wish(Remove(1))
     handing.changes.fail("over")
-    assert isinstance(wish.exception(), RaftUnavailable)
+    assert isinstance(wish.exception(), RaftUnavailableError)
 
 
-async def test_what_nobody_takes_in_time_is_given_up(desk: Desk) -> None:
+async def test_membership_change_timeout(desk: Desk) -> None:
     desk.raft.leader = None
     waiting = desk.wish(add("d"), deadline=1.0)
     desk.expire(2.0)
-    assert isinstance(waiting.exception(), RaftUnavailable)
+    assert isinstance(waiting.exception(), RaftUnavailableError)
     desk.raft.leader = "a"
-    made = desk.wish(add("d"), deadline=3.0)
+    change = desk.wish(add("d"), deadline=3.0)
     desk.expire(4.0)
-    assert isinstance(made.exception(), RaftUnavailable)
+    assert isinstance(change.exception(), RaftUnavailableError)
     desk.commit()
     assert desk.raft.configurations.current.learners == {"d"}

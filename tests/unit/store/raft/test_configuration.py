@@ -15,13 +15,13 @@ from store.raft.configuration import (
     Remove,
     Update,
     added_id,
-    changed,
-    check_votes,
+    apply_change,
+    check_quorum,
     decode,
     encode,
 )
-from store.raft.entries import InvalidEntry, clock_of, decode_group
 from store.raft.interface import MembershipError, MembershipReason
+from store.raft.storage.entries import InvalidEntryError, clock_of, decode_group
 from tests.unit.store.raft.rig import group
 
 THREE = group("a", "b", "c")
@@ -29,28 +29,28 @@ THREE = group("a", "b", "c")
 
 def after(before: Configuration, *changes: Change) -> Configuration:
     for number, change in enumerate(changes):
-        before, _ = changed(before, change, 100 + number)
+        before, _ = apply_change(before, change, 100 + number)
     return before
 
 
 def refusal(before: Configuration, change: Change) -> MembershipReason:
     with pytest.raises(MembershipError) as caught:
-        changed(before, change, 100)
+        apply_change(before, change, 100)
     return caught.value.reason
 
 
-def test_a_new_member_is_a_learner_and_rises_when_it_was_to_vote() -> None:
+def test_new_voter_starts_as_an_auto_promoted_learner() -> None:
     voting = after(THREE, Add("d", "d:1", "", learner=False))
     staying = after(THREE, Add("d", "d:1", "", learner=True))
     assert voting.voters == staying.voters == THREE.voters
     assert voting.learners == {"d"}
-    assert (voting.rising, staying.rising) == ((100,), ())
+    assert (voting.auto_promote, staying.auto_promote) == ((100,), ())
     promoted = after(voting, Promote(100))
     assert promoted.voters == {"a", "b", "c", "d"}
-    assert promoted.rising == ()
+    assert promoted.auto_promote == ()
 
 
-def test_a_member_without_a_name_gets_it_when_it_comes() -> None:
+def test_unnamed_member_gets_its_name_on_connect() -> None:
     nameless = after(THREE, Add("", "d:1", "", learner=False))
     assert nameless.voters == THREE.voters
     assert nameless.learners == set()
@@ -63,7 +63,7 @@ def test_a_member_without_a_name_gets_it_when_it_comes() -> None:
     assert refusal(nameless, Publish(100, "a", "")) == MembershipReason.ID_EXISTS
 
 
-def test_who_is_removed_is_remembered() -> None:
+def test_removed_member_ids_are_remembered() -> None:
     gone = after(THREE, Remove(2))
     assert gone.voters == {"a", "c"}
     assert gone.removed == (2,)
@@ -86,11 +86,11 @@ def test_who_is_removed_is_remembered() -> None:
         (Publish(9, "d", ""), MembershipReason.NOT_FOUND),
     ],
 )
-def test_what_cannot_be_is_refused(change: Change, reason: MembershipReason) -> None:
+def test_invalid_membership_changes_are_refused(change: Change, reason: MembershipReason) -> None:
     assert refusal(THREE, change) == reason
 
 
-def test_learners_are_few() -> None:
+def test_learner_limit() -> None:
     full = after(THREE, *(Add("", f"new:{n}", "", learner=True) for n in range(MAX_LEARNERS)))
     assert refusal(full, Add("", "new", "", learner=False)) == MembershipReason.TOO_MANY_LEARNERS
 
@@ -111,27 +111,25 @@ def test_an_address_is_updated_to_itself_or_another() -> None:
         (3, {"a"}, MembershipReason.UNHEALTHY),
     ],
 )
-def test_votes_are_taken_away_only_while_a_quorum_is_left(
-    gone: int, active: set[str], reason: MembershipReason | None
-) -> None:
+def test_voter_removal_must_keep_a_quorum(gone: int, active: set[str], reason: MembershipReason | None) -> None:
     try:
-        check_votes(THREE, after(THREE, Remove(gone)), active)
+        check_quorum(THREE, after(THREE, Remove(gone)), active)
     except MembershipError as error:
         assert error.reason == reason
     else:
         assert reason is None
 
 
-def test_the_last_vote_stays_and_learners_may_always_go() -> None:
+def test_last_voter_cannot_be_removed_but_learners_can() -> None:
     alone = group("a")
     with pytest.raises(MembershipError) as caught:
-        check_votes(alone, after(alone, Remove(1)), {"a"})
+        check_quorum(alone, after(alone, Remove(1)), {"a"})
     assert caught.value.reason == MembershipReason.NOT_ENOUGH_STARTED
     learning = group("a", "b", learners=("c",))
-    check_votes(learning, after(learning, Remove(3)), {"a"})
+    check_quorum(learning, after(learning, Remove(3)), {"a"})
 
 
-def test_bytes_are_read_back_and_hold_no_commands() -> None:
+def test_configuration_encoding_round_trips_without_commands() -> None:
     configuration = after(THREE, Add("", "d:1", "", learner=False), Remove(2))
     entry = encode(configuration)
     assert decode(entry) == configuration
@@ -140,43 +138,43 @@ def test_bytes_are_read_back_and_hold_no_commands() -> None:
 
 
 @pytest.mark.parametrize("entry", [b"", b"\x01", b"\x04", b"\x04\x01", encode(THREE)[:-1], encode(THREE) + b"x"])
-def test_other_bytes_are_no_configuration(entry: bytes) -> None:
-    with pytest.raises(InvalidEntry):
+def test_invalid_configuration_bytes_are_rejected(entry: bytes) -> None:
+    with pytest.raises(InvalidEntryError):
         decode(entry)
 
 
-def test_the_newest_entry_holds_and_falls_with_its_entry() -> None:
+def test_newest_configuration_applies_and_reverts_on_truncation() -> None:
     two, four = group("a", "b"), group("a", "b", "c", "d")
-    known = Configurations(THREE, entries={5: encode(four), 9: encode(two)})
-    assert (known.current, known.index) == (two, 9)
-    assert [known.as_of(index) for index in (0, 4, 5, 8, 9, 99)] == [THREE, THREE, four, four, two, two]
-    assert not known.truncate_from(10)
-    assert known.truncate_from(9)
-    assert (known.current, known.index) == (four, 5)
-    assert known.truncate_from(2)
+    configurations = Configurations(THREE, entries={5: encode(four), 9: encode(two)})
+    assert (configurations.current, configurations.index) == (two, 9)
+    assert [configurations.as_of(index) for index in (0, 4, 5, 8, 9, 99)] == [THREE, THREE, four, four, two, two]
+    assert not configurations.truncate_from(10)
+    assert configurations.truncate_from(9)
+    assert (configurations.current, configurations.index) == (four, 5)
+    assert configurations.truncate_from(2)
     # What the file says is never cut off.
-    assert (known.current, known.index) == (THREE, 0)
+    assert (configurations.current, configurations.index) == (THREE, 0)
 
 
-def test_what_a_snapshot_has_holds_where_it_ends() -> None:
+def test_snapshot_configuration_applies_at_its_last_index() -> None:
     two, four = group("a", "b"), group("a", "b", "c", "d")
-    known = Configurations(THREE, entries={5: encode(four), 9: encode(two)})
-    known.trim(7)
-    assert known.as_of(7) == four
-    assert known.current == two
-    known.trim(20)
-    assert (known.as_of(20), known.index) == (two, 9)
+    configurations = Configurations(THREE, entries={5: encode(four), 9: encode(two)})
+    configurations.trim(7)
+    assert configurations.as_of(7) == four
+    assert configurations.current == two
+    configurations.trim(20)
+    assert (configurations.as_of(20), configurations.index) == (two, 9)
     again = Configurations(four, 7, entries={5: encode(THREE), 9: encode(two)})
     assert [again.as_of(index) for index in (7, 8, 9)] == [four, four, two]
 
 
-def test_another_members_snapshot_takes_the_place_of_what_it_has() -> None:
+def test_installed_snapshot_replaces_the_configurations_it_covers() -> None:
     two, four = group("a", "b"), group("a", "b", "c", "d")
-    known = Configurations(THREE, entries={5: encode(four), 9: encode(two)})
-    known.rebase(7, four, last=9)
-    assert (known.as_of(7), known.current) == (four, two)
-    known.rebase(30, THREE, last=30)
-    assert (known.current, known.index) == (THREE, 30)
+    configurations = Configurations(THREE, entries={5: encode(four), 9: encode(two)})
+    configurations.rebase(7, four, last=9)
+    assert (configurations.as_of(7), configurations.current) == (four, two)
+    configurations.rebase(30, THREE, last=30)
+    assert (configurations.current, configurations.index) == (THREE, 30)
 
 
 def test_ids_differ_between_members_and_times() -> None:

@@ -12,13 +12,13 @@ from kybern.daemon import StartupError
 from store.raft import failpoints
 
 
-def test_nothing_fails_unless_it_is_asked_for() -> None:
+def test_failpoints_are_off_by_default() -> None:
     with failpoints.enabled(""):
         for name in failpoints.NAMES:
             failpoints.hit(name)
 
 
-def test_an_error_comes_at_the_time_that_was_named() -> None:
+def test_failpoint_fires_at_the_given_hit() -> None:
     with failpoints.enabled("append.synced=full@2; append.begin=raise"):
         failpoints.hit("append.synced")
         with pytest.raises(OSError, match=r"append\.synced") as full:
@@ -42,6 +42,6 @@ def test_exit_ends_the_process_at_once() -> None:
 
 
 @pytest.mark.parametrize("text", ["append.synced", "nothing.here=exit", "append.synced=explode", "vote.done=exit@x"])
-def test_what_is_not_understood_is_refused(text: str) -> None:
+def test_invalid_failpoint_is_rejected(text: str) -> None:
     with pytest.raises(StartupError, match=failpoints.VARIABLE):
         failpoints.from_environment({failpoints.VARIABLE: text})

@@ -9,7 +9,7 @@ from store.raft import messages
 from tests.unit.store.raft.nodes import unstarted_node
 
 
-async def test_a_leader_that_has_given_up_is_not_asked_in_every_turn() -> None:
+async def test_forwarding_to_a_stepped_down_leader_does_not_busy_loop() -> None:
     node = unstarted_node()
     raft = node._raft = Mock(leader="s2", term=3)
     clock = node._clock = Mock(monotonic=Mock(return_value=10.0))

@@ -22,10 +22,10 @@ _EARLIER = Member(3, "s1", "127.0.0.1:2", "", directory_id=33)
 def node() -> RaftNode:
     """It has joined: entry 4 awaits it, entry 5 names it."""
     node = unstarted_node()
-    known = Configurations(Configuration(group=""))
-    known.append(4, Configuration((_FOUNDER, _AWAITED)))
-    known.append(5, Configuration((_FOUNDER, _NAMED)))
-    node._configurations, node._directory_id = known, 77
+    configurations = Configurations(Configuration(group=""))
+    configurations.append(4, Configuration((_FOUNDER, _AWAITED)))
+    configurations.append(5, Configuration((_FOUNDER, _NAMED)))
+    node._configurations, node._directory_id = configurations, 77
     return node
 
 
@@ -41,23 +41,23 @@ def test_a_member_knows_its_id_by_the_entry_that_names_it(node: RaftNode) -> Non
     assert _learns(node, commit_index=5, leader_commit=5) == 7
 
 
-def test_an_entry_that_may_be_cut_off_yet_tells_no_id(node: RaftNode) -> None:
+def test_uncommitted_entry_assigns_no_member_id(node: RaftNode) -> None:
     # With the id of a member whose name they do not know the others would let it in no more, nor would they dial it.
     assert _learns(node, commit_index=4, leader_commit=4) == 0
 
 
-def test_a_member_that_lacks_what_is_committed_does_not_know_yet_whether_it_is_one(node: RaftNode) -> None:
+def test_lagging_member_does_not_know_its_membership_yet(node: RaftNode) -> None:
     assert _learns(node, commit_index=5, leader_commit=6) == 0
 
 
-def test_a_member_takes_no_id_of_one_that_had_its_name(node: RaftNode) -> None:
+def test_reused_name_does_not_inherit_the_member_id(node: RaftNode) -> None:
     # As from a leader that was restarted, and knows of nothing yet that is committed.
     node._configurations = Configurations(Configuration((_EARLIER,)))
     assert _learns(node, commit_index=2, leader_commit=1) == 0
 
 
 @pytest.mark.parametrize("earlier", [_EARLIER, Member(3, "s1", "127.0.0.1:2", "")])
-def test_a_member_has_no_vote_of_one_that_had_its_name(node: RaftNode, earlier: Member) -> None:
+def test_reused_name_does_not_inherit_the_vote(node: RaftNode, earlier: Member) -> None:
     votes = [node._has_a_vote]
     node._configurations = Configurations(Configuration((earlier,)))
     votes.append(node._has_a_vote)

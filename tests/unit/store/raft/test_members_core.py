@@ -35,13 +35,13 @@ def leading(rig: HardenedRig) -> tuple[HardenedRig, int]:
 
 @pytest.fixture
 def alone(time: Time, tmp_path: Path) -> Iterator[HardenedRig]:
-    made = HardenedRig(time, tmp_path / "alone", peers=())
-    made.tick()
-    made.tick()
-    made.tick()
-    assert may_change(made)
-    yield made
-    made.journal.close()
+    single_rig = HardenedRig(time, tmp_path / "alone", peers=())
+    single_rig.tick()
+    single_rig.tick()
+    single_rig.tick()
+    assert may_change(single_rig)
+    yield single_rig
+    single_rig.journal.close()
 
 
 def deliver_configuration(
@@ -55,7 +55,7 @@ def deliver_configuration(
     return index, term
 
 
-def test_a_learner_is_sent_the_log_and_counts_for_nothing(leading: tuple[HardenedRig, int]) -> None:
+def test_learner_replicates_but_does_not_count_for_quorum(leading: tuple[HardenedRig, int]) -> None:
     rig, term = leading
     rig.hardened.connected("d")
     rig.hardened.change(group(*THREE, learners=("d",)))
@@ -103,7 +103,7 @@ def test_no_change_before_an_entry_of_the_term_is_committed(rig: HardenedRig) ->
         rig.hardened.change(group("a", "b"))
 
 
-def test_who_is_removed_is_not_needed_and_not_asked(leading: tuple[HardenedRig, int]) -> None:
+def test_removed_member_is_excluded_from_quorum_and_replication(leading: tuple[HardenedRig, int]) -> None:
     rig, term = leading
     rig.hardened.change(group("a", "b"))
     sent = len(rig.replies("c", "append_entries"))
@@ -179,7 +179,7 @@ def test_a_learners_vote_does_not_count(rig: HardenedRig, time: Time) -> None:
     assert rig.hardened.leads
 
 
-def test_a_configuration_that_is_cut_off_holds_no_more(rig: HardenedRig) -> None:
+def test_truncated_configuration_is_reverted(rig: HardenedRig) -> None:
     first = deliver_configuration(rig, 1, (1, 0), group(*THREE, "d"))
     deliver_configuration(rig, 1, first, group(*THREE, "d", "e"))
     assert rig.configurations.current.voters == {"a", "b", "c", "d", "e"}
@@ -218,7 +218,7 @@ def test_a_restart_finds_the_configuration_in_the_log(time: Time, tmp_path: Path
     last.journal.close()
 
 
-def test_handing_over_waits_for_the_other_and_holds_proposals_back(
+def test_leadership_transfer_waits_for_the_target_and_holds_proposals(
     leading: tuple[HardenedRig, int], time: Time
 ) -> None:
     rig, term = leading
@@ -244,7 +244,7 @@ def test_handing_over_waits_for_the_other_and_holds_proposals_back(
     assert rig.journal.last_index == before + 1
 
 
-def test_leadership_is_given_to_reachable_votes_alone(leading: tuple[HardenedRig, int]) -> None:
+def test_leadership_is_transferred_only_to_reachable_voters(leading: tuple[HardenedRig, int]) -> None:
     rig, term = leading
     rig.hardened.connected("d")
     rig.hardened.change(group(*THREE, learners=("d",)))
@@ -259,7 +259,7 @@ def test_leadership_is_given_to_reachable_votes_alone(leading: tuple[HardenedRig
     assert rig.hardened.transfer() == "c"
 
 
-def test_who_does_not_answer_is_not_active(leading: tuple[HardenedRig, int], time: Time) -> None:
+def test_unresponsive_member_is_inactive(leading: tuple[HardenedRig, int], time: Time) -> None:
     rig, term = leading
     time.now += 1.5
     rig.tick()

@@ -14,17 +14,17 @@ import pytest
 from kybern import snapshots
 from kybern.clock import SystemClock, run_virtual
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
-from kybern.snapshots import Seal
+from kybern.snapshots import ChecksumTrailer
 from store.mvcc.dump import dump, load
-from store.mvcc.machine import StoreMachine
 from store.mvcc.outcomes import PutOutcome
+from store.mvcc.state_machine import StoreMachine
 from store.ops.state import read_file
 from store.raft import failpoints
 from store.raft.interface import Member
-from store.raft.local import LocalRaft
 from store.server import backups
 from store.server.backups import Backups, Schedule, first_wait
 from store.server.core import Core
+from tests.local_raft import LocalRaft
 from tests.unit.store.driver import put
 
 NOON = datetime(2026, 5, 4, 12, tzinfo=UTC)
@@ -67,27 +67,27 @@ def mode(path: Path) -> int:
 
 @pytest.fixture
 async def member(tmp_path: Path) -> Member1:
-    made = Member1(tmp_path / "copies")
-    await made.raft.start(made.core.machine)
-    await made.write(b"a", b"b")
-    return made
+    backup_member = Member1(tmp_path / "copies")
+    await backup_member.raft.start(backup_member.core.machine)
+    await backup_member.write(b"a", b"b")
+    return backup_member
 
 
-async def test_a_copy_is_whole_private_and_says_what_it_is(member: Member1) -> None:
+async def test_backup_is_complete_private_and_named(member: Member1) -> None:
     assert await member.backups.attempt()
     assert member.names() == ["store-s1-20260504T120000Z-3.snapshot"]
-    (found,) = snapshots.backups(member.folder)
-    path = Path(found.file)
+    (backup,) = snapshots.list_backups(member.folder)
+    path = Path(backup.file)
     assert mode(path) == 0o600
-    assert (found.member, found.time, found.revision) == ("s1", NOON, 3)
+    assert (backup.member, backup.time, backup.revision) == ("s1", NOON, 3)
     machine, _ = read_file(path, check=True)
     assert b"".join(dump(machine)) == b"".join(dump(member.core.machine))
-    figures = member.backups.figures
-    assert (figures.succeeded, figures.revision, figures.size) == (NOON.timestamp(), 3, found.size)
+    figures = member.backups.metrics
+    assert (figures.succeeded, figures.revision, figures.size) == (NOON.timestamp(), 3, backup.size)
     assert (figures.taken, figures.failures, figures.failing) == (1, 0, False)
 
 
-async def test_so_many_of_its_own_stay_and_all_of_others(member: Member1) -> None:
+async def test_retention_prunes_only_own_backups(member: Member1) -> None:
     member.folder.mkdir()
     others = ["store-s1-b-20260101T000000Z-9.snapshot", "store-s1-20269901T000000Z-9.snapshot", "notes.txt"]
     for name in others:
@@ -105,31 +105,31 @@ async def test_so_many_of_its_own_stay_and_all_of_others(member: Member1) -> Non
     assert member.names() == sorted([*others, "store-s1-20260503T120000Z-3.snapshot", *mine[1:]])
 
 
-async def test_without_a_quorum_there_is_no_copy_of_what_may_be_old(member: Member1) -> None:
+async def test_no_backup_without_quorum(member: Member1) -> None:
     member.raft.set_leader(False)
     assert not await member.backups.attempt()
     assert not member.folder.exists()
-    assert member.backups.figures.failing
+    assert member.backups.metrics.failing
     member.raft.set_leader(True)
     assert await member.backups.attempt()
-    assert not member.backups.figures.failing
+    assert not member.backups.metrics.failing
 
 
 @pytest.mark.parametrize("where", ["backup.partial=full", "backup.written=raise"])
-async def test_what_could_not_be_written_is_not_there_and_nothing_else_is_lost(member: Member1, where: str) -> None:
+async def test_failed_backup_leaves_no_file_and_loses_none(member: Member1, where: str) -> None:
     assert await member.backups.attempt()
     held = member.names()
     member.clock.time += timedelta(hours=1)
     with failpoints.enabled(where):
         assert not await member.backups.attempt()
     assert member.names() == held
-    assert (member.backups.figures.failures, member.backups.figures.failing) == (1, True)
-    assert member.backups.figures.succeeded == NOON.timestamp()
+    assert (member.backups.metrics.failures, member.backups.metrics.failing) == (1, True)
+    assert member.backups.metrics.succeeded == NOON.timestamp()
     assert await member.backups.attempt()
     assert len(member.names()) == 2
 
 
-async def test_a_disk_with_too_little_room_is_not_filled(
+async def test_backup_does_not_fill_a_low_disk(
     member: Member1, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(backups, "_SPARE_BYTES", 1 << 60)
@@ -138,12 +138,12 @@ async def test_a_disk_with_too_little_room_is_not_filled(
     assert "MiB are needed" in caplog.text
 
 
-async def test_a_copy_of_two_states_is_none(member: Member1, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_backup_aborts_when_the_state_is_replaced(member: Member1, monkeypatch: pytest.MonkeyPatch) -> None:
     await member.write(*(b"%d" % n for n in range(1000)))
     other = b"".join(dump(StoreMachine()))
     written: list[bytes] = []
 
-    def add(file: BinaryIO, seal: Seal, portion: bytes, sync: bool) -> None:
+    def add(file: BinaryIO, seal: ChecksumTrailer, portion: bytes, sync: bool) -> None:
         if not written:
             # As when a leader's snapshot comes.
             load(member.core.machine, [other])
@@ -155,14 +155,14 @@ async def test_a_copy_of_two_states_is_none(member: Member1, monkeypatch: pytest
     assert member.names() == []
 
 
-async def test_a_folder_that_hangs_holds_nothing_up(member: Member1, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_backup_timeout_on_a_hung_folder(member: Member1, monkeypatch: pytest.MonkeyPatch) -> None:
     hanging = threading.Event()
 
-    def add(file: BinaryIO, seal: Seal, portion: bytes, sync: bool) -> None:
+    def add(file: BinaryIO, seal: ChecksumTrailer, portion: bytes, sync: bool) -> None:
         hanging.wait()
 
     monkeypatch.setattr(backups, "_add", add)
-    monkeypatch.setattr(backups, "_LONGEST", 0.05)
+    monkeypatch.setattr(backups, "_BACKUP_TIMEOUT", 0.05)
     assert not await member.backups.attempt()
     # Compactions take out what the copy would have needed.
     await member.write(b"a")
@@ -175,8 +175,8 @@ async def test_a_folder_that_hangs_holds_nothing_up(member: Member1, monkeypatch
     assert member.names() == ["store-s1-20260504T120000Z-4.snapshot"]
 
 
-async def test_what_is_read_back_wrong_is_removed(member: Member1, monkeypatch: pytest.MonkeyPatch) -> None:
-    def add(file: BinaryIO, seal: Seal, portion: bytes, sync: bool) -> None:
+async def test_backup_that_fails_verification_is_removed(member: Member1, monkeypatch: pytest.MonkeyPatch) -> None:
+    def add(file: BinaryIO, seal: ChecksumTrailer, portion: bytes, sync: bool) -> None:
         seal.add(portion)
         file.write(bytes(len(portion)))
 
@@ -185,7 +185,7 @@ async def test_what_is_read_back_wrong_is_removed(member: Member1, monkeypatch: 
     assert member.names() == []
 
 
-def test_after_failures_it_waits_longer_and_longer_but_no_longer_than_its_interval(tmp_path: Path) -> None:
+def test_backoff_is_capped_by_the_interval(tmp_path: Path) -> None:
     async def scenario() -> None:
         member = Member1(tmp_path)
         times: list[float] = []
@@ -215,24 +215,24 @@ def test_the_schedule_goes_on_after_a_restart() -> None:
     assert first_wait(NOON, NOON + timedelta(days=20), hour) == hour
 
 
-async def test_a_restart_knows_what_was_written_last(member: Member1) -> None:
+async def test_last_backup_is_known_after_a_restart(member: Member1) -> None:
     assert await member.backups.attempt()
     again = Member1(member.folder)
     again.clock.time = NOON + timedelta(minutes=59)
     running = asyncio.create_task(again.backups.run())
-    while not again.backups.figures.succeeded:  # noqa: ASYNC110 - it says so nowhere else
+    while not again.backups.metrics.succeeded:  # noqa: ASYNC110 - it says so nowhere else
         await asyncio.sleep(0.001)
     running.cancel()
-    assert (again.backups.figures.succeeded, again.backups.figures.revision) == (NOON.timestamp(), 3)
-    (found,) = snapshots.backups(member.folder)
-    assert (again.backups.figures.taken, again.backups.figures.size) == (0, found.size)
+    assert (again.backups.metrics.succeeded, again.backups.metrics.revision) == (NOON.timestamp(), 3)
+    (backup,) = snapshots.list_backups(member.folder)
+    assert (again.backups.metrics.taken, again.backups.metrics.size) == (0, backup.size)
 
 
 def test_names_sort_by_time_and_are_read_back(tmp_path: Path) -> None:
     names = [snapshots.backup_name("a-1", NOON + timedelta(days=n), 10 - n) for n in range(3)]
     for name in names:
         (tmp_path / name).write_bytes(b"12345")
-    found = snapshots.backups(tmp_path)
+    found = snapshots.list_backups(tmp_path)
     assert [Path(backup.file).name for backup in found] == names == sorted(names)
     assert [(b.member, b.time, b.revision, b.size) for b in found[:1]] == [("a-1", NOON, 10, 5)]
-    assert snapshots.backups(tmp_path, "a") == []
+    assert snapshots.list_backups(tmp_path, "a") == []

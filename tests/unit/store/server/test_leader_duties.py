@@ -11,13 +11,13 @@ import pytest
 from kybern.clock import LoopClock, run_virtual
 from kybern.pb.etcd import kv_pb2, lease_pb2
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand, StoreLeaseRevoke
-from store.mvcc.machine import StoreMachine
 from store.mvcc.outcomes import LeaseOutcome, PutOutcome
-from store.raft.interface import Applied, Member, NoLeader, RaftUnavailable
-from store.raft.local import LocalRaft
+from store.mvcc.state_machine import StoreMachine
+from store.raft.interface import Applied, Member, NoLeaderError, RaftUnavailableError
 from store.server.compaction import Compactor
-from store.server.core import Core, Refused, unavailable
-from store.server.expiry import LeaseClock
+from store.server.core import Core, RequestError, unavailable
+from store.server.lease_expiry import LeaseClock
+from tests.local_raft import LocalRaft
 
 
 class FakeClock:
@@ -50,7 +50,7 @@ async def put(core: Core, key: bytes, lease: int = 0) -> None:
     await core.propose(StoreCommand(put=kv_pb2.PutRequest(key=key, lease=lease)), PutOutcome)
 
 
-def test_a_lease_ends_when_it_is_not_renewed() -> None:
+def test_lease_expires_without_keepalive() -> None:
     async def scenario() -> None:
         core, raft = new_core()
         clock = LeaseClock(core, LoopClock())
@@ -78,15 +78,17 @@ class RenewedLate(LeaseClock):
     """A renewal is applied after the look that finds its lease's time to be over, and before its end is proposed."""
 
     def overdue(self) -> list[int]:
-        found = super().overdue()
-        if found and self._core.machine.leases.leases[found[0]].renewals == 0:
-            command = StoreCommand(lease_renew=lease_pb2.LeaseKeepAliveRequest(ID=found[0])).SerializeToString()
+        overdue_leases = super().overdue()
+        if overdue_leases and self._core.machine.leases.leases[overdue_leases[0]].renewals == 0:
+            command = StoreCommand(
+                lease_renew=lease_pb2.LeaseKeepAliveRequest(ID=overdue_leases[0])
+            ).SerializeToString()
             applied = Applied(self._core.machine.applied_index + 1, 1, 0)
             asyncio.get_running_loop().call_soon(self._core.machine.apply, command, applied)
-        return found
+        return overdue_leases
 
 
-def test_a_renewal_that_comes_between_the_look_and_the_proposal_saves_the_lease() -> None:
+def test_keepalive_racing_with_expiry_saves_the_lease() -> None:
     async def scenario() -> None:
         core, raft = new_core()
         clock = RenewedLate(core, LoopClock())
@@ -109,21 +111,21 @@ class RegrantedLate(LeaseClock):
     """The lease is revoked and granted anew after the look, as while its end waits for the next leader."""
 
     def overdue(self) -> list[int]:
-        found = super().overdue()
-        if found and self._core.machine.leases.leases[found[0]].ttl == 10:
+        overdue_leases = super().overdue()
+        if overdue_leases and self._core.machine.leases.leases[overdue_leases[0]].ttl == 10:
             for number, command in enumerate(
                 (
-                    StoreCommand(lease_revoke=StoreLeaseRevoke(id=found[0], renewals=-1)),
-                    StoreCommand(lease_grant=lease_pb2.LeaseGrantRequest(ID=found[0], TTL=20)),
+                    StoreCommand(lease_revoke=StoreLeaseRevoke(id=overdue_leases[0], renewals=-1)),
+                    StoreCommand(lease_grant=lease_pb2.LeaseGrantRequest(ID=overdue_leases[0], TTL=20)),
                 ),
                 self._core.machine.applied_index + 1,
             ):
                 applied = Applied(number, 1, 0)
                 asyncio.get_running_loop().call_soon(self._core.machine.apply, command.SerializeToString(), applied)
-        return found
+        return overdue_leases
 
 
-def test_a_lease_that_is_granted_anew_is_not_ended_for_the_one_before() -> None:
+def test_regranted_lease_is_not_expired_for_its_predecessor() -> None:
     async def scenario() -> None:
         core, raft = new_core()
         clock = RegrantedLate(core, LoopClock())
@@ -140,7 +142,7 @@ def test_a_lease_that_is_granted_anew_is_not_ended_for_the_one_before() -> None:
     run_virtual(scenario())
 
 
-def test_a_member_that_does_not_lead_ends_nothing_and_a_new_leader_gives_full_time() -> None:
+def test_follower_expires_no_lease_and_a_new_leader_resets_ttls() -> None:
     async def scenario() -> None:
         core, raft = new_core()
         clock = LeaseClock(core, LoopClock())
@@ -161,7 +163,7 @@ def test_a_member_that_does_not_lead_ends_nothing_and_a_new_leader_gives_full_ti
     run_virtual(scenario())
 
 
-def test_time_in_which_the_process_was_stopped_does_not_count() -> None:
+def test_process_pause_does_not_count_against_lease_ttl() -> None:
     core, _ = new_core()
     time = FakeClock()
     clock = LeaseClock(core, time)
@@ -180,7 +182,7 @@ def test_time_in_which_the_process_was_stopped_does_not_count() -> None:
     assert clock.overdue() == []
 
 
-def test_time_in_which_the_disk_hung_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_hang_does_not_count_against_lease_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     core, raft = new_core()
     time = FakeClock()
     clock = LeaseClock(core, time)
@@ -203,30 +205,30 @@ def test_proposals_of_a_group_without_a_leader_fail_and_errors_are_refusals() ->
         core, raft = new_core()
         await raft.start(core.machine)
         revoke = StoreCommand(lease_revoke=StoreLeaseRevoke(id=5, renewals=-1))
-        with pytest.raises(Refused, match="lease not found"):
+        with pytest.raises(RequestError, match="lease not found"):
             await core.propose(revoke, LeaseOutcome)
         large = StoreCommand(put=kv_pb2.PutRequest(key=b"a", value=bytes(1536 * 1024 + 100)))
-        with pytest.raises(Refused, match="too large"):
+        with pytest.raises(RequestError, match="too large"):
             await core.propose(large, PutOutcome)
         await raft.stop()
-        with pytest.raises(RaftUnavailable) as nobody:
+        with pytest.raises(RaftUnavailableError) as nobody:
             await core.propose(revoke, LeaseOutcome)
         assert unavailable(nobody.value).message == "etcdserver: no leader"
 
     run_virtual(scenario())
 
 
-def test_no_leader_is_only_said_of_what_no_leader_took() -> None:
+def test_no_leader_error_only_for_proposals_that_no_leader_accepted() -> None:
     # Clients ask another member the same then, whatever it is.
-    assert unavailable(NoLeader("too many proposals wait")).message == "etcdserver: no leader"
-    assert unavailable(RaftUnavailable("it may be committed yet")).message == "etcdserver: request timed out"
+    assert unavailable(NoLeaderError("too many proposals wait")).message == "etcdserver: no leader"
+    assert unavailable(RaftUnavailableError("it may be committed yet")).message == "etcdserver: request timed out"
 
 
 def compactor(core: Core, clock: FakeClock, revisions: int, seconds: float) -> Compactor:
     return Compactor(core, clock, revisions=revisions, seconds=seconds)
 
 
-def test_history_is_bounded_by_its_length() -> None:
+def test_auto_compaction_bounds_history_by_length() -> None:
     core, _ = new_core()
     clock = FakeClock()
     choosing = compactor(core, clock, revisions=100, seconds=300)
@@ -238,7 +240,7 @@ def test_history_is_bounded_by_its_length() -> None:
     assert choosing.choose() == 50
 
 
-def test_history_is_bounded_by_its_age_but_what_is_current_stays() -> None:
+def test_auto_compaction_bounds_history_by_age_and_keeps_current_values() -> None:
     core, _ = new_core()
     clock = FakeClock()
     choosing = compactor(core, clock, revisions=10_000, seconds=300)

@@ -9,11 +9,11 @@ import pytest
 from kybern.pb.etcd.maintenance_pb2 import NOSPACE, AlarmRequest
 from kybern.pb.v1.store_pipe_pb2 import StoreBatch, StoreCommand
 from store.mvcc.errors import NO_SPACE
-from store.mvcc.machine import StoreMachine
 from store.mvcc.outcomes import AlarmOutcome, BatchOutcome, DeleteOutcome, PutOutcome, TxnOutcome
+from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Member
-from store.raft.local import LocalRaft
-from store.server.core import Core, Refused
+from store.server.core import Core, RequestError
+from tests.local_raft import LocalRaft
 from tests.unit.store.driver import delete, put, txn
 
 
@@ -27,12 +27,12 @@ async def started(limit: int) -> Core:
 async def test_a_write_beyond_the_quota_raises_the_alarm_and_is_refused() -> None:
     core = await started(10_000)
     await core.propose(StoreCommand(put=put(b"a", b"v" * 5000)), PutOutcome)
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(RequestError) as caught:
         await core.propose(StoreCommand(put=put(b"b", b"v" * 6000)), PutOutcome)
     assert caught.value.error is NO_SPACE
     assert core.machine.alarms.matching() == [(5, NOSPACE)]
     # Also what would fit, until somebody has seen to it.
-    with pytest.raises(Refused):
+    with pytest.raises(RequestError):
         await core.propose(StoreCommand(put=put(b"c")), PutOutcome)
     await core.propose(StoreCommand(delete_range=delete(b"a")), DeleteOutcome)
     off = AlarmRequest(action=AlarmRequest.DEACTIVATE)
@@ -40,7 +40,7 @@ async def test_a_write_beyond_the_quota_raises_the_alarm_and_is_refused() -> Non
     await core.propose(StoreCommand(put=put(b"c")), PutOutcome)
 
 
-async def test_what_does_not_grow_raises_no_alarm() -> None:
+async def test_non_growing_write_raises_no_alarm() -> None:
     core = await started(1)
     await core.propose(StoreCommand(delete_range=delete(b"a")), DeleteOutcome)
     await core.propose(StoreCommand(txn=txn(delete(b"a"))), TxnOutcome)
@@ -60,5 +60,5 @@ async def test_writes_at_the_same_time_leave_one_alarm_and_all_are_refused() -> 
     # Of the batch, the deletion is done.
     assert outcome.outcomes[0] is NO_SPACE
     assert isinstance(outcome.outcomes[1], TxnOutcome)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, RequestError)
     assert core.machine.alarms.matching() == [(5, NOSPACE)]

@@ -10,7 +10,7 @@ import pytest
 from kybern.pb.etcd import watch_pb2
 from store.mvcc.dump import dump, load
 from store.watch import hub as hub_module
-from store.watch.events import Cutter, EventEncoder, Part
+from store.watch.events import EventEncoder, Part, ResponseSplitter
 from store.watch.hub import Watcher, WatchHub
 from tests.unit.store.driver import Driver, delete, put, txn
 
@@ -56,7 +56,7 @@ def test_each_watcher_gets_its_keys_in_order(store: Watched) -> None:
     assert store.taken(rest) == [(2, b"c"), (2, b"b"), (3, b"b")]
 
 
-def test_only_those_concerned_are_woken(store: Watched) -> None:
+def test_only_matching_watchers_are_woken(store: Watched) -> None:
     store.watch(b"a")
     store.watch(b"x", b"z")
     store.do(put(b"a"))
@@ -64,7 +64,7 @@ def test_only_those_concerned_are_woken(store: Watched) -> None:
     assert store.woken == [0]
 
 
-def test_filters_and_what_was_before(store: Watched) -> None:
+def test_filters_and_prev_kv(store: Watched) -> None:
     no_put, no_delete = store.watch(b"a", no_put=True), store.watch(b"a", b"b", no_delete=True)
     store.do(put(b"a", b"1"))
     store.do(put(b"a", b"2"))
@@ -77,7 +77,7 @@ def test_filters_and_what_was_before(store: Watched) -> None:
     assert [(r.value, p.value if p else None) for r, p in pairs] == [(b"1", None), (b"2", b"1"), (b"3", None)]
 
 
-def test_the_past_is_read_from_history_in_portions(store: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_past_events_are_read_from_history_in_batches(store: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hub_module, "CHUNK", 3)
     for n in range(10):
         store.do(txn(put(b"a%d" % n), put(b"other%d" % n)))
@@ -118,7 +118,7 @@ def test_the_past_of_one_key_is_read_from_its_own_history(
     assert taken == [[change for change in everything if change[0] >= since] for since in range(2, 10)]
 
 
-def test_a_watch_of_the_future_begins_there(store: Watched) -> None:
+def test_watch_from_a_future_revision_starts_there(store: Watched) -> None:
     watcher = store.watch(b"a", since=4)
     for _ in range(4):
         store.do(put(b"a"))
@@ -126,7 +126,7 @@ def test_a_watch_of_the_future_begins_there(store: Watched) -> None:
     assert store.taken(watcher) == [(4, b"a"), (5, b"a")]
 
 
-def test_a_watch_from_below_all_revisions_is_told_of_all_or_that_not_all_are_kept(store: Watched) -> None:
+def test_watch_from_below_all_revisions_gets_all_events_or_compacted(store: Watched) -> None:
     for _ in range(2):
         store.do(put(b"a"))
     store.machine.caught_up()
@@ -136,7 +136,7 @@ def test_a_watch_from_below_all_revisions_is_told_of_all_or_that_not_all_are_kep
     assert store.taken(store.watch(b"a", since=0)) == []
 
 
-def test_one_that_does_not_take_reads_the_history_later(store: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_watcher_falls_back_to_history(store: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hub_module, "MAX_PENDING", 5)
     watcher = store.watch(b"a", b"b")
     for n in range(20):
@@ -146,7 +146,7 @@ def test_one_that_does_not_take_reads_the_history_later(store: Watched, monkeypa
     assert store.taken(watcher) == [(n + 2, b"a%02d" % n) for n in range(20)]
 
 
-def test_one_that_falls_behind_a_compaction_is_told(store: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_watcher_gets_compacted(store: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hub_module, "MAX_PENDING", 2)
     watcher = store.watch(b"a", b"b")
     for _ in range(9):
@@ -156,7 +156,7 @@ def test_one_that_falls_behind_a_compaction_is_told(store: Watched, monkeypatch:
     assert store.hub.take(watcher).compacted == 8
 
 
-def test_a_compaction_takes_nothing_from_one_that_keeps_up(store: Watched) -> None:
+def test_compaction_spares_synced_watchers(store: Watched) -> None:
     watcher = store.watch(b"a", b"b")
     store.do(put(b"a", b"1"))
     store.do(put(b"a", b"2"))
@@ -174,7 +174,7 @@ def test_a_watch_from_the_compacted_revision_on_still_works(store: Watched) -> N
     assert store.hub.take(store.watch(b"a", since=3)).compacted == 4
 
 
-def test_after_a_snapshot_watchers_go_on_without_a_gap_or_are_told(store: Watched) -> None:
+def test_watchers_resume_without_a_gap_or_are_notified_after_a_snapshot(store: Watched) -> None:
     ahead = Driver()
     for step in (store, ahead):
         for n in range(5):
@@ -200,7 +200,7 @@ def test_after_a_snapshot_watchers_go_on_without_a_gap_or_are_told(store: Watche
     assert store.taken(level) == store.taken(future) == [(11, b"a9")]
 
 
-def test_one_that_has_ended_gets_nothing(store: Watched) -> None:
+def test_cancelled_watcher_gets_nothing(store: Watched) -> None:
     watcher = store.watch(b"a")
     store.do(put(b"a"))
     store.machine.caught_up()
@@ -214,8 +214,8 @@ def events_of(parts: list[Part]) -> list[list[int]]:
     return [[e.kv.mod_revision for e in watch_pb2.WatchResponse.FromString(part.events).events] for part in parts]
 
 
-def cutter(*, fragment: bool) -> Cutter:
-    return Cutter(EventEncoder(), with_previous=False, fragment=fragment, limit=300)
+def cutter(*, fragment: bool) -> ResponseSplitter:
+    return ResponseSplitter(EventEncoder(), with_previous=False, fragment=fragment, limit=300)
 
 
 def test_responses_are_cut_between_revisions_or_into_fragments(store: Watched) -> None:
@@ -234,7 +234,7 @@ def test_responses_are_cut_between_revisions_or_into_fragments(store: Watched) -
 
 @pytest.mark.parametrize("portion", [1, 3, 7])
 @pytest.mark.parametrize("fragment", [False, True])
-def test_what_comes_in_portions_is_cut_at_the_same_places(
+def test_batched_events_are_fragmented_at_the_same_places(
     store: Watched, monkeypatch: pytest.MonkeyPatch, portion: int, fragment: bool
 ) -> None:
     for _ in range(3):
@@ -282,7 +282,7 @@ def test_a_revision_larger_than_a_portion_is_taken_in_parts(store: Watched, monk
     assert watcher.idle
 
 
-def test_very_many_changes_at_once_go_to_those_that_want_few_and_are_read_by_the_others(
+def test_event_burst_is_pushed_to_narrow_watchers_and_read_from_history_by_others(
     store: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hub_module, "MAX_PENDING", 5)

@@ -1,0 +1,129 @@
+"""A control plane under measurement: its processes' CPU time and memory, and requests that are timed."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import msgspec
+
+from tests.compare.control_planes import ControlPlane
+
+JSON, MERGE, APPLY = "application/json", "application/merge-patch+json", "application/apply-patch+yaml"
+SMALL_REQUEST = "/api/v1/namespaces/default"
+_TICK = os.sysconf("SC_CLK_TCK")
+
+
+class RequestError(Exception):
+    """The API has refused a request."""
+
+
+class Plane:
+    """`figures` gets a list of values for each row, by the name of the control plane."""
+
+    def __init__(
+        self, name: str, control: ControlPlane, http: aiohttp.ClientSession, figures: dict[str, dict[str, list[float]]]
+    ) -> None:
+        self.name, self.control, self.http = name, control, http
+        self._figures = figures
+
+    def _pids(self) -> list[int]:
+        pids = [process.pid for process in self.control.processes if process.returncode is None]
+        for pid in pids:
+            for children in Path(f"/proc/{pid}/task").glob("*/children"):
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    pids += map(int, children.read_text().split())
+        return pids
+
+    def cpu_by_process(self) -> dict[int, float]:
+        """Seconds of CPU that each of its processes has used."""
+        rows = {pid: Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in self._pids()}
+        return {pid: (int(row[11]) + int(row[12])) / _TICK for pid, row in rows.items()}
+
+    def cpu(self) -> float:
+        """Their sum."""
+        return sum(self.cpu_by_process().values())
+
+    def megabytes(self) -> float:
+        """Their proportional set size."""
+        texts = [Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in self._pids()]
+        return sum(int(text.split("Pss:")[1].split()[0]) for text in texts) / 1024
+
+    def say(self, row: str, value: float) -> None:
+        """Record and print a figure."""
+        self._figures.setdefault(row, {}).setdefault(self.name, []).append(value)
+        print(json.dumps({"plane": self.name, "name": row, "value": round(value, 3)}), flush=True)
+
+    async def call(self, method: str, path: str, body: object = None, form: str = JSON, accept: str = JSON) -> bytes:
+        """The body of a response; a 429 is retried."""
+        data = None if body is None else msgspec.json.encode(body)
+        while True:
+            headers = {"Content-Type": form, "Accept": accept}
+            async with self.http.request(method, path, data=data, headers=headers) as response:
+                text = await response.read()
+            if response.status != 429:
+                break
+            await asyncio.sleep(0.1)
+        if response.status >= 300:
+            raise RequestError(f"{method} {path}: {response.status} {text[:300]!r}")
+        return text
+
+    async def drain(self, path: str, accept: str = JSON) -> None:
+        """Read a large response without keeping it, which would delay this process's other requests."""
+        async with self.http.get(path, headers={"Accept": accept}, raise_for_status=True) as response:
+            async for _ in response.content.iter_any():
+                await asyncio.sleep(0)
+
+    async def idle(self, row: str, seconds: float) -> None:
+        """Record the share of a core that it uses."""
+        cpu, began = self.cpu(), time.monotonic()
+        await asyncio.sleep(seconds)
+        self.say(f"{row}: % of a core", (self.cpu() - cpu) / (time.monotonic() - began) * 100)
+
+    async def many(self, row: str, count: int, request: Callable[[int], Awaitable[Any]], width: int = 32) -> None:
+        """Make numbered requests, `width` at a time; without a `row`, nothing is recorded."""
+        numbers, times = iter(range(count)), list[float]()
+
+        async def client() -> None:
+            for number in numbers:
+                asked = time.monotonic()
+                await request(number)
+                times.append(time.monotonic() - asked)
+
+        cpu, began = self.cpu(), time.monotonic()
+        await asyncio.gather(*(client() for _ in range(width)))
+        if row:
+            self.say(f"{row}: ms each, {width} at a time", (time.monotonic() - began) / count * 1000)
+            self.say(f"{row}: ms of CPU", (self.cpu() - cpu) / count * 1000)
+            self.say(f"{row}: p99 ms", _p99(times) * 1000)
+
+    async def beside(self, row: str, work: Awaitable[Any]) -> None:
+        """Record how long heavy work takes, and how long it makes somebody else's small request wait."""
+        cpu, began, waits = self.cpu(), time.monotonic(), list[float]()
+
+        async def timed() -> float:
+            await work
+            return time.monotonic() - began
+
+        task = asyncio.ensure_future(timed())
+        while not task.done():
+            asked = time.monotonic()
+            await self.call("GET", SMALL_REQUEST)
+            waits.append(time.monotonic() - asked)
+            await asyncio.wait([task], timeout=0.02)
+        self.say(f"{row}: s", task.result())
+        self.say(f"{row}: s of CPU", self.cpu() - cpu)
+        self.say(f"{row}: longest wait of others, ms", max(waits) * 1000)
+        if len(waits) >= 200:
+            self.say(f"{row}: p99 wait of others, ms", _p99(waits) * 1000)
+
+
+def _p99(values: list[float]) -> float:
+    return sorted(values)[int(len(values) * 0.99)]

@@ -1,0 +1,401 @@
+"""Kybern's control plane beside Kubernetes' own, in one run, with the same client and the same objects.
+
+Each has one store member with fsync and one master, and runs in a network namespace with only loopback. The output is a
+line of JSON for each figure, then a table of medians. Without Kubernetes' programs, only Kybern is measured.
+
+- `idle`: an empty control plane
+- `writes`: creating, reading and changing pods; applying a Deployment beside them
+- `reads`: gets of those pods, by the CPU time of the busiest process, which bounds their rate given enough cores
+- `lists`: heavy reads of those pods, and how long a small request waits meanwhile
+- `custom`: large CustomResourceDefinitions and their objects
+- `nodes`: idle hollow nodes (`bench/_hollow_nodes.py`), and the loss of one
+- `rollout`: Deployments of 100 pods with a Service each, on those nodes
+- `restart`: killing the API server after that, if it is named
+
+    python -m bench.kubernetes [PART...] [--kubernetes FOLDER] [--nodes 500] [--pods 10000] [--rounds 3]
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import math
+import shutil
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from pathlib import Path
+
+import aiohttp
+import msgspec
+import uvloop
+import yaml
+
+from bench._plane import APPLY, MERGE, Plane, RequestError
+from kybern.document import Document
+from kybern.errors import UserError
+from tests.compare import control_planes
+
+TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
+PODS, SHOP = "/api/v1/namespaces/default/pods", "/apis/apps/v1/namespaces/shop/deployments"
+# The parts that share a control plane.
+GROUPS = (("idle", "writes", "reads", "lists", "custom"), ("nodes", "rollout", "restart"))
+NODES_PER_PROCESS, REPLICAS = 1000, 100
+
+Figures = dict[str, dict[str, list[float]]]
+Options = argparse.Namespace
+
+
+def template(app: str) -> Document:
+    """An ordinary pod."""
+    container = {
+        "name": "web", "image": "example.test/shop/web:1.4.2", "ports": [{"name": "http", "containerPort": 8080}],
+        "env": [{"name": f"SETTING_{n}", "value": f"value-{n}"} for n in range(8)],
+        "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "128Mi"}},
+        "readinessProbe": {"httpGet": {"path": "/ready", "port": "http"}},
+    }  # fmt: skip
+    return {"metadata": {"labels": {"app": app, "tier": "web"}}, "spec": {"containers": [container]}}
+
+
+def deployment(name: str, replicas: int, **metadata: object) -> Document:
+    """A Deployment of such pods."""
+    spec = {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template(name)}
+    return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name, **metadata}, "spec": spec}
+
+
+def chosen(options: Options, row: str) -> bool:
+    """Whether `--rows` asks for a row."""
+    return not options.rows or any(text in row for text in options.rows)
+
+
+async def idle(plane: Plane, options: Options) -> None:
+    """An empty control plane."""
+    await asyncio.sleep(options.seconds / 2)
+    await plane.idle("idle", options.seconds)
+    plane.say("idle: MB", plane.megabytes())
+
+
+async def create_pods(plane: Plane, options: Options, row: str) -> None:
+    """Pods that no scheduler takes."""
+
+    def create(number: int) -> Awaitable[bytes]:
+        pod = template(f"app-{number % 100}")
+        pod["metadata"]["name"], pod["spec"]["schedulerName"] = f"loose-{number}", "nobody"
+        return plane.call("POST", PODS, pod)
+
+    await plane.many(row, options.pods, create)
+
+
+async def writes(plane: Plane, options: Options) -> None:
+    """Requests for single objects."""
+    count = options.pods
+    await create_pods(plane, options, "create a pod")
+
+    def label(n: int) -> Awaitable[bytes]:
+        return plane.call("PATCH", f"{PODS}/loose-{n % count}", {"metadata": {"labels": {"n": f"x{n}"}}}, MERGE)
+
+    def apply(n: int) -> Awaitable[bytes]:
+        path = f"/apis/apps/v1/namespaces/default/deployments/a-{n % 20}?fieldManager=me"
+        return plane.call("PATCH", path, deployment(f"a-{n % 20}", 0, annotations={"n": str(n)}), APPLY)
+
+    rows: list[tuple[str, int, Callable[[int], Awaitable[bytes]], int]] = [
+        ("get a pod", min(3000, count), lambda n: plane.call("GET", f"{PODS}/loose-{n % count}"), 32),
+        ("label a pod", min(2000, count), label, 32),
+        ("apply a Deployment", min(200, count // 4 + 1), apply, 1),
+        ("list by label", 50, lambda n: plane.call("GET", f"{PODS}?labelSelector=app%3Dapp-{n}"), 1),
+    ]
+    for row in rows:
+        if chosen(options, row[0]):
+            await plane.many(*row)
+    plane.say("with the pods: MB", plane.megabytes())
+
+
+async def reads(plane: Plane, options: Options) -> None:
+    """Gets over enough connections to spread evenly."""
+    if "writes" not in options.parts:
+        await create_pods(plane, options, "")
+    count, before = min(10_000, 10 * options.pods), plane.cpu_by_process()
+    await plane.many("", count, lambda n: plane.call("GET", f"{PODS}/loose-{n % options.pods}"), 128)
+    busiest = max(seconds - before.get(pid, 0.0) for pid, seconds in plane.cpu_by_process().items())
+    plane.say("get a pod: ms of CPU of the busiest process", busiest / count * 1000)
+
+
+async def kubectl(plane: Plane, *words: str) -> None:
+    """Run kubectl."""
+    own = f"--kubeconfig={plane.control.kubeconfig}", f"--cache-dir={plane.control.folder / 'cache'}"
+    process = await asyncio.create_subprocess_exec("kubectl", *own, *words, stdout=asyncio.subprocess.DEVNULL)
+    if await process.wait():
+        raise RequestError(f"kubectl {' '.join(words)} failed")
+
+
+async def lists(plane: Plane, options: Options) -> None:
+    """Heavy reads."""
+    if not {"writes", "reads"} & set(options.parts):
+        await create_pods(plane, options, "")
+    before = plane.megabytes()
+    rows: dict[str, Callable[[], Awaitable[None]]] = {
+        "list all pods": lambda: plane.drain(PODS),
+        "list by field": lambda: plane.drain(f"{PODS}?fieldSelector=status.phase%3DFailed"),
+        "table of all pods": lambda: plane.drain(PODS, TABLE),
+        "all pods as YAML": lambda: plane.drain(PODS, "application/yaml"),
+        "kubectl get pods": lambda: kubectl(plane, "get", "pods"),
+    }
+    for row, work in rows.items():
+        if chosen(options, row):
+            await plane.beside(row, work())
+    plane.say("memory after the lists: % of before", plane.megabytes() / before * 100)
+
+
+def definition(number: int) -> Document:
+    """A definition of 500 KB, like the largest ones of well-known operators."""
+    text = {"type": "string", "description": "What this setting does, and when to change it. " * 4}
+    section = {"type": "object", "properties": {f"field{n}": text for n in range(40)}}
+    spec = {"type": "object", "properties": {f"section{n}": section for n in range(50)}}
+    schema = {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}
+    return {
+        "metadata": {"name": f"things{number}.example.test"},
+        "spec": {
+            "group": "example.test", "scope": "Namespaced",
+            "names": {"plural": f"things{number}", "kind": f"Thing{number}"},
+            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+        },
+    }  # fmt: skip
+
+
+async def custom(plane: Plane, options: Options) -> None:
+    """Custom resources."""
+    path = "/apis/example.test/v1/namespaces/default/things0"
+
+    def define(n: int) -> Awaitable[bytes]:
+        return plane.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition(n))
+
+    def create(n: int) -> Awaitable[bytes]:
+        spec = {f"section{s}": {f"field{f}": "value" for f in range(5)} for s in range(6)}
+        thing = {"apiVersion": "example.test/v1", "kind": "Thing0", "metadata": {"name": f"t-{n}"}, "spec": spec}
+        return plane.call("POST", path, thing)
+
+    await plane.beside("ten large definitions", plane.many("", 10, define, 1))
+    # kube-apiserver delays creates for a definition that is less than five seconds old.
+    await asyncio.sleep(6)
+    await plane.beside("OpenAPI v2 after that", plane.drain("/openapi/v2"))
+    await plane.many("create a custom object", min(1000, options.pods), create)
+    plane.say("with the definitions: MB", plane.megabytes())
+
+
+class Cluster:
+    """The processes of the hollow nodes, and the nodes that the control plane has declared lost."""
+
+    def __init__(self, plane: Plane) -> None:
+        self._plane = plane
+        self.processes: list[asyncio.subprocess.Process] = []
+        self.lost: set[str] = set()
+
+    async def join(self, options: Options) -> None:
+        """Start the nodes, a process at a time, and then their watches."""
+        control = self._plane.control
+        url = [f"--url={control.url}"] if self._plane.name == "kubernetes" else []
+        for first in range(0, options.nodes, NODES_PER_PROCESS):
+            count = min(NODES_PER_PROCESS, options.nodes - first)
+            self.processes.append(await asyncio.create_subprocess_exec(
+                sys.executable, "-m", "bench._hollow_nodes", control.folder, f"--first={first}", f"--count={count}",
+                f"--nodes={options.nodes}", f"--proxies={options.proxies}", *url,
+                stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
+            ))  # fmt: skip
+            await self.tell(self.processes[-1], "")
+        for process in self.processes:
+            await self.tell(process, "watch\n")
+
+    async def tell(self, process: asyncio.subprocess.Process, command: str) -> None:
+        """Give a process a command, and wait for its answer."""
+        assert process.stdin is not None
+        assert process.stdout is not None
+        process.stdin.write(command.encode())
+        if not await process.stdout.readline():
+            raise RequestError("a process of hollow nodes has exited")
+
+    async def watch(self) -> None:
+        """Note every node that is declared lost, until cancelled."""
+        while True:
+            with contextlib.suppress(aiohttp.ClientError):
+                async with self._plane.http.get("/api/v1/nodes?watch=1") as response:
+                    async for line in response.content:
+                        if b'"status":"Unknown"' in line:
+                            self.lost.add(msgspec.json.decode(line)["object"]["metadata"]["name"])
+            await asyncio.sleep(1)
+
+
+@contextlib.asynccontextmanager
+async def hollow_nodes(plane: Plane, options: Options) -> AsyncIterator[Cluster]:
+    """Within the block, the control plane has its nodes."""
+    cluster = Cluster(plane)
+    watching = asyncio.create_task(cluster.watch())
+    try:
+        await cluster.join(options)
+        yield cluster
+    finally:
+        watching.cancel()
+        for process in cluster.processes:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.communicate()
+
+
+async def nodes(plane: Plane, options: Options) -> None:
+    """Idle nodes."""
+    await asyncio.sleep(options.seconds)
+    await plane.idle("idle nodes", options.seconds)
+    plane.say("idle nodes: MB", plane.megabytes())
+
+
+async def lose_node(plane: Plane, cluster: Cluster) -> None:
+    """Silence a node."""
+    began = time.monotonic()
+    await cluster.tell(cluster.processes[0], "lose\n")
+    while "n0" not in cluster.lost and time.monotonic() - began < 120:  # noqa: ASYNC110 - a set has no event
+        await asyncio.sleep(0.05)
+    plane.say("a lost node is noticed: s", time.monotonic() - began)
+
+
+async def rollout(plane: Plane, options: Options) -> None:
+    """From Deployments to available pods."""
+    count = max(1, options.pods // REPLICAS)
+
+    async def deploy(n: int) -> None:
+        service = {"metadata": {"name": f"d{n}"}, "spec": {"selector": {"app": f"d{n}"}, "ports": [{"port": 80}]}}
+        await plane.call("POST", "/api/v1/namespaces/shop/services", service)
+        await plane.call("POST", SHOP, deployment(f"d{n}", REPLICAS))
+
+    async def roll_out() -> None:
+        await plane.many("", count, deploy, 8)
+        while True:
+            items = msgspec.json.decode(await plane.call("GET", SHOP))["items"]
+            if sum(item.get("status", {}).get("availableReplicas", 0) for item in items) == count * REPLICAS:
+                return
+            if any(process.returncode is not None for process in plane.control.processes):
+                raise RequestError("a process of the control plane has exited; --logs keeps its log")
+            await asyncio.sleep(max(0.5, count / 200))
+
+    await plane.call("POST", "/api/v1/namespaces", {"metadata": {"name": "shop"}})
+    cpu = plane.cpu()
+    await plane.beside("Deployments to available", asyncio.wait_for(roll_out(), options.timeout))
+    plane.say("Deployments to available: ms of CPU a pod", (plane.cpu() - cpu) / (count * REPLICAS) * 1000)
+    await plane.beside("table of the running pods", plane.drain("/api/v1/pods", TABLE))
+    plane.say("with nodes and pods: MB", plane.megabytes())
+
+
+async def restart_api(plane: Plane) -> float:
+    """Kill the process that serves the API and start it again; returns the seconds until it serves."""
+    old = plane.control.processes.pop(1)
+    command = Path(f"/proc/{old.pid}/cmdline").read_text().split("\0")[:-1]  # noqa: ASYNC240 - it is in memory
+    old.kill()
+    await old.wait()
+    began = time.monotonic()
+    await plane.control.start("restarted", *command)
+    plane.control.processes.insert(1, plane.control.processes.pop())
+    await plane.control.answers("/readyz")
+    return time.monotonic() - began
+
+
+async def set_api_workers(plane: Plane, options: Options) -> None:
+    """Restart Kybern's master with that setting, and give its workers time to start."""
+    file = plane.control.folder / "etc/master.yaml"
+    file.write_text(yaml.safe_dump({**yaml.safe_load(file.read_text()), "api_workers": options.api_workers}))
+    await restart_api(plane)
+    await asyncio.sleep(options.seconds / 2)
+
+
+async def restart(plane: Plane, options: Options) -> None:
+    """A restart."""
+    plane.say("restart, until it serves: s", await restart_api(plane))
+    # A node that it wrongly takes for lost would show now.
+    await asyncio.sleep(options.seconds)
+
+
+async def run_parts(plane: Plane, parts: Sequence[str], options: Options) -> None:
+    """Run some parts of one group."""
+    table = {part.__name__: part for part in (idle, writes, reads, lists, custom, nodes, rollout, restart)}
+    async with contextlib.AsyncExitStack() as stack:
+        cluster = await stack.enter_async_context(hollow_nodes(plane, options)) if parts[0] in GROUPS[1] else None
+        for part in parts:
+            try:
+                await table[part](plane, options)
+            except (RequestError, TimeoutError, aiohttp.ClientError) as error:
+                print(f"{plane.name} did not finish {part}: {error!r:.300}", file=sys.stderr)
+        if cluster is not None:
+            plane.say("healthy nodes declared lost", len(cluster.lost))
+            if "nodes" in parts and chosen(options, "a lost node is noticed"):
+                await lose_node(plane, cluster)
+    logs = "".join(log.read_text() for log in plane.control.folder.glob("*.log")).lower()
+    lost = logs.count("could not renew kube-system/") + logs.count("leaderelection lost")
+    plane.say(f"{'+'.join(parts)}: leadership lost", lost)
+
+
+async def measure(name: str, parts: Sequence[str], options: Options, figures: Figures) -> None:
+    """Start a control plane, and run some parts on it."""
+    with tempfile.TemporaryDirectory() as temporary:
+        folder, began = Path(temporary), time.monotonic()
+        if name == "kybern":
+            starting = control_planes.kybern(folder, init=["--pod-cidr", "10.128.0.0/10"])
+        else:
+            starting = control_planes.kubernetes(options.kubernetes, folder)
+        try:
+            async with starting as control, control.session() as http:
+                plane = Plane(name, control, http, figures)
+                plane.say("start, with certificates: s", time.monotonic() - began)
+                if name == "kybern" and options.api_workers is not None:
+                    await set_api_workers(plane, options)
+                await run_parts(plane, parts, options)
+        finally:
+            for log in folder.glob("*.log") if options.logs else ():  # noqa: ASYNC240 - nothing else runs
+                shutil.copy(log, options.logs / log.name)
+
+
+def print_table(figures: Figures) -> None:
+    """The medians, and their ratios."""
+    print(f"\n{'less is better':66}{'Kybern':>10}{'Kubernetes':>12}{'ratio':>8}")
+    for row, values in figures.items():
+        ours, theirs = (statistics.median(values.get(name, [math.nan])) for name in ("kybern", "kubernetes"))
+        print(f"{row:66}{ours:10.2f}{theirs:12.2f}{ours / theirs if theirs else math.nan:8.2f}")
+
+
+def main() -> None:
+    """Measure, and print the table."""
+    known = [part for group in GROUPS for part in group]
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("parts", nargs="*", default=known[:-1], metavar="PART")
+    parser.add_argument("--kubernetes", type=Path, help="the folder of its programs; default: from conda-forge")
+    parser.add_argument("--only", choices=["kybern", "kubernetes"])
+    parser.add_argument("--nodes", type=int, default=500)
+    parser.add_argument("--proxies", type=int, default=10, help="how many nodes follow the rollout's EndpointSlices")
+    parser.add_argument("--pods", type=int, default=10_000)
+    parser.add_argument("--api-workers", type=int, help="the setting of Kybern's master")
+    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--rows", nargs="+", help="of the optional rows, only those with one of these texts")
+    parser.add_argument("--seconds", type=float, default=20, help="for each measurement of idle use")
+    parser.add_argument("--timeout", type=float, default=1800, help="seconds for the rollout")
+    parser.add_argument("--logs", type=Path, help="an existing folder for the daemons' logs")
+    options = parser.parse_args()
+    if unknown := set(options.parts) - set(known):
+        parser.error(f"there is no part {min(unknown)!r}; there are {', '.join(known)}")
+    names = [options.only] if options.only else ["kybern", "kubernetes"]
+    try:
+        if "kubernetes" in names:
+            options.kubernetes = control_planes.programs(options.kubernetes)
+    except UserError as error:
+        if options.only or options.kubernetes:
+            parser.error(str(error))
+        print(f"measuring only Kybern: {error}", file=sys.stderr)
+        names = ["kybern"]
+    control_planes.isolate()
+    figures: Figures = {}
+    for group in GROUPS * options.rounds:
+        for name in names if (parts := [part for part in group if part in options.parts]) else ():
+            uvloop.run(measure(name, parts, options, figures))
+    print_table(figures)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,140 @@
+"""What the annotations of other Ingress controllers mean to the built-in proxy. Pure.
+
+Address lists, `allow-http` and read timeouts are read here; the node reads those of ingress-nginx alone. Any other
+annotation that may restrict access is unsupported, and its rules are closed. The rest is reported as ignored.
+"""
+
+from __future__ import annotations
+
+import functools
+import ipaddress
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from kybern.api import names
+
+NGINX = "nginx.ingress.kubernetes.io/"
+MAX_ADDRESSES = 5000
+# HAProxy's longest timeout, almost 25 days.
+MAX_TIMEOUT_MS = 2**31 - 1
+
+_CONTROLLER = re.compile(
+    r"ingress|nginx|traefik|haproxy|kong|contour|apisix|ambassador|zalando|openshift|ngrok|cilium|citrix|netscaler"
+    r"|f5\.com|higress|gke\.io|appscode|bunkerweb|tyk\.io|solo\.io|istio|envoy|kubernetes\.io/elb|oraclecloud"
+)
+# In the name of a controller's annotation.
+_GUARD = re.compile(
+    r"auth(?!or$|ors$)|allow|deny|block|(white|black)-?list|source-?range|cidr|snippet|middleware|plugin|filter"
+    r"|predicate|polic(y|ies)|jwt|oidc|oauth|saml|ldap|login|api-?key|secur(ity|e-verify)|waf|protect|firewall|shield"
+    r"|owasp|csrf|client-(ca|crl|cert)|verify-client|mtls|mutual|tls\.options|passthrough|acl|access(?!-log)|restrict"
+    r"|config-(backend|frontend|proxy)|(backend|frontend)-?config|internal|private|conditions\.|actions\.|rewrite-rule"
+    r"|routes$|methods$|headers\.|^snis$|limit-except|proxy-ssl-verify$"
+)
+# In any annotation.
+_CERTAIN_GUARD = re.compile(
+    r"(white|black|allow|deny|block)-?list|source-?range|(^|[-./])(auth-(url|type|secret|tls|signin)"
+    r"|(basic|forward|external)-?auth)|pomerium\.io/"
+)
+_HARMLESS = re.compile(r"cors|limit-(white|allow)list|rate-limit-(white|allow)list|(lb|balanc[a-z]*|ssl)-policy")
+_OFF = frozenset({"", "false", "off", "none"})
+# Values with which an annotation restricts nothing.
+_PUBLIC = {"router.entrypoints": {"web", "websecure", "http", "https"}, "scheme": {"internet-facing"}}
+_ALLOW = frozenset(
+    {"whitelist-source-range", "allowlist-source-range", "allow-list", "whitelist", "ip-whitelist", "ip-allowlist"}
+)
+_DENY = frozenset({"denylist-source-range", "deny-list", "blacklist"})
+_TIMEOUT = re.compile(r"([0-9]{1,9})(ms|s|m|h|d)?")
+_MILLISECONDS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+# The unit of a bare number.
+_TIMEOUT_UNITS = {"proxy-read-timeout": "s", "timeout-server": "ms", "read-timeout": "ms"}
+# These controllers also read guards from a backend's Service.
+_SERVICE_PREFIXES = ("konghq.com/", "haproxy.org/", "haproxy.com/", "haproxy-ingress.github.io/", "traefik.")
+
+
+@dataclass(frozen=True)
+class Options:
+    """What an object's annotations ask for."""
+
+    # A client must be in each of these lists of networks, and in none of `denied`.
+    allowed: tuple[tuple[str, ...], ...] = ()
+    denied: tuple[tuple[str, ...], ...] = ()
+    https_only: bool = False
+    timeout_ms: int = 0
+    # The annotations that may restrict access and are not implemented, or cannot be read.
+    unsupported: tuple[str, ...] = ()
+    # The other annotations of controllers that ask for something.
+    ignored: tuple[str, ...] = ()
+
+    @property
+    def guarded(self) -> bool:
+        """Whether some clients must be kept out."""
+        return bool(self.allowed or self.denied or self.https_only or self.unsupported)
+
+
+def options_of(annotations: Mapping[str, str]) -> Options:
+    """Read the annotations of an Ingress."""
+    allowed: list[tuple[str, ...]] = []
+    denied: list[tuple[str, ...]] = []
+    unsupported, ignored = [], []
+    https_only, timeout = False, 0
+    for key, text in sorted(annotations.items()):
+        prefix, _, name = key.lower().replace("_", "-").rpartition("/")
+        value, foreign = text.strip().lower(), bool(_CONTROLLER.search(prefix or name))
+        if name == "ingress.allow-http":
+            https_only = value != "true"
+        elif foreign and name in _ALLOW | _DENY and value:
+            if networks := _networks(value):
+                (allowed if name in _ALLOW else denied).append(networks)
+            else:
+                unsupported.append(key)
+        elif foreign and name in _TIMEOUT_UNITS and (match := _TIMEOUT.fullmatch(value)):
+            timeout = max(timeout, int(match[1]) * _MILLISECONDS[match[2] or _TIMEOUT_UNITS[name]])
+        elif _restricts(prefix, name, value, foreign=foreign):
+            unsupported.append(key)
+        elif value and name != "ingress.class" and (foreign or name.startswith("ingress.")):
+            ignored.append(key)
+    timeout = min(timeout, MAX_TIMEOUT_MS)
+    return Options(tuple(allowed), tuple(denied), https_only, timeout, tuple(unsupported), tuple(ignored))
+
+
+def auth_secret(annotations: Mapping[str, str], namespace: str) -> str:
+    """The Secret with the passwords for an Ingress's basic authentication; empty unless it is of that namespace."""
+    name = annotations.get(f"{NGINX}auth-secret", "").strip().removeprefix(f"{namespace}/")
+    return "" if annotations.get(f"{NGINX}auth-type", "").strip() != "basic" or names.subdomain(name) else name
+
+
+def guards_of(annotations: Mapping[str, str]) -> tuple[str, ...]:
+    """The annotations of a Service or an HTTPRoute with which another controller would restrict access."""
+    keys = (key for key in sorted(annotations) if key.startswith(_SERVICE_PREFIXES))
+    return tuple(key for key in keys if options_of({key: annotations[key]}).guarded)
+
+
+def refusal(keys: tuple[str, ...]) -> str:
+    """Why the rules with these unsupported annotations are closed."""
+    return (
+        f"the annotation {', '.join(keys[:3])} may restrict access and is not implemented, or its value cannot be "
+        "read, so the rules answer 403; remove it, or use a controller that implements it"
+    )
+
+
+def _restricts(prefix: str, name: str, value: str, *, foreign: bool) -> bool:
+    if foreign and name in _PUBLIC:
+        return not {word.strip() for word in value.split(",")} <= _PUBLIC[name] | {""}
+    # "Allow nothing" is no switch that is off.
+    if _HARMLESS.search(name) or not value or (value in _OFF and "allow" not in name):
+        return False
+    return bool((foreign and _GUARD.search(name)) or _CERTAIN_GUARD.search(f"{prefix}/{name}"))
+
+
+@functools.lru_cache(maxsize=64)
+def _networks(value: str) -> tuple[str, ...]:
+    """Empty unless all entries are addresses or ranges."""
+    words = value.replace(",", " ").split()
+    # Python accepts any text as the zone of an IPv6 address.
+    if "%" in value or len(words) > MAX_ADDRESSES:
+        return ()
+    try:
+        return tuple(str(ipaddress.ip_network(word, strict=False)) for word in words)
+    except ValueError:
+        return ()

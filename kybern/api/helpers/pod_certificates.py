@@ -1,0 +1,34 @@
+"""Reads trust bundles and PodCertificateRequests, for the API server and for nodes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from cryptography import x509
+
+OUTCOMES = ("Issued", "Denied", "Failed")
+DEFAULT_SECONDS = 24 * 3600
+_BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]*-----END CERTIFICATE-----")
+
+
+def certificates(text: str) -> list[x509.Certificate]:
+    """The certificates in a PEM string; text between the blocks is ignored.
+
+    Raises:
+        ValueError: when there are none, or there is any other block, such as a private key.
+    """
+    blocks = _BLOCK.findall(text)
+    if not blocks or len(blocks) != text.count("-----BEGIN "):
+        raise ValueError("must consist of one or more PEM blocks of type CERTIFICATE, without headers")
+    try:
+        return [x509.load_pem_x509_certificate(block.encode()) for block in blocks]
+    except (ValueError, x509.InvalidVersion) as error:
+        raise ValueError("has a block that is not an X.509 certificate") from error
+
+
+def outcome(document: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The condition with which a signer has answered; empty while it has not."""
+    conditions = (document.get("status") or {}).get("conditions") or ()
+    return next((c for c in conditions if c.get("type") in OUTCOMES), {})

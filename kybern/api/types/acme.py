@@ -1,0 +1,89 @@
+"""What masters tell nodes about certificates from an ACME CA: a table in a ConfigMap, and a Secret for each host."""
+
+from __future__ import annotations
+
+import hashlib
+from datetime import UTC, datetime
+from typing import Annotated
+
+import msgspec
+
+from kybern.api.types.base import View
+from kybern.key import Key
+
+# The ConfigMap exists from the moment when ACME is turned on.
+TABLE = Key("kube-system", "kybern-acme")
+ENTRY = "table.json"
+# Every node may read the Secrets of that namespace whose names begin like this. Tenants cannot, so naming another's
+# host in an Ingress does not get them its key.
+SECRET_PREFIX = "kybern-acme-tls-"  # noqa: S105 - a name
+# "false" on an Ingress or a Gateway: its hosts get no certificates.
+OPT_OUT = "kybern.io/acme"
+CHALLENGE_PATH = "/.well-known/acme-challenge/"
+CERT_MANAGER = Key("", "certificates.cert-manager.io")
+# Every node watches each host's Secret, and the table must fit into a ConfigMap.
+MAX_HOSTS = 1000
+_MAX_NAME_LENGTH = 253
+
+Host = Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9][a-z0-9.-]{0,252}\Z")]
+
+
+class Attempts(View):
+    """Requests to the CA that have failed in a row. Times are seconds since the epoch."""
+
+    failures: int = 0
+    next_attempt: Annotated[float, msgspec.Meta(ge=0, le=1e11)] = 0.0
+    # From the CA's Retry-After; nothing shortens it.
+    not_before: float = 0.0
+    error: str = ""
+
+
+class HostState(View):
+    """A host that needs a certificate."""
+
+    # Whether its Secret exists.
+    issued: bool = False
+    # Whether it has none yet, or one that is to be renewed.
+    due: bool = False
+
+
+class AcmeTable(View):
+    """The hosts, and the failures with which the next leader goes on where this one stopped."""
+
+    hosts: dict[Host, HostState] = {}
+    # Of the account's key (RFC 7638); the answer to a challenge ends in it. Empty while ACME is off.
+    thumbprint: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9_-]{0,64}\Z")] = ""
+    # Namespaces with hosts beyond `MAX_HOSTS`.
+    over_limit: tuple[str, ...] = ()
+    # The CA, and a digest of all settings, with which the attempts were made.
+    directory: str = ""
+    settings: str = ""
+    account: Attempts = Attempts()
+    orders: dict[str, Attempts] = {}
+
+    def problem(self, host: str) -> str:
+        """Why a host of the table does not get the certificate that is due; empty if nothing has failed."""
+        attempts = self.account if self.account.error else self.orders.get(host, Attempts())
+        if not self.hosts[host].due or not attempts.error:
+            return ""
+        when = datetime.fromtimestamp(attempts.next_attempt, UTC)
+        return attempts.error + (f"; the next attempt is at {when:%F %T} UTC" if attempts.next_attempt else "")
+
+
+def secret_of(host: str) -> Key:
+    """The Secret with a host's certificate."""
+    name = SECRET_PREFIX + host
+    if len(name) > _MAX_NAME_LENGTH:
+        name = SECRET_PREFIX + hashlib.sha256(host.encode()).hexdigest()
+    return Key(TABLE.namespace, name)
+
+
+def is_certificate_secret(key: Key) -> bool:
+    """Whether the Secret is one of those of `secret_of`."""
+    return key.namespace == TABLE.namespace and key.name.startswith(SECRET_PREFIX)
+
+
+def wants_certificates(annotations: dict[str, str], *, cert_manager: bool) -> bool:
+    """Whether an Ingress or a Gateway leaves certificates to us. `cert_manager`: whether that is installed."""
+    theirs = any(key.startswith("cert-manager.io/") or key == "kubernetes.io/tls-acme" for key in annotations)
+    return annotations.get(OPT_OUT, "").strip().lower() != "false" and not (theirs and cert_manager)

@@ -1,0 +1,1 @@
+"""Validation of webhook configurations and admission policies (pkg/apis/admissionregistration in Kubernetes)."""

@@ -1,0 +1,1 @@
+"""Validation of Services, endpoints, Ingresses and NetworkPolicies (pkg/apis/{core,discovery,networking})."""

@@ -1,0 +1,145 @@
+"""Warnings about valid objects that will not do what their author expects, in Kubernetes' wording.
+
+Counterpart: `WarningsOnCreate` and `WarningsOnUpdate` of Kubernetes' registry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any
+
+from kybern.api import names, quantity
+from kybern.api.field_errors import show
+from kybern.api.kind import Resource
+
+Struct = Mapping[str, Any]
+
+_MAX_WARNINGS = 100
+_POD_SPECS = {
+    "Pod": "spec", "PodTemplate": "template.spec", "CronJob": "spec.jobTemplate.spec.template.spec",
+    **dict.fromkeys(
+        ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job"), "spec.template.spec"
+    ),
+}  # fmt: skip
+_NAMED_AFTER = {
+    "Pod": "the Pod's hostname",
+    **dict.fromkeys(("Deployment", "ReplicaSet", "ReplicationController", "Job", "CronJob"), "Pod names and hostnames"),
+}
+# The minor versions of Kubernetes that deprecated and removed a volume plugin.
+_REMOVED_VOLUMES = {
+    "photonPersistentDisk": (11, 16), "scaleIO": (16, 22), "flocker": (22, 25), "storageos": (22, 25),
+    "quobyte": (22, 25), "glusterfs": (25, 26), "cephfs": (28, 31), "rbd": (28, 31),
+}  # fmt: skip
+_OLD_LABELS = {
+    "beta.kubernetes.io/arch": (14, "kubernetes.io/arch"),
+    "beta.kubernetes.io/os": (14, "kubernetes.io/os"),
+    "beta.kubernetes.io/instance-type": (17, "node.kubernetes.io/instance-type"),
+    "failure-domain.beta.kubernetes.io/region": (17, "topology.kubernetes.io/region"),
+    "failure-domain.beta.kubernetes.io/zone": (17, "topology.kubernetes.io/zone"),
+}
+_NO_SELECTOR = "labelSelector: a null labelSelector results in matching no pod"
+
+
+def warnings_of(resource: Resource, new: Struct, old: Struct | None) -> list[str]:
+    """The warnings for a valid new object (`old` is None) or update."""
+    return [] if resource.defined_by else list(islice(_warnings(resource.kind, new, old), _MAX_WARNINGS))
+
+
+def _warnings(kind: str, new: Struct, old: Struct | None) -> Iterator[str]:
+    spec, name = new.get("spec") or {}, new["metadata"]["name"]
+    if old is None and kind in _NAMED_AFTER and (len(name) > names.LABEL_LENGTH or "." in name):
+        wrong = ["must be no more than 63 characters"] * (len(name) > names.LABEL_LENGTH)
+        wrong += ["must not contain dots"] * ("." in name)
+        yield (
+            f"metadata.name: this is used in {_NAMED_AFTER[kind]}, which can result in surprising behavior; "
+            f"a DNS label is recommended: [{' '.join(wrong)}]"
+        )
+    if kind == "Service":
+        yield from _service(spec)
+    elif kind == "Node" and spec.get("externalID"):
+        yield "spec.externalID: this field is deprecated, and is unused by Kubernetes"
+    elif kind == "StatefulSet" and spec.get("revisionHistoryLimit", 0) < 0:
+        detail = "a negative value retains all historical revisions; a value >= 0 is recommended"
+        yield f"spec.revisionHistoryLimit: {detail}"
+    # A pod's spec cannot be put right any more, and a template is looked at again only if it may have changed.
+    edited = old is None or (kind != "Pod" and any(new.get(key) != old.get(key) for key in ("spec", "template")))
+    if kind in _POD_SPECS and edited:
+        pod: Struct = new
+        for key in _POD_SPECS[kind].split("."):
+            pod = pod.get(key) or {}
+        yield from _pod(pod, _POD_SPECS[kind])
+
+
+def _service(spec: Struct) -> Iterator[str]:
+    if spec.get("type") != "ExternalName" and spec.get("externalName"):
+        yield 'spec.externalName is ignored when spec.type is not "ExternalName"'
+    if spec.get("type") == "ExternalName" and spec.get("externalIPs"):
+        yield 'spec.externalIPs is ignored when spec.type is "ExternalName"'
+
+
+def _pod(spec: Struct, path: str) -> Iterator[str]:
+    yield from _placement(spec, path)
+    for index, volume in enumerate(spec.get("volumes") or ()):
+        yield from _volume(volume, f"{path}.volumes[{index}]")
+    for field, key in (("hostAliases", "ip"), ("imagePullSecrets", "name")):
+        for index, item in _repeated(spec.get(field) or (), key):
+            yield f"{path}.{field}[{index}].{key}: duplicate {key} {show(item.get(key, ''))}"
+    for index, secret in enumerate(spec.get("imagePullSecrets") or ()):
+        if not secret.get("name"):
+            yield f'{path}.imagePullSecrets[{index}].name: invalid empty name ""'
+    if spec.get("terminationGracePeriodSeconds", 0) < 0:
+        detail = "must be >= 0; negative values are invalid and will be treated as 1"
+        yield f"{path}.terminationGracePeriodSeconds: {detail}"
+    for field in ("initContainers", "containers"):
+        for index, container in enumerate(spec.get(field) or ()):
+            yield from _container(container, f"{path}.{field}[{index}]")
+
+
+def _placement(spec: Struct, path: str) -> Iterator[str]:
+    for label in sorted(_OLD_LABELS.keys() & (spec.get("nodeSelector") or {}).keys()):
+        minor, successor = _OLD_LABELS[label]
+        yield f'{path}.nodeSelector[{label}]: deprecated since v1.{minor}; use "{successor}" instead'
+    for index, constraint in enumerate(spec.get("topologySpreadConstraints") or ()):
+        if "labelSelector" not in constraint:
+            yield f"{path}.topologySpreadConstraints[{index}].{_NO_SELECTOR}"
+    for affinity in ("podAffinity", "podAntiAffinity"):
+        for field, terms in ((spec.get("affinity") or {}).get(affinity) or {}).items():
+            inner = "podAffinityTerm." if field.startswith("preferred") else ""
+            for index, term in enumerate(terms):
+                if "labelSelector" not in term.get("podAffinityTerm", term):
+                    yield f"{path}.affinity.{affinity}.{field}[{index}].{inner}{_NO_SELECTOR}"
+
+
+def _volume(volume: Struct, path: str) -> Iterator[str]:
+    for source in _REMOVED_VOLUMES.keys() & volume.keys():
+        deprecated, removed = _REMOVED_VOLUMES[source]
+        field = source.replace("storageos", "storageOS")
+        yield f"{path}.{field}: deprecated in v1.{deprecated}, non-functional in v1.{removed}+"
+    if "gitRepo" in volume:
+        yield f"{path}.gitRepo: deprecated in v1.11, and disabled by default in v1.33+"
+    if "projected" in volume and not all(volume["projected"].get("sources") or ()):
+        yield f"volume {show(volume.get('name'))} (Projected) has no sources provided"
+
+
+def _container(container: Struct, path: str) -> Iterator[str]:
+    for field in ("limits", "requests"):
+        for name, amount in ((container.get("resources") or {}).get(field) or {}).items():
+            # Mostly `100m` for `100M`.
+            if name in ("memory", "ephemeral-storage") and quantity.of(amount) % 1:
+                detail = f"fractional byte value {show(amount)} is invalid, must be an integer"
+                yield f"{path}.resources.{field}[{name}]: {detail}"
+    for index, variable in _repeated(container.get("env") or (), "name"):
+        reference, value = f"$({variable.get('name')})", variable.get("value", "")
+        if reference not in value or value == reference:
+            detail = f"hides previous definition of {show(variable.get('name'))}, which may be dropped when using apply"
+            yield f"{path}.env[{index}]: {detail}"
+
+
+def _repeated(items: Sequence[Struct], key: str) -> Iterator[tuple[int, Struct]]:
+    """The items whose key an earlier one has, with their indexes."""
+    seen = set()
+    for index, item in enumerate(items):
+        if item.get(key) in seen:
+            yield index, item
+        seen.add(item.get(key))

@@ -1,0 +1,1 @@
+"""Validation of workloads and autoscalers (pkg/apis/{apps,batch,autoscaling} in Kubernetes)."""

@@ -1,0 +1,133 @@
+"""Files of a host's configuration folder and bundles of them."""
+
+from __future__ import annotations
+
+import io
+import stat
+import tarfile
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from kybern import atomic_file
+from kybern.bootstrap.certificates import Files
+from kybern.bootstrap.cluster_file import ClusterFile
+from kybern.config.loading import dump, load, to_builtins
+from kybern.daemon import StartupError
+from kybern.errors import UserError
+from kybern.struct import Frozen
+
+CLUSTER_FILE = "cluster.yaml"
+_MANIFEST = "bundle.json"
+# Far more than any real bundle needs.
+_MAX_BUNDLE_BYTES = 1 << 20
+
+
+class Manifest(Frozen, forbid_unknown_fields=True):
+    """A bundle's metadata. `address` is that of the host it was issued for."""
+
+    kind: Literal["master", "node"]
+    name: str
+    address: str
+    cluster: ClusterFile
+
+
+def existing_files(folder: Path, names: Iterable[str]) -> list[str]:
+    """The files that already exist."""
+    return [name for name in names if (folder / name).exists()]
+
+
+def write(folder: Path, files: Files, *, force: bool) -> None:
+    """Write all files; private ones (keys, kubeconfigs) are readable only by their owner.
+
+    Raises:
+        CliError: when one cannot be written, or exists and `force` is off (then nothing is written).
+    """
+    if not force and (conflicts := existing_files(folder, files)):
+        names = ", ".join(conflicts[:3]) + (f" and {len(conflicts) - 3} more" if len(conflicts) > 3 else "")
+        raise UserError(
+            f"{folder} already has {names}; nothing was written",
+            "this machine may belong to a cluster: choose another --dir, or replace these files with --force",
+        )
+    try:
+        atomic_file.make_directories(folder / "pki", mode=0o700)
+        (folder / "pki").chmod(0o700)
+        atomic_file.write_all({folder / name: (data, _mode(folder / name)) for name, data in files.items()})
+    except OSError as error:
+        remedy = "does it need root?" if isinstance(error, PermissionError) else ""
+        raise UserError(f"cannot write into {folder}: {error.strerror}", remedy) from error
+
+
+def encode_config(config: object) -> bytes:
+    """A configuration as a file's content."""
+    return dump(config).encode()
+
+
+def read_cluster(folder: Path) -> ClusterFile:
+    """The cluster that a host belongs to.
+
+    Raises:
+        CliError: when the folder has none.
+    """
+    path = folder / CLUSTER_FILE
+    if not path.exists():
+        raise UserError(
+            f"there is no {path}: this machine belongs to no cluster yet",
+            "`kybern init` creates one, `kybern join` adds this machine to one; --dir names another folder",
+        )
+    try:
+        return load(path, ClusterFile)
+    except StartupError as error:
+        raise UserError(str(error)) from error
+
+
+def pack(manifest: Manifest, files: Files) -> bytes:
+    """A bundle: a tar of the files, with the manifest first."""
+    out = io.BytesIO()
+    with tarfile.open(fileobj=out, mode="w", format=tarfile.USTAR_FORMAT) as archive:
+        for name, data in {_MANIFEST: msgspec.json.encode(to_builtins(manifest)), **files}.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(data)
+            entry.mode = 0o600
+            archive.addfile(entry, io.BytesIO(data))
+    return out.getvalue()
+
+
+def unpack(path: Path) -> tuple[Manifest, Files]:
+    """Read a bundle. Entries are never extracted, so none can escape the folder.
+
+    Raises:
+        CliError: when the file cannot be read or is not a bundle.
+    """
+    files: Files = {}
+    try:
+        if path.stat().st_size > _MAX_BUNDLE_BYTES:
+            raise UserError(f"{path} is not a bundle: it is too large")
+        with tarfile.open(path, mode="r:") as archive:
+            for member in archive:
+                source = archive.extractfile(member) if member.isfile() else None
+                if source is not None:
+                    files[member.name] = source.read()
+        manifest = msgspec.json.decode(files.pop(_MANIFEST), type=Manifest)
+    except OSError as error:
+        raise UserError(f"cannot read {path}: {error.strerror or error}") from error
+    except (tarfile.TarError, KeyError, msgspec.MsgspecError) as error:
+        raise UserError(
+            f"{path} is not a bundle of this version of Kybern", "`kybern certs` on the first master makes bundles"
+        ) from error
+    if unexpected := [n for n in files if not _is_pki(n)]:
+        raise UserError(f"{path} holds {unexpected[0]!r}, which no bundle has; nothing was written")
+    return manifest, files
+
+
+def _is_pki(name: str) -> bool:
+    folder, _, file = name.partition("/")
+    return folder == "pki" and file.endswith((".crt", ".key")) and "/" not in file and not file.startswith(".")
+
+
+def _mode(path: Path) -> int:
+    if path.name.endswith((".key", ".kubeconfig")):
+        return 0o600
+    return stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o644

@@ -1,0 +1,114 @@
+"""Which certificates each kind of host gets (docs/design/architecture.md, Identities). Pure but for the random keys.
+
+A host's files are a mapping from their path below the configuration folder to their content.
+"""
+
+from __future__ import annotations
+
+import base64
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from pathlib import Path
+
+from kybern import pki
+from kybern.bootstrap.cluster_file import ClusterFile, api_names, kubeconfig, server_names
+from kybern.pki import Identity, KeyPair
+
+Files = dict[str, bytes]
+
+ADMIN_USER = "kubernetes-admin"
+# An EncryptionConfiguration. It contains keys, so it is stored with the private keys.
+ENCRYPTION_FILE = "pki/encryption.key"
+# The group in the certificates of store members.
+GROUP_STORE_MEMBERS = "kybern:store"
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterCAs:
+    """Both CAs and the key that service account tokens are signed with."""
+
+    api: KeyPair
+    store: KeyPair
+    service_account_key: bytes
+    # The encryption configuration; empty if encryption is off.
+    encryption: bytes = b""
+
+    def files(self) -> Files:
+        """The CAs' private keys, for hosts that issue certificates."""
+        return {"pki/ca.key": self.api.key_pem, "pki/store-ca.key": self.store.key_pem}
+
+
+def new_cluster_cas(cluster: str, now: datetime) -> ClusterCAs:
+    """The CAs of a new cluster."""
+    return ClusterCAs(
+        pki.new_ca(f"{cluster}-ca", now),
+        pki.new_ca(f"{cluster}-store-ca", now),
+        pki.new_private_key_pem(),
+    )
+
+
+def master_files(file: ClusterFile, name: str, cas: ClusterCAs, now: datetime, lifetime: timedelta) -> Files:
+    """CA certificates, and everything that a master and its store member show to others."""
+    hosts = [name, file.members[name], "localhost", "127.0.0.1"]
+    pairs = {
+        "master": pki.issue(
+            cas.api,
+            Identity("kubernetes"),
+            now,
+            hosts=server_names(file, name),
+            server=True,
+            client=False,
+            lifetime=lifetime,
+        ),
+        "master-client": pki.issue(
+            cas.api, Identity(f"{pki.MASTER_USER_PREFIX}{name}", (pki.GROUP_MASTERS,)), now, lifetime=lifetime
+        ),
+        "store": pki.issue(
+            cas.store, Identity(name, (GROUP_STORE_MEMBERS,)), now, hosts=hosts, server=True, lifetime=lifetime
+        ),
+        "store-client": pki.issue(cas.store, Identity(name, (pki.GROUP_MASTERS,)), now, lifetime=lifetime),
+    }
+    trusted = {"pki/ca.crt": cas.api.cert_pem, "pki/store-ca.crt": cas.store.cert_pem}
+    encryption_files = {ENCRYPTION_FILE: cas.encryption} if cas.encryption else {}
+    return {**trusted, "pki/service-account.key": cas.service_account_key, **encryption_files, **_pem(pairs)}
+
+
+def node_files(file: ClusterFile, name: str, address: str, ca: KeyPair, now: datetime, lifetime: timedelta) -> Files:
+    """The API's CA, and the node's one certificate for both directions."""
+    identity = Identity(f"{pki.NODE_USER_PREFIX}{name}", (pki.GROUP_NODES,))
+    # Clients recognize the API by these names, so a node called the same must not get a certificate for them.
+    # A master that is a node too keeps its own name.
+    names = [] if name in api_names(file) and file.members.get(name) != address else [name]
+    pair = pki.issue(ca, identity, now, hosts=[*names, address], server=True, lifetime=lifetime)
+    return {"pki/ca.crt": ca.cert_pem, **_pem({"node": pair})}
+
+
+def admin_files(file: ClusterFile, ca: KeyPair, now: datetime, lifetime: timedelta, local_master: str = "") -> Files:
+    """The administrator's certificate, and a kubeconfig that defaults to the master `local_master`."""
+    pair = pki.issue(ca, Identity(ADMIN_USER, (pki.GROUP_ADMINS,)), now, lifetime=lifetime)
+    return {**_pem({"admin": pair}), **_kubeconfig(file, ca.cert_pem, pair.cert_pem, pair.key_pem, local_master)}
+
+
+def kubeconfig_of(file: ClusterFile, folder: Path, local_master: str) -> Files:
+    """Rebuild the administrator's kubeconfig from the certificate in a configuration folder."""
+    ca, cert, key = ((folder / "pki" / name).read_bytes() for name in ("ca.crt", "admin.crt", "admin.key"))
+    return _kubeconfig(file, ca, cert, key, local_master)
+
+
+def _kubeconfig(file: ClusterFile, ca: bytes, cert: bytes, key: bytes, local_master: str) -> Files:
+    text = kubeconfig(
+        file, user=ADMIN_USER, ca=_base64(ca), cert=_base64(cert), key=_base64(key), local_master=local_master
+    )
+    return {"admin.kubeconfig": text.encode()}
+
+
+def _pem(pairs: dict[str, KeyPair]) -> Files:
+    files: Files = {}
+    for name, pair in pairs.items():
+        files[f"pki/{name}.crt"] = pair.cert_pem
+        files[f"pki/{name}.key"] = pair.key_pem
+    return files
+
+
+def _base64(data: bytes) -> str:
+    return base64.b64encode(data).decode()

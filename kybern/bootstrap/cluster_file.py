@@ -1,0 +1,306 @@
+"""The cluster description that all hosts share, and the daemon configurations derived from it.
+
+`kybern init` writes it to `cluster.yaml`; bundles carry it to the other hosts. Pure: nothing is read or written here.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Network
+from pathlib import Path
+from typing import Annotated, Any
+from urllib.parse import urlsplit
+
+import msgspec
+
+from kybern import manifest_yaml
+from kybern.config import paths, validation
+from kybern.config.models import (
+    OMIT_DEFAULT,
+    Cluster,
+    CriRuntime,
+    DockerRuntime,
+    MasterConfig,
+    NodeConfig,
+    NodePortNumber,
+    StoreConfig,
+    Tls,
+)
+from kybern.config.validation import MAX_MASTER_NAME_LENGTH
+from kybern.errors import UserError
+from kybern.struct import Frozen
+
+
+class Ports(Frozen, forbid_unknown_fields=True):
+    """Where the daemons listen, the same on every host."""
+
+    # Masters: the Kubernetes REST API.
+    rest: NodePortNumber = 6443
+    # Masters: the gRPC API.
+    grpc: NodePortNumber = 6444
+    # The store, for its clients.
+    store: NodePortNumber = 2379
+    # The store, for its other members.
+    peers: NodePortNumber = 2380
+    # Nodes: logs, exec and metrics.
+    agent: NodePortNumber = 10250
+    # Masters: for machines that join with a token.
+    join: NodePortNumber = 6445
+
+
+class ClusterFile(Frozen, forbid_unknown_fields=True):
+    """`cluster.yaml`: what all hosts share, and what the daemons' files are made from."""
+
+    # The server in kubeconfigs: `https://host:port`, which must reach a master.
+    endpoint: str
+    # Masters, each with a member of the store: name and address.
+    members: dict[str, str]
+    # Copied into the files of machines that join. A daemon reads only the copy in its own file.
+    cluster: Cluster = msgspec.field(default_factory=Cluster)
+    # The ports that `kybern init` and `kybern join` write into the daemons' files.
+    ports: Ports = msgspec.field(default_factory=Ports)
+    # The virtual address in kubeconfigs and certificates. A master copies it from the settings once it works.
+    virtual_address: Annotated[str, OMIT_DEFAULT] = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """A host's configuration and data folders."""
+
+    folder: Path
+    data: Path
+
+    def cert(self, name: str) -> Path:
+        """A certificate's file."""
+        return self.folder / "pki" / f"{name}.crt"
+
+    def key(self, name: str) -> Path:
+        """A private key's file."""
+        return self.folder / "pki" / f"{name}.key"
+
+    def tls(self, name: str, ca: str) -> Tls:
+        """A certificate of the CA `ca`."""
+        return Tls(cert=self.cert(name), key=self.key(name), ca=self.cert(ca))
+
+
+def store_config(file: ClusterFile, name: str, layout: Layout) -> StoreConfig:
+    """`store.yaml` of the member `name`."""
+    address = file.members[name]
+    return StoreConfig(
+        name=name,
+        data_dir=layout.data / "store",
+        client_address=f"{address}:{file.ports.store}",
+        peer_address=f"{address}:{file.ports.peers}",
+        members={n: f"{a}:{file.ports.peers}" for n, a in file.members.items()},
+        clients={n: f"{a}:{file.ports.store}" for n, a in file.members.items()},
+        tls=layout.tls("store", "store-ca"),
+        cluster_name=file.cluster.name,
+        backup_directory=layout.data / "store-copies",
+    )
+
+
+def master_config(file: ClusterFile, name: str, layout: Layout) -> MasterConfig:
+    """`master.yaml` of the master `name`; its own host's store member comes first."""
+    address = file.members[name]
+    others = [a for n, a in file.members.items() if n != name]
+    return MasterConfig(
+        name=name,
+        rest_address=f"{address}:{file.ports.rest}",
+        grpc_address=f"{address}:{file.ports.grpc}",
+        store=[f"{a}:{file.ports.store}" for a in (address, *others)],
+        tls=layout.tls("master", "ca"),
+        store_tls=layout.tls("store-client", "store-ca"),
+        client_tls=layout.tls("master-client", "ca"),
+        service_account_key=layout.key("service-account"),
+        join_address=f"{address}:{file.ports.join}",
+        issuing_dir=layout.folder,
+        cluster=file.cluster,
+    )
+
+
+# Where log collectors look for containers' logs.
+POD_LOGS_DIR = Path("/var/log/pods")
+
+
+# Where storage drivers look for a kubelet's folders.
+KUBELET_DIR = Path("/var/lib/kubelet")
+
+
+@dataclass(frozen=True, slots=True)
+class NodeOptions:
+    """Settings that are specific to one node."""
+
+    docker: str = "unix:///var/run/docker.sock"
+    cgroup_parent: str = ""
+    log_directory: Path = POD_LOGS_DIR
+    labels: Mapping[str, str] | None = None
+    reserved: Mapping[str, str] | None = None
+    # The socket of a CRI runtime that takes Docker's place; empty for Docker.
+    cri: str = ""
+    kubelet_dir: Path = KUBELET_DIR
+
+
+def node_config(file: ClusterFile, name: str, address: str, layout: Layout, options: NodeOptions) -> NodeConfig:
+    """`node.yaml` of the node `name`."""
+    return NodeConfig(
+        name=name,
+        address=address,
+        agent_address=f"{address}:{file.ports.agent}",
+        masters=[f"{a}:{file.ports.grpc}" for a in file.members.values()],
+        tls=layout.tls("node", "ca"),
+        data_dir=layout.data / "node",
+        runtime=_runtime(options),
+        cluster=file.cluster,
+        labels=dict(options.labels or {}),
+        reserved=dict(options.reserved or {}),
+        kubelet_dir=options.kubelet_dir,
+    )
+
+
+def _runtime(options: NodeOptions) -> DockerRuntime | CriRuntime:
+    if options.cri:
+        return CriRuntime(options.cri, options.cgroup_parent, options.log_directory)
+    return DockerRuntime(options.docker, options.cgroup_parent, options.log_directory)
+
+
+def kubeconfig(file: ClusterFile, *, user: str, ca: str, cert: str, key: str, local_master: str = "") -> str:
+    """A kubeconfig with embedded certificates (`ca`, `cert`, `key`: PEM in base64).
+
+    The default context uses the cluster's endpoint. If that is just a master's address, it uses the virtual address, or
+    else the master `local_master`. Each master also gets its own context, for use when the default one is down.
+    """
+    masters = {name: f"https://{address}:{file.ports.rest}" for name, address in file.members.items()}
+    virtual = f"https://{file.virtual_address}:{file.ports.rest}" if file.virtual_address else ""
+    default_server = file.endpoint
+    if file.endpoint in masters.values():
+        default_server = virtual or masters.get(local_master, file.endpoint)
+    name = file.cluster.name
+    servers = {name: default_server, **{f"{name}-{master}": server for master, server in masters.items()}}
+    if virtual and virtual != default_server:
+        # No master can have this name.
+        servers[f"{name}-virtual.address"] = virtual
+    document = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [
+            {
+                "name": cluster,
+                # Whatever address leads to a master, its certificate is valid for this name.
+                "cluster": {"server": server, "certificate-authority-data": ca, "tls-server-name": "kubernetes"},
+            }
+            for cluster, server in servers.items()
+        ],
+        "users": [{"name": user, "user": {"client-certificate-data": cert, "client-key-data": key}}],
+        "contexts": [{"name": f"{user}@{c}", "context": {"cluster": c, "user": user}} for c in servers],
+        "current-context": f"{user}@{name}",
+    }
+    return manifest_yaml.dump([document])
+
+
+def server_names(file: ClusterFile, name: str) -> list[str]:
+    """Names and addresses that the API server certificate of the master `name` is valid for."""
+    service = str(IPv4Network(file.cluster.service_cidr)[1])
+    kubernetes = ["kubernetes", "kubernetes.default", "kubernetes.default.svc"]
+    names = [*kubernetes, f"kubernetes.default.svc.{file.cluster.domain}", "localhost", "127.0.0.1", service]
+    shared = (urlsplit(file.endpoint).hostname or name, file.virtual_address or name)
+    return list(dict.fromkeys([*names, name, file.members[name], *shared]))
+
+
+def api_names(file: ClusterFile) -> set[str]:
+    """Every name and address by which clients recognize the API. A certificate for one can pose as a master."""
+    return {host for name in file.members for host in server_names(file, name)}
+
+
+def parse_settings(pairs: Sequence[str], **overrides: object) -> Cluster:
+    """Build cluster settings from `field=value` strings and the keyword arguments that are not None.
+
+    Raises:
+        CliError: for an unknown field or a value that breaks its rule.
+    """
+    values: dict[str, Any] = {k: v for k, v in overrides.items() if v is not None}
+    for pair in pairs:
+        field, sign, value = pair.partition("=")
+        if not sign:
+            raise UserError(f"--set {pair}: the value is missing", "write NAME=VALUE")
+        try:
+            path, kind = paths.resolve(field)
+            values = paths.with_value(values, path, paths.parse_value(kind, value))
+        except ValueError as error:
+            raise UserError(f"--set {pair}: {error}") from error
+    try:
+        return msgspec.convert(values, Cluster, strict=False)
+    except msgspec.ValidationError as error:
+        raise UserError(f"cluster setting: {error}") from error
+
+
+# Settings that `kybern init` has an option for; all others are given with --set.
+_OPTIONS = ("pod_cidr", "service_cidr", "dns_address", "domain", "virtual_address")
+
+
+def _option(field: str) -> str:
+    return f"--{field.replace('_', '-')}" if field in _OPTIONS else f"--set {field}"
+
+
+def check(file: ClusterFile) -> None:
+    """Reject settings that the daemons would refuse.
+
+    Raises:
+        CliError: naming the option and the rule.
+    """
+    with _as_user_error():
+        ranges = validation.check_cluster(file.cluster, _option)
+        for name, address in file.members.items():
+            validation.check_name("--member", name, MAX_MASTER_NAME_LENGTH)
+            validation.check_host(f"--member {name}", address, ranges)
+    if len(set(file.members.values())) != len(file.members):
+        raise UserError("two members have the same address")
+    if file.virtual_address in file.members.values():
+        raise UserError(f"{file.virtual_address} cannot be both the virtual address and the address of a master")
+    parts = urlsplit(file.endpoint)
+    if parts.scheme != "https" or not parts.hostname or parts.path not in ("", "/"):
+        raise UserError(f"--endpoint {file.endpoint}: must be of the form https://host:port")
+
+
+def check_name(option: str, name: str, max_length: int = MAX_MASTER_NAME_LENGTH) -> str:
+    """Return the name if it is a DNS label that fits in a certificate.
+
+    Raises:
+        CliError: when it is not.
+    """
+    with _as_user_error():
+        validation.check_name(option, name, max_length)
+    return name
+
+
+def check_host(file: ClusterFile, option: str, address: str) -> str:
+    """The address of a host, which must not lie in the cluster's own ranges.
+
+    Raises:
+        CliError: when it does, or is not an IPv4 address.
+    """
+    with _as_user_error():
+        validation.check_host(option, address, validation.ranges(file.cluster))
+    if address == file.virtual_address:
+        raise UserError(f"{option} {address} is the API's virtual address; give the host's own")
+    return address
+
+
+def check_options(options: NodeOptions) -> None:
+    """Validate a node's labels and reserved resources.
+
+    Raises:
+        CliError: naming the option and the rule.
+    """
+    with _as_user_error():
+        validation.check_labels("--label", options.labels or {})
+        validation.check_reserved("--reserve", options.reserved or {})
+
+
+@contextlib.contextmanager
+def _as_user_error() -> Iterator[None]:
+    try:
+        yield
+    except ValueError as error:
+        raise UserError(str(error)) from error

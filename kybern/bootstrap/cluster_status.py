@@ -1,0 +1,201 @@
+"""The state of every daemon of the cluster, as seen from this host (`kybern status`, `kybern upgrade`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from pathlib import Path
+
+import msgspec
+
+from kybern.bootstrap import health_checks
+from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.cluster_file import ClusterFile, Layout
+from kybern.bootstrap.health_checks import Health
+from kybern.config import settings
+from kybern.config.addresses import split
+from kybern.config.models import Tls
+from kybern.document import Document
+from kybern.errors import UserError
+
+
+class DaemonRow(msgspec.Struct, frozen=True):
+    """One daemon. `kind` is store, master, node or address; `state` Serving, NotServing, NotReady or Down."""
+
+    kind: str
+    name: str
+    address: str
+    state: str
+    leader: bool = False
+    detail: str = ""
+    version: str = ""
+    # The cluster settings in which it differs from most masters.
+    differing_settings: tuple[str, ...] = ()
+
+
+class ClusterStatus(msgspec.Struct, frozen=True):
+    """The state of the whole cluster. `problems` is empty when it is healthy."""
+
+    cluster: str
+    daemons: list[DaemonRow]
+    problems: list[str]
+
+
+def credentials(folder: Path) -> tuple[Tls, Tls | None]:
+    """This host's client certificates for masters and nodes, and (on masters) for the store.
+
+    Raises:
+        CliError: when there is no certificate here.
+    """
+    layout = Layout(folder, folder)
+    for name in ("master-client", "admin", "node"):
+        if layout.key(name).exists():
+            store = layout.tls("store-client", "store-ca") if layout.key("store-client").exists() else None
+            return layout.tls(name, "ca"), store
+    raise UserError(f"{folder}/pki has no client certificate", "run this on a master or a node")
+
+
+async def gather_status(folder: Path) -> ClusterStatus:
+    """Query every daemon that this host has credentials for."""
+    file = read_cluster(folder)
+    api, store = credentials(folder)
+    (stores, alarms), masters, nodes = await asyncio.gather(
+        _stores(file, store), _masters(file, api), _nodes(file, api)
+    )
+    daemons = [*stores, *masters, *(nodes or [])]
+    problems = [f"{r.kind} {r.name}: {r.detail}" for r in daemons if r.state != "Serving"]
+    problems += [f"store: the alarm {alarm} is on: `kybern store status` tells more" for alarm in sorted(alarms)]
+    if stores and not any(r.leader for r in stores):
+        problems.append("the store has no leader: nothing can be written")
+    if nodes is None:
+        problems.append("no master answers: the nodes are not known")
+    return ClusterStatus(file.cluster.name, daemons, problems)
+
+
+def version_skew(status: ClusterStatus) -> str:
+    """Says so if the daemons run different versions. That is not among the problems, which stop `kybern upgrade`."""
+    counts = Counter(row.version for row in status.daemons if row.version)
+    if len(counts) < 2:
+        return ""
+    versions = ", ".join(f"{count} on {version}" for version, count in counts.most_common())
+    return f"the daemons run different versions ({versions}); `kybern upgrade` brings all machines to one"
+
+
+async def compare_settings(folder: Path, status: ClusterStatus) -> ClusterStatus:
+    """The status with `differing_settings` filled in, for the masters and nodes that tell theirs.
+
+    If the settings have a virtual address, it gets a row.
+    """
+    rest_port, (tls, _) = read_cluster(folder).ports.rest, credentials(folder)
+
+    async def settings_of(row: DaemonRow) -> Document | None:
+        if row.kind == "store" or row.state == "Down":
+            return None
+        host, port = split(row.address)
+        port = rest_port if row.kind == "master" else port
+        return await asyncio.to_thread(health_checks.settings_in_force, host, port, tls)
+
+    rows = list(zip(status.daemons, await asyncio.gather(*map(settings_of, status.daemons)), strict=True))
+    masters = [own for row, own in rows if row.kind == "master" and own is not None]
+    common = max(masters, key=masters.count, default={})
+    daemons = [
+        msgspec.structs.replace(row, differing_settings=tuple(settings.differences(common, own or {})))
+        for row, own in rows
+    ]
+    status = msgspec.structs.replace(status, daemons=daemons)
+    address = common.get("virtual_address")
+    return await _with_virtual_address(status, address, rest_port, tls) if address else status
+
+
+async def _with_virtual_address(status: ClusterStatus, address: str, port: int, tls: Tls) -> ClusterStatus:
+    masters = [row.address for row in status.daemons if row.kind == "master" and row.state == "Serving"]
+    holder = await health_checks.lease_holder(masters, tls, health_checks.VIRTUAL_ADDRESS_LEASE)
+    if await asyncio.to_thread(health_checks.answers_as_master, address, port, tls):
+        row = DaemonRow("address", "virtual", f"{address}:{port}", "Serving", detail=f"on {holder}" if holder else "")
+        return msgspec.structs.replace(status, daemons=[*status.daemons, row])
+    row = DaemonRow("address", "virtual", f"{address}:{port}", "Down", detail="no master answers there")
+    events = "kubectl -n kube-system get events --field-selector reason=VirtualAddressFailed"
+    problem = f"no master answers at the virtual address {address}; `{events}` says why"
+    return ClusterStatus(status.cluster, [*status.daemons, row], [*status.problems, problem])
+
+
+def settings_skew(status: ClusterStatus) -> list[str]:
+    """A line for each daemon whose settings differ, with the remedy."""
+    return [
+        f"{row.kind} {row.name} differs from the cluster in {', '.join(row.differing_settings)}: restart "
+        f"kybern-{row.kind} there; if that does not help, correct its {row.kind}.yaml or use `kybern config set`"
+        for row in status.daemons
+        if row.differing_settings
+    ]
+
+
+async def _stores(file: ClusterFile, tls: Tls | None) -> tuple[list[DaemonRow], set[str]]:
+    """The members and the active alarms."""
+    if tls is None:
+        return [], set()  # nodes have no credentials for the store
+    addresses = {n: f"{a}:{file.ports.store}" for n, a in file.members.items()}
+    healths = await asyncio.gather(*(health_checks.health(a, tls) for a in addresses.values()))
+    member_statuses = await asyncio.gather(*(health_checks.store_status(a, tls) for a in addresses.values()))
+    statuses = dict(zip(addresses, member_statuses, strict=True))
+    leader = health_checks.store_leader(statuses)
+    rows = []
+    for (name, address), health in zip(addresses.items(), healths, strict=True):
+        status = statuses[name]
+        detail = f"revision {status.revision}, term {status.term}" if status is not None else ""
+        rows.append(
+            _row(
+                "store",
+                name,
+                address,
+                health,
+                leader=name == leader,
+                detail=detail,
+                version=status.version if status else "",
+            )
+        )
+    return rows, {alarm for status in statuses.values() if status is not None for alarm in status.alarms}
+
+
+async def _masters(file: ClusterFile, tls: Tls) -> list[DaemonRow]:
+    addresses = {n: f"{a}:{file.ports.grpc}" for n, a in file.members.items()}
+    healths = await asyncio.gather(*(health_checks.health(a, tls) for a in addresses.values()))
+    serving = [a for a, h in zip(addresses.values(), healths, strict=True) if h.serves]
+    leader = health_checks.holder_name(await health_checks.lease_holder(serving, tls), list(addresses))
+    versions = await asyncio.gather(
+        *(
+            _master_version(host, file.ports.rest, tls, health)
+            for host, health in zip(file.members.values(), healths, strict=True)
+        )
+    )
+    return [
+        _row("master", name, address, health, leader=name == leader, version=version)
+        for (name, address), health, version in zip(addresses.items(), healths, versions, strict=True)
+    ]
+
+
+async def _master_version(host: str, port: int, tls: Tls, health: Health) -> str:
+    return "" if health.state == "Down" else await asyncio.to_thread(health_checks.master_version, host, port, tls)
+
+
+async def _nodes(file: ClusterFile, tls: Tls) -> list[DaemonRow] | None:
+    nodes = await health_checks.list_nodes([f"{a}:{file.ports.grpc}" for a in file.members.values()], tls)
+    if nodes is None:
+        return None
+    healths = await asyncio.gather(*(_node_health(n.address, tls) for n in nodes))
+    rows = []
+    for node, health in zip(nodes, healths, strict=True):
+        row = _row("node", node.name, node.address, health, version=node.version)
+        if health.serves and not node.ready:
+            row = msgspec.structs.replace(row, state="NotReady", detail="it is serving, but its Node is not ready")
+        rows.append(row)
+    return rows
+
+
+async def _node_health(address: str, tls: Tls) -> Health:
+    return await health_checks.health(address, tls) if address else Health("Down", "its Node has no address")
+
+
+def _row(
+    kind: str, name: str, address: str, health: Health, *, leader: bool = False, detail: str = "", version: str = ""
+) -> DaemonRow:
+    return DaemonRow(kind, name, address, health.state, leader, health.problem or detail, version)

@@ -1,0 +1,59 @@
+"""Updates cluster settings that still have version 0.1.0's default (c6ea0a7).
+
+`kybern init` writes every setting out, so a better default would never reach a cluster that exists. What somebody chose
+themselves stays.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from kybern.bootstrap import bundles
+from kybern.bootstrap.bundles import CLUSTER_FILE
+from kybern.bootstrap.certificates import Files
+from kybern.bootstrap.membership import load_config
+from kybern.config.models import Cluster, MasterConfig, NodeConfig
+from kybern.struct import replace
+
+# Settings that belong together, with the values that version 0.1.0 gave them.
+_OLD_DEFAULTS: tuple[dict[str, object], ...] = (
+    {"node_lease_interval": 5.0, "node_grace_period": 20.0},
+    {"default_toleration_seconds": 60},
+)
+
+
+def with_current_defaults(cluster: Cluster) -> Cluster:
+    """The settings, with today's defaults in place of earlier ones. Pure."""
+    defaults = Cluster()
+    if cluster.node_lease_interval == defaults.node_lease_interval:
+        # A later version wrote this file, so a value that looks like an earlier default was chosen.
+        return cluster
+    fields: dict[str, object] = {}
+    for group in _OLD_DEFAULTS:
+        if all(getattr(cluster, name) == value for name, value in group.items()):
+            fields |= {name: getattr(defaults, name) for name in group}
+    updated: Cluster = replace(cluster, **fields)
+    return updated
+
+
+def migrate_defaults(folder: Path) -> list[str]:
+    """Write the current defaults into a host's files and return those that changed. Daemons read them at startup.
+
+    Nodes tell masters how long to wait for them, so old and new settings can coexist.
+
+    Raises:
+        CliError: when a file cannot be read or written.
+    """
+    configs: dict[str, Any] = {
+        CLUSTER_FILE: bundles.read_cluster(folder),
+        "master.yaml": load_config(folder / "master.yaml", MasterConfig),
+        "node.yaml": load_config(folder / "node.yaml", NodeConfig),
+    }
+    files: Files = {}
+    for name, config in configs.items():
+        if config is not None and (cluster := with_current_defaults(config.cluster)) != config.cluster:
+            files[name] = bundles.encode_config(replace(config, cluster=cluster))
+    if files:
+        bundles.write(folder, files, force=True)
+    return list(files)

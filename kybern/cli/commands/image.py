@@ -1,0 +1,136 @@
+"""`kybern image`: puts images into the cluster without a registry."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import IO, Annotated, TypeVar
+
+import msgspec
+import typer
+from rich.console import Console
+from rich.text import Text
+
+from kybern.api import errors
+from kybern.api.errors import StatusError
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access, printable
+from kybern.cli.util.options import ReadOnlyFolderOption
+from kybern.cli.util.tables import OutputOption, format_size, render
+from kybern.client.kubeconfig import Access, KubeconfigError
+from kybern.client.rest import Api
+from kybern.errors import UserError
+from kybern.host.paths import CONFIG_DIR
+from kybern.images.push import Progress, Pushed, list_images, push_archive, push_from_docker, remove_image
+
+T = TypeVar("T")
+
+_ARCHIVE_SUFFIXES = (".tar", ".tar.gz", ".tgz", ".tar.bz2", ".tar.xz")
+
+image = typer.Typer(help="Put images into the cluster, without a registry.", no_args_is_help=True)
+
+
+@image.command("push")
+def push(
+    source: Annotated[
+        str, typer.Argument(metavar="IMAGE", help="An image of the local Docker or of the archive, or a .tar file.")
+    ] = "",
+    archive: Annotated[
+        str, typer.Option(metavar="FILE", help="An archive of `docker save`, or an OCI archive; - reads stdin.")
+    ] = "",
+    name: Annotated[str, typer.Option("--as", metavar="NAME", help="Its name in the cluster. Default: its own.")] = "",
+    context: ContextOption = "",
+    kubeconfig: KubeconfigOption = None,
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Send an image to the cluster, where every pod can then use it by its name.
+
+    Only the layers that the cluster lacks are sent. They are stored on two nodes before the command ends.
+
+    kybern image push shop:1 · kybern image push --archive shop.tar
+    """
+    if not archive and source.endswith(_ARCHIVE_SUFFIXES) and (":" not in source or Path(source).is_file()):
+        source, archive = "", source
+    if not source and not archive:
+        raise UserError("nothing to push", "name an image of the local Docker, or an archive with --archive FILE")
+
+    async def from_docker(api: Api, progress: Progress) -> None:
+        _report(await push_from_docker(api, source, name=name, progress=progress))
+
+    async def from_archive(file: IO[bytes], title: str, api: Api, progress: Progress) -> None:
+        async for pushed in push_archive(api, file, title, image=source, name=name, progress=progress):
+            _report(pushed)
+
+    access = load_access(kubeconfig, context, Path(folder))
+    if not archive:
+        _call(access, from_docker)
+    elif archive == "-":
+        _call(access, partial(from_archive, sys.stdin.buffer, "the standard input"))
+    else:
+        with Path(archive).open("rb") as file:
+            _call(access, partial(from_archive, file, archive))
+
+
+@image.command("list")
+def show(
+    output: OutputOption = "table",
+    context: ContextOption = "",
+    kubeconfig: KubeconfigOption = None,
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """List the pushed images, and on how many nodes that answer each is stored."""
+    images = _call(load_access(kubeconfig, context, Path(folder)), lambda api, _: list_images(api))
+    if output == "json":
+        typer.echo(msgspec.json.encode(images).decode())
+        return
+    rows = [("NAME", "DIGEST", "SIZE", "PLATFORMS", "COPIES", "PUSHED")]
+    for found in images:
+        size, pushed = format_size(found.size), f"{found.pushed:%Y-%m-%dT%H:%M:%SZ}"
+        rows.append((found.name, found.digest[:19], size, ",".join(found.platforms), str(found.copies), pushed))
+    typer.echo(render(rows))
+
+
+@image.command("remove")
+def remove(
+    names: Annotated[list[str], typer.Argument(metavar="IMAGE", help="As `kybern image list` shows it.")],
+    context: ContextOption = "",
+    kubeconfig: KubeconfigOption = None,
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Remove pushed images. Pods that run them go on; new pods look for the name in a registry."""
+
+    async def remove_all(api: Api, _: Progress) -> None:
+        for name in names:
+            await remove_image(api, name)
+            typer.echo(f"removed {name}")
+
+    _call(load_access(kubeconfig, context, Path(folder)), remove_all)
+
+
+def _report(pushed: Pushed) -> None:
+    sent = f"sent {pushed.sent_layers} of {pushed.layers} layers ({format_size(pushed.sent_bytes)})"
+    nodes = "1 node" if pushed.copies == 1 else f"{pushed.copies} nodes"
+    typer.echo(f"pushed {pushed.name}: {sent}, stored on {nodes}\ndigest: {pushed.digest}")
+    for warning in pushed.warnings:
+        typer.echo(f"warning: {printable(warning)}", err=True)
+
+
+def _call(access: Access, work: Callable[[Api, Progress], Awaitable[T]]) -> T:
+    async def run(progress: Progress) -> T:
+        async with Api(access) as api:
+            return await work(api, progress)
+
+    try:
+        with Console(stderr=True).status("asking a master") as status:
+            return asyncio.run(run(lambda text: status.update(Text(printable(text)))))
+    except KubeconfigError as error:
+        raise UserError(str(error)) from error
+    except StatusError as error:
+        if error.message == errors.no_such_path().message:
+            raise UserError(f"the API at {access.server} does not store images", "upgrade the cluster") from error
+        hint = "the ClusterRole kybern:image-pusher allows it" if error.code == 403 else ""
+        raise UserError(printable(error.message), hint) from error
+    except msgspec.MsgspecError as error:
+        raise UserError(f"unexpected response from the API at {access.server}: {error}") from error

@@ -1,0 +1,76 @@
+"""`kybern init`: a new cluster, with this machine as its first master."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from kybern.bootstrap import membership
+from kybern.bootstrap.cluster_file import ClusterFile, Layout, Ports, check_name, parse_settings
+from kybern.cli.commands.join import NodeOption, add_local_node
+from kybern.cli.commands.up import can_start_alone, start_first_master
+from kybern.cli.util.options import DataOption, FolderOption, ForceOption
+from kybern.errors import UserError
+from kybern.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.pki import utc_now
+
+
+def init(
+    name: Annotated[str, typer.Option(help="Name of this master.")],
+    address: Annotated[str, typer.Option(help="Address at which other machines reach this one.")],
+    member: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME=ADDRESS", help="Each master, including this one. Default: only this one."),
+    ] = None,
+    cluster_name: Annotated[str, typer.Option(help="Name of the cluster, for kubeconfigs and logs.")] = "kybern",
+    endpoint: Annotated[
+        str | None,
+        typer.Option(metavar="https://HOST:PORT", help="Server address for kubeconfigs. Default: this master's."),
+    ] = None,
+    virtual_address: Annotated[
+        str | None, typer.Option(help="An unused address of the masters' network, at which one of them always serves.")
+    ] = None,
+    pod_cidr: Annotated[str | None, typer.Option(help="Address range for pods.")] = None,
+    service_cidr: Annotated[str | None, typer.Option(help="Address range for Services.")] = None,
+    dns_address: Annotated[str | None, typer.Option(help="Service address of the cluster DNS.")] = None,
+    domain: Annotated[str | None, typer.Option(help="DNS domain of the cluster's Services.")] = None,
+    set_: Annotated[
+        list[str] | None,
+        typer.Option("--set", metavar="FIELD=VALUE", help="Another cluster setting, such as node_grace_period=20."),
+    ] = None,
+    rest_port: Annotated[int, typer.Option(help="Port of the Kubernetes REST API.", min=1, max=65535)] = 6443,
+    grpc_port: Annotated[int, typer.Option(help="Port of the gRPC API.", min=1, max=65535)] = 6444,
+    join_port: Annotated[int, typer.Option(help="Port for machines that want to join.", min=1, max=65535)] = 6445,
+    folder: FolderOption = CONFIG_DIR,
+    data: DataOption = DATA_DIR,
+    force: ForceOption = False,
+    node: NodeOption = False,
+) -> None:
+    """Create a cluster, with this machine as its first master: certificates, configuration and a kubeconfig."""
+    listed_members = membership.parse_pairs("--member", member or [])
+    members = {check_name("--name", name): address, **listed_members}
+    if members[name] != address:
+        raise UserError(f"--member says that {name} is at {members[name]}, --address says {address}")
+    overrides = {"pod_cidr": pod_cidr, "service_cidr": service_cidr, "dns_address": dns_address, "domain": domain}
+    cluster = parse_settings(set_ or [], name=cluster_name, virtual_address=virtual_address, **overrides)
+    ports = Ports(rest=rest_port, grpc=grpc_port, join=join_port)
+    file = ClusterFile(endpoint or f"https://{address}:{rest_port}", members, cluster, ports, cluster.virtual_address)
+    layout = Layout(folder.absolute(), data.absolute())
+    membership.init(file, name, layout, utc_now(), force=force)
+    typer.echo(f"{layout.folder}: created the cluster {cluster_name} with {name} as its first master.")
+    if node:
+        add_local_node(layout)
+    if len(members) % 2 == 0:
+        typer.echo(f"Note: {len(members)} masters survive no more losses than {len(members) - 1}; use an odd number.")
+    if can_start_alone(layout, members):
+        typer.echo("\n".join(start_first_master(layout, node=node)))
+        return
+    typer.echo("Next:")
+    for peer in (m for m in members if m != name):
+        typer.echo(f"  kybern certs master {peer} --out {peer}.tar")
+        typer.echo(f"  there: kybern join master --bundle {peer}.tar")
+    typer.echo("  kybern certs node NAME --address ADDRESS --out NAME.tar")
+    typer.echo("  there: kybern join node --bundle NAME.tar")
+    typer.echo("  systemctl enable --now kybern-store kybern-master" + " kybern-node" * node)
+    typer.echo(f"  export KUBECONFIG={layout.folder}/admin.kubeconfig; kubectl get nodes")

@@ -1,0 +1,91 @@
+"""`kybern install`: what a host needs besides the package."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from kybern.bootstrap.membership import enable_joining
+from kybern.bootstrap.migration import migrate_defaults
+from kybern.errors import UserError
+from kybern.host import installer, package_data
+from kybern.host.installer import InstallPaths
+from kybern.host.paths import CONFIG_DIR
+
+_DEFAULT_PATHS = InstallPaths()
+
+
+def install(
+    node: Annotated[
+        bool, typer.Option("--node", help="Also install what a node needs: a container runtime, iptables, conntrack.")
+    ] = False,
+    runtime: Annotated[
+        str,
+        typer.Option(
+            metavar="|".join(installer.RUNTIMES),
+            help="What runs the node's containers; `cri` is one that you install yourself. "
+            "Default: the one that this node uses, or Docker.",
+        ),
+    ] = "",
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show what would be done, and any problems; change nothing.")
+    ] = False,
+    units: Annotated[Path, typer.Option(help="Folder for the systemd units.")] = _DEFAULT_PATHS.units,
+    commands: Annotated[Path, typer.Option(help="Folder for the commands.")] = _DEFAULT_PATHS.commands,
+) -> None:
+    """Prepare this machine: system packages, commands, systemd units. `deploy/install.sh` runs this.
+
+    It starts nothing. Run it again to bring everything up to date.
+    """
+    paths = InstallPaths(units=units, commands=commands)
+    if runtime and (runtime not in installer.RUNTIMES or not node):
+        rule = f"must be one of {', '.join(installer.RUNTIMES)}" if node else "is for nodes: add --node"
+        raise UserError(f"--runtime {runtime}: {rule}")
+    if dry_run:
+        host = installer.inspect_host(node=node, runtime=runtime)
+        installer.print_plan(
+            host,
+            installer.plan(host, paths, package_data.units(), node=node),
+            installer.preflight_checks(host, node=node),
+        )
+        return
+    install_host(node=node, runtime=runtime, paths=paths, quiet=False)
+    typer.echo("Installed. Next, one of:")
+    typer.echo("  kybern up                                        a whole cluster on this machine")
+    typer.echo("  kybern init --name m1 --address ADDRESS          the first master of several")
+    typer.echo("  the line that `kybern token create` prints       another master, or a node")
+
+
+def install_host(*, node: bool, runtime: str = "", paths: InstallPaths | None = None, quiet: bool = True) -> None:
+    """Prepare this host. `runtime` defaults to the one that it already uses.
+
+    Raises:
+        CliError: when a check or a step fails.
+    """
+    paths = paths or _DEFAULT_PATHS
+    host = installer.inspect_host(node=node, runtime=runtime)
+    problems = installer.preflight_checks(host, node=node)
+    if fatal := [p for p in problems if p.fatal]:
+        raise UserError("; ".join(p.text for p in fatal), "; ".join(p.remedy for p in fatal))
+    if paths.prefix.stat().st_uid != 0:
+        remedy = "deploy/install.sh installs a copy in /opt/kybern"
+        problems.append(
+            installer.PreflightProblem(f"the daemons run as root from {paths.prefix}, which another user owns", remedy)
+        )
+    for problem in problems:
+        typer.echo(f"note: {problem.text}: {problem.remedy}", err=True)
+    for step in installer.plan(host, paths, package_data.units(), node=node):
+        if not quiet:
+            typer.echo(f"==> {step.text}", err=True)
+        try:
+            step.act()
+        except (subprocess.CalledProcessError, OSError) as error:
+            raise UserError(f"cannot {step.text}: {error}", f"Python is {sys.executable}") from error
+    if host.member and enable_joining(CONFIG_DIR):
+        typer.echo("master.yaml: hosts can join with tokens once kybern-master is restarted", err=True)
+    if host.member and (changed := migrate_defaults(CONFIG_DIR)):
+        typer.echo(f"{', '.join(changed)}: updated to this version's defaults", err=True)

@@ -1,0 +1,189 @@
+"""`kybern master`: take a master out of the cluster, or continue with the only one that is left."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from kybern.bootstrap import bundles, etcd_admin
+from kybern.bootstrap.cluster_file import Layout
+from kybern.bootstrap.etcd_admin import MemberRow, StoreEndpoints
+from kybern.bootstrap.membership import load_config
+from kybern.bootstrap.remove_member import RemovalPlan, plan_removal
+from kybern.cli.commands.store import store
+from kybern.cli.util.console import prompt, run_with_spinner
+from kybern.cli.util.exit_codes import invoke
+from kybern.cli.util.options import DataOption, FolderOption
+from kybern.cli.util.tables import OutputOption
+from kybern.config.models import StoreConfig
+from kybern.errors import UserError
+from kybern.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.host.systemd import service_manager
+from kybern.rpc.credentials import channel_credentials
+
+master = typer.Typer(help="Remove a master, or recover from the loss of most of them.", no_args_is_help=True)
+
+_FILES_ONLY = "--files-only"
+_FILES_ONLY_HINT = (
+    f"{_FILES_ONLY} leaves the store as it is and changes only this host's files, as before "
+    "`kybern store snapshot restore`"
+)
+
+
+class Removal(msgspec.Struct, frozen=True):
+    """The result of a removal or a dry run. `member` is the removed store member."""
+
+    name: str
+    address: str
+    member: MemberRow | None
+    files: list[str]
+    masters: list[str]
+    dry_run: bool = False
+
+
+@master.command("remove")
+def remove(
+    name: Annotated[str, typer.Argument(help="Name of the master.")],
+    files_only: Annotated[
+        bool, typer.Option(_FILES_ONLY, help="Change only this host's files, not the store.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would be done; change nothing.")] = False,
+    output: OutputOption = "table",
+    folder: FolderOption = CONFIG_DIR,
+) -> None:
+    """Remove a master from the store and from this host's files.
+
+    The store refuses if that would leave it without a majority. Run it on the other hosts too, since each
+    has its own files. Running it again does no harm.
+    """
+    folder = folder.absolute()
+    plan = plan_removal(folder, name)
+    member = None
+    if not files_only and (endpoints := _store_endpoints(plan)) is not None:
+        members = run_with_spinner("asking the store", _members(endpoints))
+        member = find_store_member(members, plan)
+        if member is not None and not dry_run:
+            _remove_member(endpoints, plan, member, yes=yes)
+    if plan.files and not dry_run:
+        bundles.write(folder, plan.files, force=True)
+    removal = Removal(name, plan.address, member, list(plan.files), list(plan.others), dry_run)
+    typer.echo(msgspec.json.encode(removal).decode() if output == "json" else format_removal(removal, plan, folder))
+
+
+@master.command("recover")
+def recover(
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show how far this master's data goes; only restart its daemons.")
+    ] = False,
+    folder: FolderOption = CONFIG_DIR,
+    data: DataOption = DATA_DIR,
+) -> None:
+    """Continue with this master as the only one, after most masters were lost for good.
+
+    It checks that there is no majority, shows what this master has, asks, and restarts it as a cluster of one. Writes
+    that reached only the lost masters are gone.
+    """
+    folder = folder.absolute()
+    members, config = bundles.read_cluster(folder).members, load_config(folder / "store.yaml", StoreConfig)
+    if config is None:
+        raise UserError("this machine is not a master", "run this on a master that is left")
+    if run_with_spinner("looking for a majority", _has_quorum(config)):
+        raise UserError(
+            "the store has a majority, so there is nothing to recover; nothing was changed",
+            "`kybern master remove NAME` takes a lost master out",
+        )
+    lost = [name for name in members if name != config.name]
+    services = service_manager(Layout(folder, data.absolute()))
+    services.stop(["kybern-master", "kybern-store"])
+    try:
+        options = [option for option, enabled in (("--yes", yes), ("--dry-run", dry_run)) if enabled]
+        if invoke(store, "kybern store", ["--config", str(folder / "store.yaml"), "recover", *options]) != 0:
+            raise typer.Exit(1)
+        if dry_run:
+            return
+        for name in lost:
+            bundles.write(folder, plan_removal(folder, name).files, force=True)
+    finally:
+        services.start(["kybern-store", "kybern-master"])
+    typer.echo(f"{config.name} has been started as the only master. `kybern token create --master` adds new ones.")
+    if lost:
+        typer.echo(f"Run `kybern reset` on {' and '.join(lost)} before you use them again.")
+
+
+async def _has_quorum(config: StoreConfig) -> bool:
+    try:
+        await etcd_admin.members(
+            StoreEndpoints(sorted(config.clients.values()), config.tls, partial=True), linearizable=True
+        )
+    except UserError:
+        return False
+    return True
+
+
+def find_store_member(members: Sequence[MemberRow], plan: RemovalPlan) -> MemberRow | None:
+    """The store's member of a master; one that was added and never started has only an address."""
+    peer = f"{plan.address}:{plan.file.ports.peers}"
+    return next((m for m in members if m.name == plan.name or (not m.name and m.peer_address == peer)), None)
+
+
+def format_removal(removal: Removal, plan: RemovalPlan, folder: Path) -> str:
+    """Describe the result and the next steps."""
+    name = removal.name
+    if removal.member is None and not removal.files:
+        remaining = ", ".join(removal.masters)
+        return f"There is no master {name}, neither in the store nor in {folder}; nothing to do. There are {remaining}."
+    verb, lines = ("would be" if removal.dry_run else "was"), []
+    if removal.member is not None:
+        lines.append(f"{name}: its member {removal.member.id} {verb} removed from the store.")
+    lines += [f"{folder / file}: {name} {verb} taken out." for file in removal.files]
+    if removal.dry_run:
+        return "\n".join(lines)
+    if len(removal.masters) % 2 == 0:
+        count = len(removal.masters)
+        lines.append(f"Note: {count} masters survive no more losses than {count - 1}; use an odd number.")
+    if removal.address and f"//{removal.address}:" in f"{plan.file.endpoint}/":
+        lines.append(f"Note: kubeconfigs name {plan.file.endpoint}, which was this master: they need another address.")
+    lines += [
+        "Next:",
+        f"  on every other host of the cluster: kybern master remove {name}",
+        f"  on {name}, if it is still there: systemctl disable --now kybern-master kybern-store",
+        "  Its certificates stay valid until they expire: delete its /etc/kybern/pki.",
+    ]
+    return "\n".join(lines)
+
+
+def _store_endpoints(plan: RemovalPlan) -> StoreEndpoints | None:
+    """How to reach the store's other members; None on a host that has none."""
+    if plan.store is None:
+        return None
+    channel_credentials(plan.store.tls)
+    addresses = [address for n, address in sorted(plan.store.clients.items()) if n != plan.name]
+    return StoreEndpoints(addresses, plan.store.tls, partial=True)
+
+
+async def _members(endpoints: StoreEndpoints) -> list[MemberRow]:
+    """The member list from a quorum read: a lagging member's own list may be stale."""
+    try:
+        return await etcd_admin.members(endpoints, linearizable=True)
+    except UserError as error:
+        raise UserError(f"{error}; nothing was changed", _FILES_ONLY_HINT) from error
+
+
+def _remove_member(endpoints: StoreEndpoints, plan: RemovalPlan, member: MemberRow, *, yes: bool) -> None:
+    typer.echo(
+        f"{plan.name} is the member {member.id} of the store. It will be removed for good, and its data there counts "
+        "no more.",
+        err=True,
+    )
+    if not yes and prompt(f"Type the master's name ({plan.name}) to go on: ") != plan.name:
+        raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+    try:
+        run_with_spinner("removing the member", etcd_admin.remove_member(endpoints, int(member.id, 16)))
+    except UserError as error:
+        raise UserError(f"{error}; this host's files were not changed", error.hint or _FILES_ONLY_HINT) from error

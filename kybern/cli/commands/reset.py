@@ -1,0 +1,190 @@
+"""`kybern reset`: takes this host out of its cluster and removes everything that Kybern created on it."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.bootstrap import membership
+from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.cluster_file import Layout
+from kybern.cli.util.console import prompt
+from kybern.cli.util.options import DataOption, FolderOption
+from kybern.client.grpc import GrpcClient
+from kybern.config.models import NodeConfig, Tls
+from kybern.daemon import StartupError, require_root
+from kybern.errors import UserError
+from kybern.host import cleanup, drain
+from kybern.host.installer import DAEMONS
+from kybern.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.host.systemd import service_manager
+
+# For the other masters to answer, in seconds.
+_API_TIMEOUT = 10.0
+
+
+def reset(
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    keep_data: Annotated[
+        bool, typer.Option("--keep-data", help="Stop the daemons and remove the pods, but keep configuration and data.")
+    ] = False,
+    drain: Annotated[
+        bool, typer.Option(help="Move the node's pods to other nodes first, as disruption budgets allow.")
+    ] = True,
+    folder: FolderOption = CONFIG_DIR,
+    data: DataOption = DATA_DIR,
+) -> None:
+    """Take this machine out of its cluster: drain it, stop the daemons, remove pods, network, configuration and data.
+
+    It reports each step. The program stays; deploy/uninstall.sh removes that too.
+    """
+    require_root("resetting this host")
+    layout = Layout(folder.absolute(), data.absolute())
+    host_name, node = _host_name(layout.folder), _node_config(layout.folder)
+    if not host_name and cleanup.data_paths(layout, ""):
+        # The configuration is gone, or --dir is wrong; the data may still be wanted.
+        host_name = "unconfigured"
+    if host_name and not yes:
+        typer.echo(
+            f"This machine is {host_name}. Its pods will be stopped"
+            f"{'' if keep_data else ', and its data will be deleted'}.",
+            err=True,
+        )
+        if prompt(f"Type its name ({host_name}) to go on: ") != host_name:
+            raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+    if drain and node is not None:
+        typer.echo(f"drain: {asyncio.run(_drain(node, comes_back=keep_data))}")
+    leftovers = list(_reset_host(layout, node, keep_data=keep_data))
+    if leftovers:
+        raise UserError(f"could not remove {'; '.join(leftovers)}", "fix that, then run `kybern reset` again")
+
+
+async def _drain(node: NodeConfig, *, comes_back: bool) -> str:
+    """Drain this node if that can help its pods; returns what was done.
+
+    Raises:
+        CliError: when pods do not leave.
+    """
+    try:
+        client = GrpcClient(membership.master_addresses(node), node.tls)
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(client.close)
+            async with asyncio.timeout(_API_TIMEOUT):
+                nodes = [msgspec.json.decode(item) for item in (await client.list(resources.NODES)).items]
+            if reason := drain.skip_reason(node.name, nodes):
+                return f"skipped, {reason}"
+            cordoned = await drain.cordon(client, node.name)
+            evicted = await drain.evict(client, node.name, typer.echo)
+    except (StatusError, StartupError, TimeoutError) as error:
+        # A machine whose cluster or certificates are gone must be able to start over.
+        return f"skipped, the API does not answer ({str(error) or 'timed out'})"
+    except UserError as error:
+        raise UserError(f"{error}; it stays cordoned", "--no-drain stops the pods regardless") from error
+    uncordon_hint = f"; if it comes back: kubectl uncordon {node.name}" if cordoned and comes_back else ""
+    return f"{evicted} pods evicted{uncordon_hint}"
+
+
+def _reset_host(layout: Layout, node: NodeConfig | None, *, keep_data: bool) -> Iterator[str]:
+    """Stop and remove everything, reporting each step; yields what could not be removed."""
+    stopped = service_manager(layout).stop(tuple(reversed(DAEMONS)))
+    typer.echo(f"daemons: {', '.join(stopped) + ' stopped' if stopped else 'none were running'}")
+    if node is not None:
+        # The daemon's own program knows its runtime and its network.
+        program = [sys.executable, "-P", "-m", "node.main", "clear", "--config", str(layout.folder / "node.yaml")]
+        sys.stdout.flush()
+        if subprocess.run(program, check=False).returncode != 0:
+            yield "something that the node made"
+            # Keep the configuration, so that the command can be run again.
+            return
+    else:
+        typer.echo("pods, mounts and links: none, this machine was not a node")
+    if keep_data:
+        return
+    # This needs the certificates that are about to be deleted, but is printed last.
+    next_steps = list(_next_steps(layout, node)) if (layout.folder / "cluster.yaml").exists() else []
+    member = membership.local_master_name(layout.folder) if (layout.folder / "store.yaml").exists() else ""
+    # The configuration goes last and only then, so that the command can be run again.
+    for folder, paths in (
+        (layout.data, cleanup.data_paths(layout, member)),
+        (layout.folder, cleanup.config_paths(layout)),
+    ):
+        if problems := list(_remove(folder, paths)):
+            yield from problems
+            return
+    for line in next_steps:
+        typer.echo(line)
+
+
+def _remove(folder: Path, paths: list[Path]) -> Iterator[str]:
+    """Remove what Kybern created in a folder and report it; yields what could not be removed."""
+    existed, failed = folder.exists(), False
+    for path in paths:
+        try:
+            cleanup.remove(path)
+        except OSError as error:
+            failed = True
+            yield f"{path} ({error.strerror})"
+    if failed:
+        return
+    if foreign_files := [path.name for path in cleanup.prune(folder)]:
+        names = ", ".join(foreign_files[:5]) + (f" and {len(foreign_files) - 5} more" if len(foreign_files) > 5 else "")
+        typer.echo(f"{folder}: Kybern's files removed; it did not create what is left in {names}")
+    else:
+        typer.echo(f"{folder}: {'removed' if existed else 'was not there'}")
+
+
+def _next_steps(layout: Layout, node: NodeConfig | None) -> Iterator[str]:
+    """What is left to do on the masters that stay.
+
+    A node may not delete its own Node object, or it could come back without the taints that keep pods off it. A host
+    that is a master too has an administrator's certificate, and does it.
+    """
+    local_master, file = membership.local_master_name(layout.folder), read_cluster(layout.folder)
+    others = [f"{address}:{file.ports.grpc}" for name, address in file.members.items() if name != local_master]
+    if not others:
+        return
+    if node is not None:
+        admin = layout.tls("admin", "ca") if layout.key("admin").exists() else None
+        if admin is not None and asyncio.run(_delete_node(node.name, others, admin)):
+            typer.echo(f"node {node.name}: removed from the cluster")
+        else:
+            yield f"Next, where kubectl works: kubectl delete node {node.name}"
+    if local_master:
+        yield f"Next, on another master: sudo kybern master remove {local_master}"
+
+
+async def _delete_node(node: str, masters: list[str], admin: Tls) -> bool:
+    """Delete a Node object; whether it is gone."""
+    client = GrpcClient(masters, admin)
+    try:
+        async with asyncio.timeout(_API_TIMEOUT):
+            await client.delete(resources.NODES, node)
+    except StatusError as error:
+        return error.reason == Reason.NOT_FOUND
+    except TimeoutError:
+        return False
+    finally:
+        await client.close()
+    return True
+
+
+def _host_name(folder: Path) -> str:
+    """The host's name in its cluster; empty when it belongs to none."""
+    node = _node_config(folder)
+    with suppress(UserError):
+        return membership.local_master_name(folder) or (node.name if node is not None else "")
+    return "damaged"
+
+
+def _node_config(folder: Path) -> NodeConfig | None:
+    return membership.load_config(folder / "node.yaml", NodeConfig)

@@ -1,0 +1,193 @@
+"""`kybern up`: a whole cluster on one machine. Also starts the first master for `kybern init`."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+import typer
+import yaml
+
+from kybern import command
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.bootstrap import join_tokens, membership
+from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, check_name
+from kybern.cli.commands.install import install_host
+from kybern.cli.commands.join import host_name
+from kybern.cli.util.console import run_with_spinner
+from kybern.cli.util.options import DataOption, FolderOption
+from kybern.client.grpc import GrpcClient
+from kybern.config.models import Cluster, NodeConfig
+from kybern.daemon import require_root
+from kybern.errors import UserError
+from kybern.host import example_images, installer, package_data
+from kybern.host.installer import SYSTEMD_RUN_DIR
+from kybern.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.host.systemd import service_manager
+from kybern.pki import utc_now
+
+MASTER_DAEMONS = ["kybern-store", "kybern-master"]
+_EXAMPLE_TIMEOUT = 120.0
+_NODE_PORT = 30080
+_KINDS = {"Deployment": resources.DEPLOYMENTS, "Service": resources.SERVICES}
+
+
+def up(
+    name: Annotated[str, typer.Option(help="Name of this machine in the cluster. Default: its host name.")] = "",
+    address: Annotated[
+        str, typer.Option(help="Address at which others will reach it. Default: that of the default route.")
+    ] = "",
+    docker: Annotated[
+        str,
+        typer.Option(
+            metavar="unix:///PATH",
+            help=f"Where the Docker engine listens. Default: {NodeOptions().docker}; without one, containerd is used.",
+        ),
+    ] = "",
+    cgroup_parent: Annotated[str, typer.Option(help="Parent of the containers' cgroups.")] = "",
+    example: Annotated[bool, typer.Option(help="Deploy examples/hello.yaml and wait for its answer.")] = True,
+    folder: FolderOption = CONFIG_DIR,
+    data: DataOption = DATA_DIR,
+) -> None:
+    """Start a whole cluster on this machine: a store, a master and a node. Run it again to start what has stopped.
+
+    Other machines can join later. `kybern reset` removes it.
+    """
+    require_root("bringing a cluster up")
+    started = time.monotonic()
+    layout = Layout(folder.absolute(), data.absolute())
+    if SYSTEMD_RUN_DIR.is_dir() and layout.folder == CONFIG_DIR:
+        install_host(node=True)
+    if not (layout.folder / "node.yaml").exists():
+        cri = "" if docker else installer.cri_endpoint()
+        options = NodeOptions(docker or NodeOptions().docker, cgroup_parent, cri=cri)
+        _configure(layout, name or host_name(), address, options)
+    node = membership.load_config(layout.folder / "node.yaml", NodeConfig)
+    assert node is not None  # noqa: S101 - it was written above
+    services = service_manager(layout)
+    services.start([*MASTER_DAEMONS, "kybern-node"])
+    typer.echo(f"The cluster is up ({time.monotonic() - started:.1f} s).")
+    if example:
+        # They are in no registry.
+        example_images.load_into(Path(getattr(node.runtime, "endpoint", "").removeprefix("unix://")))
+        answer = run_with_spinner("waiting for the example to answer", _deploy_example(layout.folder, node.address))
+        typer.echo(f"http://{node.address}:{_NODE_PORT}/ answers: {answer} ({time.monotonic() - started:.1f} s)")
+    typer.echo(f"For kubectl: export KUBECONFIG={layout.folder}/admin.kubeconfig")
+    typer.echo(
+        "To add a machine, run `kybern token create` (with --master for a master): it prints the command for it."
+    )
+
+
+def can_start_alone(layout: Layout, members: Mapping[str, str]) -> bool:
+    """Whether `kybern init` can start the first master: nobody else is needed, and units are installed."""
+    return len(members) == 1 and layout.folder == CONFIG_DIR and SYSTEMD_RUN_DIR.is_dir()
+
+
+def start_first_master(layout: Layout, *, node: bool = False) -> list[str]:
+    """Start the first master; returns the instructions for adding hosts.
+
+    Raises:
+        CliError: when it does not serve.
+    """
+    service_manager(layout).start([*MASTER_DAEMONS, *["kybern-node"] * node])
+    lines = [f"It is running. For kubectl: export KUBECONFIG={layout.folder}/admin.kubeconfig"]
+    for purpose, master in (("To add another master", True), ("To add a node", False)):
+        join_token = join_tokens.new_token(master=master)
+        run_with_spinner("asking the master", join_tokens.store_token(layout.folder, join_token))
+        lines += [f"{purpose} ({join_tokens.describe_validity(join_token)}; `kybern token create` makes a new one):"]
+        lines += [f"  {join_tokens.join_command(layout.folder, join_token)}{' --node' * (node and master)}"]
+    return lines
+
+
+def default_address() -> str:
+    """This host's address on the default route.
+
+    Raises:
+        CliError: when there is no address, or several candidates.
+    """
+    routes = json.loads(_ip("route", "show", "default") or "[]")
+    for route in routes:
+        if "prefsrc" in route:
+            return str(route["prefsrc"])
+    device = ["dev", routes[0]["dev"]] if routes and "dev" in routes[0] else []
+    links = json.loads(_ip("address", "show", "scope", "global", *device) or "[]")
+    addresses = [
+        a["local"] for link in links for a in link.get("addr_info", []) if _is_host_link(link.get("ifname", ""))
+    ]
+    if not addresses or (len(addresses) > 1 and not device):
+        raise UserError("cannot tell which address of this machine to use", "name it with --address")
+    return str(addresses[0])
+
+
+def _is_host_link(link: str) -> bool:
+    """Whether a link belongs to the machine itself rather than to containers."""
+    return not link.startswith(("docker", "ky", "br-", "veth"))
+
+
+def _ip(*arguments: str) -> str:
+    try:
+        return command.run(["ip", "-4", "-json", *arguments], check=False).stdout
+    except command.CommandError as error:
+        raise UserError(str(error), "apt-get install iproute2, or pass --address") from error
+
+
+def _configure(layout: Layout, name: str, address: str, options: NodeOptions) -> None:
+    """Make this machine a master, unless it is one, and a node."""
+    now = utc_now()
+    if not (layout.folder / "cluster.yaml").exists():
+        host_address = address or default_address()
+        file = ClusterFile(f"https://{host_address}:6443", {check_name("--name", name): host_address}, Cluster())
+        membership.init(file, name, layout, now)
+    membership.add_local_node(layout, options, now)
+
+
+async def _deploy_example(folder: Path, address: str) -> str:
+    """Run the example, and return what it answers."""
+    file = read_cluster(folder)
+    client = GrpcClient(
+        [f"{a}:{file.ports.grpc}" for a in file.members.values()], Layout(folder, folder).tls("admin", "ca")
+    )
+    try:
+        for document in yaml.safe_load_all(package_data.example().read_text()):
+            await _create(client, document)
+        deadline = asyncio.get_running_loop().time() + _EXAMPLE_TIMEOUT
+        while asyncio.get_running_loop().time() < deadline:
+            if (answer := await asyncio.to_thread(_get, address)).startswith("hello"):
+                return answer
+            await asyncio.sleep(0.2)
+        pods = await client.list(resources.PODS, "default", labels="app=hello")
+    finally:
+        await client.close()
+    states = {msgspec.json.decode(pod).get("status", {}).get("phase", "unknown") for pod in pods.items}
+    raise UserError(
+        f"the example does not answer after {_EXAMPLE_TIMEOUT:.0f} s; "
+        f"its pods are {', '.join(sorted(states)) or 'not there'}",
+        "`kubectl describe pods` says what they wait for",
+    )
+
+
+async def _create(client: GrpcClient, document: dict[str, Any]) -> None:
+    try:
+        await client.create(_KINDS[document["kind"]], document, "default")
+    except StatusError as error:
+        if error.reason != Reason.ALREADY_EXISTS:
+            raise UserError(f"the example is refused: {error}") from error
+
+
+def _get(address: str) -> str:
+    connection = http.client.HTTPConnection(address, _NODE_PORT, timeout=2)
+    try:
+        connection.request("GET", "/", headers={"Connection": "close"})
+        return connection.getresponse().read(1000).decode(errors="replace").strip()
+    except (OSError, http.client.HTTPException):
+        return ""
+    finally:
+        connection.close()

@@ -1,0 +1,47 @@
+"""Progress messages and prompts on a terminal."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import AsyncIterator, Coroutine
+from typing import Any, TypeVar
+
+import typer
+from rich.console import Console
+
+T = TypeVar("T")
+
+
+def run_with_spinner(title: str, work: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine and return its result, with a progress message if it is slow."""
+
+    async def run() -> T:
+        async with spinner(title, Console(stderr=True)):
+            return await work
+
+    return asyncio.run(run())
+
+
+def prompt(question: str) -> str:
+    """Prompt for a line; empty if there is no input."""
+    typer.echo(question, nl=False, err=True)
+    return sys.stdin.readline().strip()
+
+
+@contextlib.asynccontextmanager
+async def spinner(title: str, console: Console, after: float = 1.0) -> AsyncIterator[None]:
+    """Say what is being waited for, once it takes longer than `after` seconds."""
+
+    async def show() -> None:
+        await asyncio.sleep(after)
+        with console.status(title):
+            await asyncio.Event().wait()
+
+    task = asyncio.create_task(show())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)

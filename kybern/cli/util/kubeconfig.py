@@ -1,0 +1,90 @@
+"""Shared by commands that call the API as the user: choosing the kubeconfig, the namespace and the object."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Annotated, TypeVar
+
+import msgspec
+import typer
+from yarl import URL
+
+from kybern.api.errors import StatusError
+from kybern.bootstrap.bundles import read_cluster
+from kybern.cli.util.console import run_with_spinner
+from kybern.client.kubeconfig import Access, KubeconfigError, default_files, read_access
+from kybern.errors import UserError
+
+T = TypeVar("T")
+
+NamespaceOption = Annotated[
+    str, typer.Option("--namespace", "-n", help="Namespace of the object. Default: the kubeconfig's.")
+]
+KubeconfigOption = Annotated[
+    Path | None, typer.Option("--kubeconfig", help="Default: $KUBECONFIG, ~/.kube/config, then this host's own.")
+]
+ContextOption = Annotated[str, typer.Option("--context", help="Context of the kubeconfig. Default: the current one.")]
+ObjectArgument = Annotated[
+    list[str], typer.Argument(metavar="KIND/NAME", help="As kubectl takes it: deploy/web, pod web-1, nodes/n1.")
+]
+
+
+def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
+    """Load the chosen kubeconfig.
+
+    Raises:
+        CliError: it cannot be used.
+    """
+    files = [kubeconfig] if kubeconfig is not None else default_files(folder / "admin.kubeconfig")
+    try:
+        access = read_access(files, context)
+    except KubeconfigError as error:
+        raise UserError(str(error)) from error
+    # A host of the cluster reaches its masters directly, as its daemons do.
+    with contextlib.suppress(UserError, OSError):
+        file = read_cluster(folder)
+        if URL(access.server).host in (*file.members.values(), file.virtual_address):
+            return dataclasses.replace(access, direct=True)
+    return access
+
+
+def kind_and_name(arguments: Sequence[str]) -> tuple[str, str]:
+    """The two parts of `KIND/NAME` or `KIND NAME`.
+
+    Raises:
+        CliError: it is something else.
+    """
+    match [w for word in arguments for w in word.split("/")]:
+        case [kind, name] if kind and name:
+            return kind, name
+        case _:
+            raise UserError(f"{' '.join(arguments)!r} names no object", "name one as KIND/NAME, such as deploy/web")
+
+
+def api_get(access: Access, title: str, path: str, query: Mapping[str, str], response_type: type[T]) -> T:
+    """GET a path of the API and decode the response.
+
+    Raises:
+        CliError: it refuses, or cannot be reached.
+    """
+    from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which most commands can do without
+
+    try:
+        return msgspec.convert(run_with_spinner(title, Api(access).get(path, query)), response_type)
+    except KubeconfigError as error:
+        raise UserError(str(error)) from error
+    except StatusError as error:
+        hint = "`kubectl config get-contexts` lists contexts that lead to other masters" if error.code == 503 else ""
+        raise UserError(error.message or f"the API answers with {error.code}", hint) from error
+    except msgspec.ValidationError as error:
+        raise UserError(
+            f"unexpected response from the API at {access.server}: {error}", "is it a Kybern cluster?"
+        ) from error
+
+
+def printable(text: str) -> str:
+    """Neutralize terminal control characters in untrusted text."""
+    return "".join(c if c.isprintable() else " " for c in text)

@@ -1,0 +1,129 @@
+"""Keeps a daemon's `LiveSettings` in step with the settings that are stored in the API."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Coroutine
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from kybern import atomic_file
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.types import ConfigMap
+from kybern.client import kinds
+from kybern.client.informer import Informer
+from kybern.client.interface import Client
+from kybern.config import settings
+from kybern.config.live import LiveSettings
+from kybern.config.models import Cluster
+from kybern.key import Key
+from kybern.struct import replace
+
+log = logging.getLogger(__name__)
+
+# How long a daemon waits for the API before it starts with its file alone, and with its saved copy.
+_FIRST_READ_TIMEOUT, _REFRESH_TIMEOUT = 2.0, 1.0
+
+
+class SettingsFollower:
+    """Lays the stored settings over those of the file. Settings that cannot be used leave the last good ones in force.
+
+    With `saved`, a copy is kept in that file, so that a start without the API does not fall back to the file's values.
+    """
+
+    def __init__(self, client: Client, base: Cluster, live: LiveSettings, saved: Path | None = None) -> None:
+        self.synced = asyncio.Event()
+        self._client = client
+        self._base = base
+        self._live = live
+        self._saved = saved
+        self._text: str | None = None
+        self._pinned: Collection[str] = ()
+
+    async def start(self, pinned: Collection[str]) -> None:
+        """Put the API's settings in force, or else the saved ones. The `pinned` ones then keep their values."""
+        text = self._load()
+        if text is not None and self._apply(text):
+            self._text = text
+        # They may have changed while the host was off.
+        await self._follow(await self._read(_FIRST_READ_TIMEOUT if text is None else _REFRESH_TIMEOUT))
+        self._pinned = pinned
+
+    async def run(self) -> None:
+        """Follow the API until cancelled."""
+        informer = Informer(
+            self._client, kinds.CONFIG_MAPS, namespace=settings.NAMESPACE, fields=f"metadata.name={settings.NAME}"
+        )
+        changed = asyncio.Event()
+        informer.on_change(lambda old, new: changed.set())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(informer.run(), name="settings-informer")
+            await informer.synced()
+            while True:
+                changed.clear()
+                await self._follow(_text_of(informer.get(Key(settings.NAMESPACE, settings.NAME))))
+                self.synced.set()
+                await changed.wait()
+
+    async def _follow(self, text: str | None) -> None:
+        if text is None or text == self._text or not self._apply(text):
+            return
+        self._text = text
+        if self._saved is not None:
+            try:
+                await asyncio.to_thread(atomic_file.write, self._saved, text.encode(), mode=0o600)
+            except OSError as error:
+                log.warning("%s cannot be written: %s", self._saved, error)
+
+    def _apply(self, text: str) -> bool:
+        try:
+            cluster = settings.overlay(self._base, settings.known(settings.parse(text)))
+        except ValueError as error:
+            log.warning("the stored cluster settings cannot be used on this host: %s", error)
+            return False
+        current = self._live.current
+        pending = [name for name in self._pinned if getattr(cluster, name) != getattr(current, name)]
+        if pending:
+            log.warning("these settings take effect when this daemon is restarted: %s", ", ".join(pending))
+        self._live.set(replace(cluster, **{name: getattr(current, name) for name in pending}))
+        return True
+
+    def _load(self) -> str | None:
+        try:
+            return None if self._saved is None else self._saved.read_text(encoding="utf-8")
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError) as error:
+            log.warning("%s cannot be read and will be rewritten: %s", self._saved, error)
+            return None
+
+    async def _read(self, seconds: float) -> str | None:
+        try:
+            async with asyncio.timeout(seconds):
+                document = await self._client.get(resources.CONFIG_MAPS, settings.NAME, settings.NAMESPACE)
+            return _text_of(msgspec.json.decode(document, type=ConfigMap))
+        except StatusError as error:
+            return "" if error.reason == Reason.NOT_FOUND else None
+        except (TimeoutError, msgspec.MsgspecError):
+            return None
+
+
+def _text_of(config_map: ConfigMap | None) -> str:
+    return "" if config_map is None else config_map.data.get(settings.KEY, "")
+
+
+async def restart_on_change(
+    live: LiveSettings, names: Collection[str], run: Callable[[Cluster], Coroutine[Any, Any, None]]
+) -> None:
+    """Run a component that reads the named settings only once, and start it anew when one of them changes."""
+    while True:
+        started = current = live.current
+        async with asyncio.TaskGroup() as tasks:
+            component = tasks.create_task(run(started), name="component")
+            while all(getattr(current, name) == getattr(started, name) for name in names):
+                current = await live.changed(current)
+            component.cancel()

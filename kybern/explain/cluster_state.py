@@ -1,0 +1,224 @@
+"""The cluster state available to an explanation.
+
+Explainers are plain functions that query a `ClusterState` as if it held every object. An object not fetched yet raises
+`NotFetchedError`; `gathering` fetches it with the user's permissions and starts over. The reasoning thus needs no
+awaits, reads only what it uses, and is easy to test.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, TypeVar
+
+import msgspec
+
+from kybern.api import selectors
+from kybern.api.resources import EVENTS, Registry, Resource
+from kybern.api.types import Event, Pod
+from kybern.api.types.base import Condition, Object, decode
+
+T = TypeVar("T", bound=Object)
+
+LOG_LINES = 10
+
+
+class AnyObject(Object):
+    """An object of any kind, for kinds without a view of their own."""
+
+    spec: Any = None
+    status: Any = None
+    data: Any = None
+    provisioner: str = ""
+
+    @property
+    def wanted(self) -> Mapping[str, Any]:
+        """The spec."""
+        return self.spec if isinstance(self.spec, dict) else {}
+
+    @property
+    def found(self) -> Mapping[str, Any]:
+        """The status."""
+        return self.status if isinstance(self.status, dict) else {}
+
+    @property
+    def conditions(self) -> tuple[Condition, ...]:
+        """The conditions of the status; none when they are not of the usual form."""
+        try:
+            return msgspec.convert(self.found.get("conditions") or (), tuple[Condition, ...])
+        except msgspec.ValidationError:
+            return ()
+
+    def condition(self, kind: str) -> Condition | None:
+        """The condition of that type."""
+        return next((c for c in self.conditions if c.type == kind), None)
+
+
+@dataclass(frozen=True, slots=True)
+class Get:
+    """One object."""
+
+    resource: Resource
+    namespace: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class Find:
+    """The objects that match selectors; in all namespaces when none is given."""
+
+    resource: Resource
+    namespace: str = ""
+    labels: str = ""
+    fields: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Tail:
+    """A container's last log lines; `previous` selects the instance before the restart."""
+
+    namespace: str
+    pod: str
+    container: str
+    previous: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Ports:
+    """A pod's listening TCP ports, and whether each is reachable from outside."""
+
+    namespace: str
+    pod: str
+    # Permission to read this container's log decides whether the user may inspect the pod.
+    container: str
+
+
+Query = Get | Find | Tail | Ports
+
+
+@dataclass(frozen=True, slots=True)
+class Unavailable:
+    """What could not be read, and why, in words for people."""
+
+    what: str
+
+
+# A document or None, documents, or lines of text.
+Answer = bytes | None | Sequence[bytes] | Sequence[str] | Mapping[int, bool] | Unavailable
+
+
+class NotFetchedError(Exception):
+    """Something must be read first."""
+
+    def __init__(self, question: Query) -> None:
+        super().__init__(question)
+        self.question = question
+
+
+@dataclass
+class Facts:
+    """What was read so far."""
+
+    answers: dict[Query, Answer] = field(default_factory=dict)
+    # Whether nothing more is fetched: an object can refer to thousands of others.
+    exhausted: bool = False
+    # Decoded views, cached so that starting over is cheap.
+    views: dict[tuple[Query, type[Object]], Any] = field(default_factory=dict)
+
+
+class ClusterState:
+    """The cluster at a moment, as one user may see it."""
+
+    def __init__(self, registry: Registry, now: datetime, facts: Facts) -> None:
+        self.registry = registry
+        self.now = now
+        self._facts = facts
+        self._unseen: dict[str, None] = {}
+
+    @property
+    def unseen(self) -> tuple[str, ...]:
+        """What was asked for and could not be read."""
+        return tuple(self._unseen)
+
+    def get(self, resource: Resource, view: type[T], name: str, namespace: str = "") -> T | None:
+        """An object; None when there is none, or the user may not see it."""
+        question = Get(resource, namespace if resource.namespaced else "", name)
+        answer = self._answer(question)
+        if not isinstance(answer, bytes):
+            return None
+        return next(iter(self._read(question, view, (answer,))), None)
+
+    def missing(self, resource: Resource, name: str, namespace: str = "") -> bool:
+        """Whether the object is known not to exist."""
+        return self._answer(Get(resource, namespace if resource.namespaced else "", name)) is None
+
+    def find(
+        self, resource: Resource, view: type[T], namespace: str = "", *, labels: str = "", fields: str = ""
+    ) -> Sequence[T]:
+        """The objects that match; none when the user may not see them (`may_find`)."""
+        question = Find(resource, namespace, labels, fields)
+        answer = self._answer(question)
+        if answer is None or isinstance(answer, Unavailable | bytes | Mapping):
+            return ()
+        return self._read(question, view, [a for a in answer if isinstance(a, bytes)])
+
+    def may_find(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> bool:
+        """Whether `find` could read the list."""
+        return not isinstance(self._answer(Find(resource, namespace, labels, fields)), Unavailable)
+
+    def selected(self, resource: Resource, view: type[T], namespace: str, selector: Any) -> Sequence[T]:
+        """The objects matching a `LabelSelector`; empty if it is absent or invalid."""
+        try:
+            parsed = selectors.from_label_selector(selector)
+        except (ValueError, AttributeError):
+            return ()
+        return () if parsed is None else self.find(resource, view, namespace, labels=selectors.to_text(parsed))
+
+    def events(self, about: Object) -> Sequence[Event]:
+        """What happened to an object, the latest first."""
+        fields = f"involvedObject.uid={about.uid_on_node if isinstance(about, Pod) else about.uid}"
+        events = self.find(EVENTS, Event, about.namespace or "default", fields=fields)
+        return sorted(events, key=lambda e: when(e) or self.now, reverse=True)
+
+    def log(self, namespace: str, pod: str, container: str, *, previous: bool) -> tuple[str, ...]:
+        """The last lines that a container wrote; none when they cannot be read."""
+        answer = self._answer(Tail(namespace, pod, container, previous))
+        if answer is None or isinstance(answer, Unavailable | bytes | Mapping):
+            return ()
+        return tuple(line for line in answer if isinstance(line, str))
+
+    def ports(self, pod: Pod) -> Mapping[int, bool] | None:
+        """A pod's listening TCP ports and whether each is reachable from outside; None if unknown."""
+        answer = self._answer(Ports(pod.namespace, pod.name, pod.spec.containers[0].name))
+        return answer if isinstance(answer, Mapping) else None
+
+    def _answer(self, question: Query) -> Answer:
+        if question not in self._facts.answers:
+            if not self._facts.exhausted:
+                raise NotFetchedError(question)
+            self._facts.answers[question] = Unavailable("further objects: there are too many to read")
+        answer = self._facts.answers[question]
+        if isinstance(answer, Unavailable):
+            self._unseen[answer.what] = None
+        return answer
+
+    def _read(self, question: Query, view: type[T], documents: Iterable[bytes]) -> Sequence[T]:
+        key = question, view
+        if key not in self._facts.views:
+            self._facts.views[key] = [v for d in documents if (v := _view(d, view)) is not None]
+        objects: Sequence[T] = self._facts.views[key]
+        return objects
+
+
+def _view(document: bytes, view: type[T]) -> T | None:
+    """Decode a document. One that does not fit the view is skipped, not an error."""
+    try:
+        return decode(document, view)
+    except msgspec.ValidationError:
+        return None
+
+
+def when(event: Event) -> datetime | None:
+    """When an event happened last."""
+    return event.last_timestamp or event.event_time or event.first_timestamp or event.metadata.creation_timestamp

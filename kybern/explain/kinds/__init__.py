@@ -1,0 +1,1 @@
+"""One explainer for each kind or subject. Kubernetes has no counterpart."""

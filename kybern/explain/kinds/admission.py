@@ -1,0 +1,122 @@
+"""Why the API refused to create an object: what the messages of admission mean, and what helps."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from kybern.explain.formatting import kubectl, sentence
+from kybern.explain.model import Finding, Next, Ref
+from kybern.explain.owners import edit
+
+_SUBJECT = re.compile(r'^(?:Error creating: )?(?P<what>[\w.]+) "[^"]*" is (?P<how>forbidden|invalid): ')
+
+
+@dataclass(frozen=True, slots=True)
+class _Case:
+    """`where` is what people edit."""
+
+    found: re.Match[str]
+    where: Ref
+
+    def __getitem__(self, name: str) -> str:
+        return self.found[name]
+
+
+def _quota(case: _Case) -> Finding:
+    namespace, name = case.where.namespace, case["name"]
+    cause = (
+        f"The quota {name} of namespace {namespace} is used up: "
+        f"asked for {case['requested']}, in use {case['used']}, allowed {case['limited']}."
+    )
+    return Finding(
+        "QuotaExceeded", cause,
+        Next("Raise the quota, or delete what is not needed", kubectl(namespace, "edit", f"resourcequota/{name}")),
+    )  # fmt: skip
+
+
+def _unstated(case: _Case) -> Finding:
+    cause = f"The quota {case['name']} of namespace {case.where.namespace} requires {case['missing']}."
+    return Finding("QuotaNeedsAmounts", cause, edit(case.where, "Set these resources on each container"))
+
+
+def _range(case: _Case) -> Finding:
+    cause = f"A LimitRange of namespace {case.where.namespace} forbids it: {case['rule']}."
+    return Finding("LimitRange", cause, edit(case.where, "Ask for an amount within the range"))
+
+
+def _security(case: _Case) -> Finding:
+    level, rules = case["level"], [r.strip() for r in re.split(r"\), ", case["rules"])]
+    broken = ", ".join(r.partition(" (")[0] for r in rules)
+    cause = (
+        f"Namespace {case.where.namespace} enforces the pod security standard {level}, which the pod breaks: {broken}."
+    )
+    step = edit(case.where, "Set the fields that are named below in the pod template")
+    return Finding("PodSecurity", cause, step, lines=tuple(r.partition(" (")[2].rstrip(")") or r for r in rules))
+
+
+def _priority(case: _Case) -> Finding:
+    cause = f"There is no PriorityClass {case['name']}."
+    line = kubectl("", "create", "priorityclass", case["name"], "--value=1000")
+    return Finding("PriorityClassMissing", cause, Next("Create it, or name one that exists", line))
+
+
+def _account(case: _Case) -> Finding:
+    namespace, name = case.where.namespace, case["name"]
+    cause = f"There is no ServiceAccount {name} in namespace {namespace}."
+    line = kubectl(namespace, "create", "serviceaccount", name)
+    return Finding("ServiceAccountMissing", cause, Next("Create it, or name one that exists", line))
+
+
+def _webhook(case: _Case) -> Finding:
+    cause = f"The admission webhook {case['name']} refuses it: {sentence(case['why'])}."
+    return Finding("WebhookRefuses", cause, edit(case.where, "Fix what the webhook reports"))
+
+
+def _silent_webhook(case: _Case) -> Finding:
+    cause = f"The admission webhook {case['name']} cannot be reached: {sentence(case['why'])}."
+    line = "kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations"
+    return Finding("WebhookFails", cause, Next("Repair the webhook's service, or delete its configuration", line))
+
+
+def _policy(case: _Case) -> Finding:
+    cause = f"The admission policy {case['name']} refuses it: {sentence(case['why'])}."
+    return Finding("PolicyRefuses", cause, edit(case.where, "Fix what the policy reports"))
+
+
+def _terminating(case: _Case) -> Finding:
+    namespace = case.where.namespace
+    cause = f"Namespace {namespace} is being deleted, so nothing new is created in it."
+    return Finding(
+        "NamespaceTerminating", cause, Next("Use another namespace", f"kybern why {Ref('Namespace', namespace)}")
+    )
+
+
+_CASES: tuple[tuple[str, Callable[[_Case], Finding]], ...] = (
+    (
+        r"exceeded quota: (?P<name>[^,]+), requested: (?P<requested>.*), used: (?P<used>.*), limited: (?P<limited>.*)",
+        _quota,
+    ),
+    (r"failed quota: (?P<name>[^:]+): must specify (?P<missing>.*)", _unstated),
+    (r"(?P<rule>(?:maximum|minimum) .* usage per .*|.*(?:max|min) limit to request ratio per .*)", _range),
+    (r'violates PodSecurity "(?P<level>[^"]*)": (?P<rules>.*)', _security),
+    (r"no PriorityClass with name (?P<name>\S+) was found", _priority),
+    (r'error looking up service account [^:]*: serviceaccount "(?P<name>[^"]*)" not found', _account),
+    (r'admission webhook "(?P<name>[^"]*)" denied the request:? ?(?P<why>.*)', _webhook),
+    (r'failed calling webhook "(?P<name>[^"]*)":? ?(?P<why>.*)', _silent_webhook),
+    (r"ValidatingAdmissionPolicy '(?P<name>[^']*)'.* denied request:? ?(?P<why>.*)", _policy),
+    (r"(?P<why>.*because it is being terminated)", _terminating),
+)  # fmt: skip
+
+
+def refused(message: str, where: Ref) -> Finding:
+    """Why pods (or other objects) of `where` are not created."""
+    text = " ".join(message.split())
+    for pattern, explain in _CASES:
+        if matched := re.search(pattern, text):
+            return explain(_Case(matched, where))
+    reason = _SUBJECT.sub("", text).removeprefix("Error creating: ")
+    return Finding(
+        "Refused", f"The API refuses to create it: {sentence(reason)}.", edit(where, "Fix the reported problem")
+    )

@@ -1,0 +1,221 @@
+"""Why a container does not run, or is not ready: images, configuration, crashes, probes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import timedelta
+
+from kybern.api import quantity
+from kybern.api.types import Container, ContainerStatus, Event, Pod
+from kybern.api.types.pods import Probe, StateTerminated
+from kybern.explain.cluster_state import ClusterState, when
+from kybern.explain.formatting import ago, kubectl, limit_of, sentence
+from kybern.explain.kinds.images import image_problem
+from kybern.explain.kinds.volumes import volume_problem
+from kybern.explain.model import Finding, Next, Ref
+from kybern.explain.owners import edit, set_in
+
+_PULLING = frozenset(
+    {"ErrImagePull", "ImagePullBackOff", "RegistryUnavailable", "ErrImageNeverPull", "InvalidImageName"}
+)
+_NOT_STARTED = frozenset({"RunContainerError", "StartError", "CreateContainerError", "ContainerCannotRun"})
+_ON_ITS_WAY = frozenset({"", "ContainerCreating", "PodInitializing"})
+_KEY = re.compile(r"couldn't find key (?P<key>\S+) in (?P<kind>Secret|ConfigMap) (?:[^/\s]+/)?(?P<name>\S+)")
+_OBJECT = re.compile(r'(?P<kind>secret|configmap)s? "(?P<name>[^"]+)" (?:was )?not found', re.IGNORECASE)
+# A container restarted this recently counts as unhealthy, whatever its current state.
+_RECENT = timedelta(minutes=10)
+_SHELL_CODES = {126: "cannot be executed", 127: "does not exist"}
+
+
+def container_problem(
+    world: ClusterState, pod: Pod, spec: Container, status: ContainerStatus, where: Ref
+) -> Finding | None:
+    """A container's problem; None if it is healthy or still starting."""
+    state, waiting = status.state, status.state.waiting
+    if waiting is not None and waiting.reason in _PULLING:
+        return image_problem(spec, waiting.reason, waiting.message, where)
+    if waiting is not None and waiting.reason in _NOT_STARTED:
+        return _not_started(spec, waiting.message, where)
+    if waiting is not None and waiting.reason == "CreateContainerConfigError":
+        return configuration(waiting.message, where)
+    if waiting is not None and waiting.reason in _ON_ITS_WAY and waiting.message:
+        return configuration(waiting.message, where)
+    ended = state.terminated or status.last_state.terminated
+    if ended is not None and _counts(world, pod, status, ended):
+        return _crash(world, pod, spec, status, ended, where)
+    if state.running is not None and not status.ready:
+        return _unready(world, pod, spec, status, where)
+    if waiting is not None and waiting.reason not in _ON_ITS_WAY:
+        text = f"Container {spec.name} waits: {waiting.reason} {sentence(waiting.message)}".rstrip()
+        return Finding("ContainerWaits", f"{text}.", Next("See the pod's events", _describe(pod)))
+    return None
+
+
+def _counts(world: ClusterState, pod: Pod, status: ContainerStatus, ended: StateTerminated) -> bool:
+    """Whether a termination is a problem, as opposed to expected or long past."""
+    if status.state.terminated is not None:
+        return ended.exit_code != 0 or (pod.spec.restart_policy == "Always" and not pod.finished)
+    if status.state.waiting is not None:
+        return True
+    return ended.finished_at is not None and world.now - ended.finished_at < _RECENT
+
+
+# --- before it runs
+
+
+def configuration(message: str, where: Ref) -> Finding:
+    """Find missing keys, Secrets, ConfigMaps or volumes that a container needs."""
+    namespace = where.namespace
+    if finding := volume_problem(message):
+        return finding
+    if matched := _KEY.search(message):
+        kind, name, key = matched["kind"], matched["name"], matched["key"]
+        cause = f"{kind} {name} has no key {key}."
+        line = kubectl(namespace, "edit", f"{kind.lower()}/{name}")
+        return Finding("KeyMissing", cause, Next(f"Add the key, or name one that {name} has", line))
+    if matched := _OBJECT.search(message):
+        kind = "Secret" if matched["kind"].lower() == "secret" else "ConfigMap"
+        words = ("secret", "generic") if kind == "Secret" else ("configmap",)
+        line = kubectl(namespace, "create", *words, matched["name"], "--from-literal=KEY=VALUE")
+        cause = f"There is no {kind} {matched['name']} in namespace {namespace}."
+        return Finding(f"{kind}Missing", cause, Next("Create it, or fix its name in the pod template", line))
+    if "runAsNonRoot" in message:
+        cause = f"The pod may not run as root, and its image does: {sentence(message)}."
+        return Finding("RunsAsRoot", cause, edit(where, "Set securityContext.runAsUser to a non-root user ID"))
+    if "MountVolume" in message or "volume" in message.lower():
+        return Finding(
+            "VolumeNotMounted", f"A volume cannot be mounted: {sentence(message)}.", edit(where, "Fix the volume")
+        )
+    return Finding(
+        "NotConfigured",
+        f"The container cannot be created: {sentence(message)}.",
+        edit(where, "Fix the reported problem"),
+    )
+
+
+def _not_started(spec: Container, message: str, where: Ref) -> Finding:
+    program = re.search(r'exec: "?(?P<name>[^":]+)"?:', message)
+    name = program["name"] if program else (spec.command or ("its program",))[0]
+    step = edit(where, f"Fix the command of container {spec.name}, or use an image that has the program")
+    if "no such file" in message or "not found" in message:
+        return Finding("CommandMissing", f"Image {spec.image} has no program {name}.", step)
+    if "permission denied" in message:
+        return Finding("CommandDenied", f"{name} in image {spec.image} is not executable.", step)
+    return Finding("NotStarted", f"Container {spec.name} cannot be started: {sentence(message)}.", step)
+
+
+# --- when it ends
+
+
+def _crash(
+    world: ClusterState, pod: Pod, spec: Container, status: ContainerStatus, ended: StateTerminated, where: Ref
+) -> Finding:
+    if ended.reason in _NOT_STARTED:
+        return _not_started(spec, ended.message, where)
+    if ended.reason == "OOMKilled":
+        return _out_of_memory(spec, where)
+    events = _about(world.events(pod), spec.name)
+    if killed := _killed_by_probe(spec, ended, events, where):
+        return killed
+    lines = world.log(pod.namespace, pod.name, spec.name, previous=status.state.running is not None)
+    again = _after(ended)
+    if ended.exit_code == 0:
+        cause = f"Container {spec.name} exits{again} without an error and keeps being restarted."
+        step = edit(where, "Keep its program in the foreground, or use a Job for work that finishes")
+        return Finding("EndsAtOnce", cause, step, lines=lines)
+    code = f"exit code {ended.exit_code}"
+    if ended.exit_code in _SHELL_CODES:
+        code += f": a program that it calls {_SHELL_CODES[ended.exit_code]}"
+    last = next((line for line in reversed(lines) if line.strip()), "")
+    detail = f' Its last output: "{sentence(last, 160)}"' if last else ""
+    cause = f"Container {spec.name} crashes{again} with {code}.{detail}"
+    before = ("--previous",) if status.restart_count else ()
+    line = kubectl(pod.namespace, "logs", pod.name, "-c", spec.name, *before)
+    step = Next("Read its log and fix the error", line)
+    return Finding("Crashes", cause, step, lines=(*_message(ended), *lines))
+
+
+def _after(ended: StateTerminated) -> str:
+    if ended.started_at is None or ended.finished_at is None:
+        return ""
+    lasted = (ended.finished_at - ended.started_at).total_seconds()
+    return f" after {ago(ended.started_at, ended.finished_at)}" if lasted >= 2 else " at once"
+
+
+def _message(ended: StateTerminated) -> Sequence[str]:
+    return ended.message.splitlines()[-5:]
+
+
+def _out_of_memory(spec: Container, where: Ref) -> Finding:
+    limit = limit_of(spec, "memory")
+    if not limit:
+        cause = f"Container {spec.name} was killed because its node ran out of memory."
+        return Finding("OutOfMemory", cause, edit(where, "Set a realistic memory request and a limit"))
+    cause = f"Container {spec.name} uses more memory than its limit of {limit} and was killed."
+    amounts = f"--limits=memory={_doubled(limit)}"
+    return Finding("OutOfMemory", cause, set_in(where, "Raise the limit", "resources", "-c", spec.name, amounts))
+
+
+def _doubled(amount: str) -> str:
+    matched = re.fullmatch(r"(\d+)(\D*)", amount)
+    return f"{int(matched[1]) * 2}{matched[2]}" if matched else str(int(quantity.of(amount) * 2))
+
+
+def _killed_by_probe(spec: Container, ended: StateTerminated, events: Sequence[Event], where: Ref) -> Finding | None:
+    """The liveness or startup probe that killed a container: a probe failure followed by a signal."""
+    if ended.exit_code not in (0, 137, 143) and not ended.signal:
+        return None
+    for event in events:
+        at = when(event)
+        kind = event.message.partition(" probe failed")[0].lower()
+        if event.reason != "Unhealthy" or kind not in ("liveness", "startup") or at is None:
+            continue
+        # Event times have one-second resolution, and repeats update the same event.
+        if ended.started_at is not None and at < ended.started_at - timedelta(seconds=1):
+            continue
+        probe = spec.liveness_probe if kind == "liveness" else spec.startup_probe
+        why = sentence(event.message.partition(": ")[2])
+        cause = f"The {kind} probe ({asked(probe)}) fails, so container {spec.name} is restarted: {why}."
+        probe_window = f"{probe.failure_threshold} × {probe.period_seconds} s" if probe is not None else "its time"
+        step = f"Fix the probe, or give the program more time than {probe_window}"
+        return Finding(f"{kind.capitalize()}ProbeFails", cause, edit(where, step))
+    return None
+
+
+def _about(events: Sequence[Event], container: str) -> list[Event]:
+    return [e for e in events if f"{{{container}}}" in e.involved_object.field_path]
+
+
+# --- while it runs
+
+
+def _unready(world: ClusterState, pod: Pod, spec: Container, status: ContainerStatus, where: Ref) -> Finding | None:
+    probe = spec.startup_probe if spec.startup_probe is not None and not status.started else spec.readiness_probe
+    kind = "startup" if probe is not None and probe is spec.startup_probe else "readiness"
+    detail = next((e for e in _about(world.events(pod), spec.name) if e.reason == "Unhealthy"), None)
+    if probe is None or detail is None:
+        return None
+    why = sentence(detail.message.partition(": ")[2] or detail.message)
+    cause = f"The {kind} probe of container {spec.name} ({asked(probe)}) fails: {why}."
+    hint = "Probe something that the program serves"
+    if "connection refused" in why.lower():
+        hint = "Probe the port that the program listens on"
+    return Finding(f"{kind.capitalize()}ProbeFails", cause, edit(where, hint))
+
+
+def asked(probe: Probe | None) -> str:
+    """Describe a probe, such as `GET /healthy on port 8080`."""
+    if probe is None:
+        return "that it had"
+    if probe.http_get is not None:
+        return f"GET {probe.http_get.path} on port {probe.http_get.port}"
+    if probe.tcp_socket is not None:
+        return f"a connection to port {probe.tcp_socket.port}"
+    if probe.grpc is not None:
+        return f"a gRPC health check on port {probe.grpc.port}"
+    return f"the command {sentence(' '.join(probe.exec.command), 80)}" if probe.exec is not None else "nothing"
+
+
+def _describe(pod: Pod) -> str:
+    return kubectl(pod.namespace, "describe", "pod", pod.name)

@@ -1,0 +1,45 @@
+"""Why a deleted object still exists: its finalizers and what removes them."""
+
+from __future__ import annotations
+
+from kybern.api import wellknown
+from kybern.api.types.base import Object
+from kybern.explain.cluster_state import ClusterState
+from kybern.explain.formatting import ago, kubectl, ref, several
+from kybern.explain.model import Diagnosis, Finding, Next, Ref, broken, waiting
+
+# Seconds a controller may take before it counts as stuck.
+_STUCK_AFTER = 30
+_KNOWN = {
+    "foregroundDeletion": "the objects that it manages are deleted first",
+    "orphan": "the objects that it manages are freed first",
+    wellknown.FINALIZER_PVC_PROTECTION: "a pod still uses it",
+    wellknown.FINALIZER_PV_PROTECTION: "a claim still uses it",
+    wellknown.FINALIZER_JOB_TRACKING: "its Job has not counted it yet",
+}
+
+
+def explain_terminating(world: ClusterState, about: Object) -> Diagnosis:
+    """What a deleted object waits for."""
+    named, since = ref(about), about.metadata.deletion_timestamp
+    lasts = ago(since, world.now)
+    finalizers = about.metadata.finalizers
+    if not finalizers:
+        return waiting(named, f"has been terminating for {lasts}")
+    known = [_KNOWN[f] for f in finalizers if f in _KNOWN]
+    strange = [f for f in finalizers if f not in _KNOWN]
+    if not strange:
+        return waiting(named, f"has been terminating for {lasts}: {several(known)}")
+    says = f"was deleted {lasts} ago and is held"
+    if since is not None and (world.now - since).total_seconds() < _STUCK_AFTER:
+        says = f"has been terminating for {lasts}"
+    return broken(named, says, _held(named, strange))
+
+
+def _held(named: Ref, finalizers: list[str]) -> Finding:
+    which = f"finalizer {finalizers[0]} holds" if len(finalizers) == 1 else f"finalizers {several(finalizers)} hold"
+    cause = f"It was deleted, but the {which} it until its controller has cleaned up."
+    patch = '{"metadata":{"finalizers":null}}'
+    line = kubectl(named.namespace, "patch", str(named), "--type=merge", "-p", patch)
+    step = "Check that controller; remove the finalizer only if it is gone for good"
+    return Finding("FinalizerHolds", cause, Next(step, line))

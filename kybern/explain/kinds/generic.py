@@ -1,0 +1,133 @@
+"""Explains budgets, autoscalers and namespaces, and any other kind from its conditions."""
+
+from __future__ import annotations
+
+from kybern.api.resources import PODS
+from kybern.api.types import Pod
+from kybern.api.types.base import Condition
+from kybern.explain.cluster_state import AnyObject, ClusterState
+from kybern.explain.formatting import count, kubectl, ref, sentence
+from kybern.explain.kinds.pods import explain_pods
+from kybern.explain.kinds.workloads import unattended
+from kybern.explain.model import Diagnosis, Finding, Next, State, broken, fine, waiting
+from kybern.explain.owners import home, set_in
+
+# Conditions that are healthy when true; the first one present decides.
+_GOOD = ("Ready", "Available", "Healthy", "Synced", "Established", "Accepted", "Succeeded", "Complete", "Approved")
+_BAD = ("Failed", "Degraded", "Stalled", "Error", "Denied")
+
+
+def explain_budget(world: ClusterState, budget: AnyObject) -> Diagnosis:
+    """The verdict on a PodDisruptionBudget: whether it lets a node be drained."""
+    about, status = ref(budget), budget.found
+    allowed, expected = int(status.get("disruptionsAllowed") or 0), int(status.get("expectedPods") or 0)
+    healthy, needed = int(status.get("currentHealthy") or 0), int(status.get("desiredHealthy") or 0)
+    edit = kubectl(budget.namespace, "edit", str(about))
+    if allowed:
+        return fine(about, f"allows {count(allowed, 'pod')} to be evicted")
+    if not expected:
+        return fine(about, "selects no pods, so it blocks nothing")
+    pods = list(world.selected(PODS, Pod, budget.namespace, budget.wanted.get("selector")))
+    if healthy < needed:
+        below = explain_pods(world, [p for p in pods if not p.finished])
+        return broken(about, f"allows no eviction: {healthy} of {count(needed, 'pod')} required are healthy", *below)
+    owner = home(world, pods[0], "Pod") if pods else None
+    cause = (
+        f"The budget {budget.name} requires {needed} of {count(expected, 'pod')} healthy at all times, so none may be "
+        "evicted, and `kubectl drain` waits forever."
+    )
+    if owner is not None and owner.kind in ("Deployment", "StatefulSet", "ReplicaSet"):
+        line = kubectl(budget.namespace, "scale", str(owner), f"--replicas={expected + 1}")
+        return broken(about, "allows no eviction", Finding("BudgetTooStrict", cause, Next("Add a replica", line)))
+    return broken(about, "allows no eviction", Finding("BudgetTooStrict", cause, Next("Relax the budget", edit)))
+
+
+def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
+    """The verdict on a HorizontalPodAutoscaler."""
+    about, target = ref(scaler), scaler.wanted.get("scaleTargetRef") or {}
+    kind, name = str(target.get("kind", "")), str(target.get("name", ""))
+    resource = world.registry.by_kind(str(target.get("apiVersion", "")), kind)
+    if resource is None or world.missing(resource, name, scaler.namespace):
+        cause = f"It targets {kind} {name}, which does not exist."
+        step = Next("Fix scaleTargetRef", kubectl(scaler.namespace, "edit", str(about)))
+        return broken(about, "has nothing to scale", Finding("TargetMissing", cause, step))
+    scaled = world.get(resource, AnyObject, name, scaler.namespace)
+    if scaled is not None and (missing_request := _without_request(scaler, scaled)):
+        which, amount = missing_request
+        cause = (
+            f"It scales on {amount} usage as a percentage of the request, "
+            f"and container {which} of {kind} {name} requests none."
+        )
+        step = set_in(ref(scaled), "Set a request", "resources", "-c", which, f"--requests={amount}=AMOUNT")
+        return broken(about, "cannot compute utilization", Finding("NoRequest", cause, step))
+    for condition_type in ("AbleToScale", "ScalingActive"):
+        condition = scaler.condition(condition_type)
+        if condition is not None and condition.status == "False":
+            cause = f"It has no metrics: {sentence(condition.message or condition.reason)}."
+            step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
+            return broken(about, "does not scale", Finding("NoMetrics", cause, step))
+    if not scaler.conditions:
+        cause = f"Nothing has acted on it: no metrics for {kind} {name} have reached an autoscaler."
+        step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
+        return broken(about, "does not scale", Finding("NoMetrics", cause, step))
+    current, max_replicas = scaler.found.get("currentReplicas", 0), scaler.wanted.get("maxReplicas", 0)
+    at_most = ", which is its maximum" if current == max_replicas else ""
+    return fine(about, f"keeps {kind} {name} at {current} replicas{at_most}")
+
+
+def _without_request(scaler: AnyObject, scaled: AnyObject) -> tuple[str, str] | None:
+    """A container with no request for a resource that has a utilization target, and that resource."""
+    template = (scaled.wanted.get("template") or {}).get("spec") or {}
+    for metric in scaler.wanted.get("metrics") or ():
+        measured = metric.get("resource") or {}
+        if (measured.get("target") or {}).get("type") != "Utilization":
+            continue
+        for container in template.get("containers") or ():
+            resources = container.get("resources") or {}
+            if measured.get("name") not in {**(resources.get("limits") or {}), **(resources.get("requests") or {})}:
+                return str(container.get("name", "")), str(measured.get("name", ""))
+    return None
+
+
+def explain_namespace(world: ClusterState, namespace: AnyObject) -> Diagnosis:
+    """The verdict on an active or terminating namespace."""
+    about = ref(namespace)
+    if not namespace.deleting:
+        return fine(about, "is there")
+    for condition in namespace.conditions:
+        if condition.true and condition.type in ("NamespaceFinalizersRemaining", "NamespaceContentRemaining"):
+            cause = f"It cannot be deleted until it is empty: {sentence(condition.message)}."
+            step = Next("Ask why one of those objects is not gone", f"kybern why KIND/NAME -n {namespace.name}")
+            return broken(about, "is blocked by remaining objects", Finding("NamespaceNotEmpty", cause, step))
+        if condition.true and condition.type.endswith("Failure"):
+            cause = f"Its contents cannot be deleted: {sentence(condition.message)}."
+            step = Next("See whether every API service answers", "kubectl get apiservices")
+            return broken(about, "cannot be emptied", Finding("NamespaceStuck", cause, step))
+    return waiting(about, "is being emptied")
+
+
+def explain_any(world: ClusterState, about: AnyObject) -> Diagnosis:
+    """The verdict on an object of a kind that is not known here, from its conditions and events."""
+    named = ref(about)
+    conditions = {c.type: c for c in about.conditions}
+    bad = next((conditions[t] for t in _BAD if t in conditions and conditions[t].true), None)
+    good = next((conditions[t] for t in _GOOD if t in conditions), None)
+    if bad is None and good is not None and good.status == "False":
+        bad = good
+    step = Next("See its details", kubectl(about.namespace, "describe", str(named)))
+    if bad is not None:
+        text = f"It reports: {_said(bad)}."
+        return broken(named, f"{bad.type} is {bad.status}", Finding("ConditionFails", text, step))
+    if (late := unattended(about, named)) is not None and "observedGeneration" in about.found:
+        return late
+    if good is not None and good.true:
+        return fine(named, f"is {good.type}")
+    warning = next((e for e in world.events(about) if e.type == "Warning"), None)
+    if warning is not None:
+        cause = f"Its latest event: {warning.reason}: {sentence(warning.message)}."
+        return Diagnosis(State.WAITING, waiting(named, "has a warning").chain, (Finding("Warned", cause, step, named),))
+    return fine(named, "exists and reports no problems")
+
+
+def _said(condition: Condition) -> str:
+    return sentence(": ".join(part for part in (condition.reason, condition.message) if part) or condition.type)

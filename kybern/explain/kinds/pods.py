@@ -1,0 +1,240 @@
+"""Why a pod does not run or is not ready."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import timedelta
+
+from kybern.api.helpers.tolerations import FAILOVER_CONDITION, UNREACHABLE, WAITING_EVENT
+from kybern.api.printers.pods import summarize
+from kybern.api.resources import NODES
+from kybern.api.types import Container, ContainerStatus, Node, Pod
+from kybern.explain.cluster_state import ClusterState
+from kybern.explain.formatting import ago, count, kubectl, ref, sentence, several
+from kybern.explain.kinds import backups
+from kybern.explain.kinds.containers import configuration, container_problem
+from kybern.explain.kinds.finalizers import explain_terminating
+from kybern.explain.kinds.nodes import explain_node
+from kybern.explain.kinds.scheduling import explain_unschedulable
+from kybern.explain.kinds.volumes import claims_of, explain_binding
+from kybern.explain.model import Diagnosis, Finding, Next, Ref, State, broken, fine, waiting
+from kybern.explain.owners import edit, home
+
+_DEFAULT_SCHEDULER = "default-scheduler"
+# A pod that its node has not picked up after this time is not just slow.
+_UNTOUCHED = timedelta(seconds=30)
+
+
+def explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
+    """The verdict on a pod and its dependencies."""
+    verdict = _explain_pod(world, pod)
+    if verdict.state is not State.BROKEN or pod.finished:
+        return verdict
+    # Where a backup is the way out, that comes first.
+    claims = list(claims_of(world, pod))
+    missing = next((f for f in verdict.findings if f.reason == "VolumeDataMissing"), None)
+    finding = backups.lost_with_node(world, claims, pod.spec.node_name)
+    if finding is None and missing is not None:
+        finding = backups.lost_on_disk(world, claims, missing)
+    if finding is None or any(map(backups.in_progress, claims)):
+        return verdict
+    first = broken(ref(pod, "Pod"), verdict.says, finding)
+    return Diagnosis(verdict.state, verdict.chain, first.findings + verdict.findings)
+
+
+def _explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
+    about, where = ref(pod, "Pod"), home(world, pod, "Pod")
+    if pod.deleting:
+        return _terminating(world, pod)
+    if not pod.spec.node_name and not pod.finished:
+        return _unscheduled(world, pod, about, where)
+    node = world.get(NODES, Node, pod.spec.node_name) if not pod.finished else None
+    if node is not None and not node.ready:
+        says = f"runs on {node.name}, which is not ready"
+        return broken(about, says, *_waits_for_node(world, pod, node), explain_node(world, node))
+    if not pod.finished and world.missing(NODES, pod.spec.node_name):
+        cause = f"There is no node {pod.spec.node_name}: it was removed, or nodeName is mistyped."
+        step = Next("Set nodeName to one of these nodes, or leave it out", "kubectl get nodes")
+        return broken(about, "is assigned to a node that does not exist", Finding("NodeMissing", cause, step))
+    findings = tuple(
+        f for spec, status in _containers(pod) if (f := container_problem(world, pod, spec, status, where))
+    )
+    pod_status = summarize(pod)
+    if pod.status.phase == "Failed":
+        return _failed(pod, about, where, findings)
+    if pod.status.phase == "Succeeded":
+        return fine(about, "has completed")
+    if findings:
+        restarts = f", restarted {_times(pod_status.restarts)}" if pod_status.restarts else ""
+        return broken(
+            about, f"{_state(pod_status.reason)}{restarts} ({pod_status.ready} of {pod_status.total} ready)", *findings
+        )
+    if pod.ready:
+        return fine(about, f"runs on {pod.spec.node_name} and is ready")
+    return _not_yet(world, pod, about, pod_status.reason)
+
+
+def _times(number: int) -> str:
+    return "once" if number == 1 else f"{number} times"
+
+
+def _state(pod_status: str) -> str:
+    return "is running but not ready" if pod_status == "Running" else f"is in {pod_status}"
+
+
+def _containers(pod: Pod) -> Iterator[tuple[Container, ContainerStatus]]:
+    """Specs with statuses: the current init container, or all others. Sidecars count with both."""
+    init = {s.name: s for s in pod.status.init_container_statuses}
+    for spec in pod.spec.init_containers:
+        status = init.get(spec.name)
+        if status is None:
+            return
+        ended = status.state.terminated
+        if ended is not None and ended.exit_code == 0 and spec.restart_policy != "Always":
+            continue
+        yield spec, status
+        if not (spec.restart_policy == "Always" and status.started):
+            return
+    statuses = {s.name: s for s in pod.status.container_statuses}
+    yield from ((spec, statuses[spec.name]) for spec in pod.spec.containers if spec.name in statuses)
+
+
+def _terminating(world: ClusterState, pod: Pod) -> Diagnosis:
+    about = ref(pod, "Pod")
+    node = world.get(NODES, Node, pod.spec.node_name) if pod.spec.node_name else None
+    if node is not None and not node.ready:
+        cause = (
+            f"It was deleted, but its node {node.name} does not answer, so it may still be running; "
+            "its name stays taken until it is known to have stopped."
+        )
+        return broken(about, "is being deleted on a node that is gone", Finding("NodeLost", cause, _fence(node)))
+    return explain_terminating(world, pod)
+
+
+def _fence(node: Node) -> Next:
+    line = f"kubectl taint node {node.name} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+    return Next("Bring the node back; or, only if the machine is definitely off, taint it", line)
+
+
+def _waits_for_node(world: ClusterState, pod: Pod, node: Node) -> Iterator[Finding]:
+    """Why a pod on a lost node is not replaced, as the eviction controller has said."""
+    if not any(t.key == UNREACHABLE and t.effect == "NoExecute" for t in node.spec.taints):
+        return
+    lost = f"Its node {node.name} does not answer, so it may still be running."
+    mark = pod.condition(FAILOVER_CONDITION)
+    if mark is not None and mark.true:
+        step = Next("Check the node; a replacement that does not start says why", f"kybern why node/{node.name}")
+        yield Finding("NodeLost", f"{lost} It stays at least until a replacement is ready.", step)
+        return
+    event = next((e for e in world.events(pod) if e.reason == WAITING_EVENT), None)
+    waits = f"It {event.message[:1].lower()}{event.message[1:]}" if event else "It stays as long as its tolerations say"
+    stateful = pod.controller is not None and pod.controller.kind == "StatefulSet"
+    after = " Its successor starts only when the node is back or fenced." if stateful else ""
+    if pod.controller is None or pod.controller.kind not in ("DaemonSet", "Node"):
+        yield Finding("NodeLost", f"{lost} {waits}.{after}", _fence(node))
+
+
+def _unscheduled(world: ClusterState, pod: Pod, about: Ref, where: Ref) -> Diagnosis:
+    if gates := [g.name for g in pod.spec.scheduling_gates]:
+        cause = f"Its scheduling gate {several(gates)} blocks scheduling until it is removed."
+        patch = '{"spec":{"schedulingGates":null}}'
+        line = kubectl(pod.namespace, "patch", "pod", pod.name, "-p", patch)
+        step = Next("Let whoever set the gate remove it, or do it by hand", line)
+        return broken(about, "waits at a scheduling gate", Finding("SchedulingGated", cause, step))
+    claims = [v for c in claims_of(world, pod) if (v := explain_binding(world, c)).state is not State.FINE]
+    if bad := [v for v in claims if v.state is State.BROKEN]:
+        return broken(about, "has no node, because its volume is not available", *bad)
+    if any(map(backups.in_progress, claims_of(world, pod))):
+        return waiting(about, "waits for its volume", *claims)
+    scheduled = pod.condition("PodScheduled")
+    if scheduled is not None and scheduled.message:
+        return broken(about, "has no node", explain_unschedulable(world, pod, scheduled.message, where))
+    if pod.spec.scheduler_name != _DEFAULT_SCHEDULER:
+        cause = f"It waits for the scheduler {pod.spec.scheduler_name}, which has not looked at it."
+        step = edit(where, "Start that scheduler, or take schedulerName out of the pod template")
+        return broken(about, "has no node", Finding("SchedulerMissing", cause, step))
+    return waiting(about, f"has been waiting for a node for {ago(pod.metadata.creation_timestamp, world.now)}")
+
+
+def _failed(pod: Pod, about: Ref, where: Ref, findings: tuple[Finding, ...]) -> Diagnosis:
+    reason, message = pod.status.reason, sentence(pod.status.message)
+    if reason == "Evicted":
+        step = edit(where, "Give the node more room, or set requests that match what the pod needs")
+        return broken(about, "was evicted", Finding("Evicted", f"Its node evicted it: {message}.", step))
+    if pod.status.message.startswith("Pod was rejected: "):
+        cause = f"Node {pod.spec.node_name} rejected it: {message.partition(': ')[2]}."
+        step = edit(where, "Change what the pod asks for, or leave out nodeName so that the scheduler picks a node")
+        return broken(about, "was rejected by its node", Finding(reason, cause, step))
+    if reason == "DeadlineExceeded":
+        cause = f"It ran longer than its activeDeadlineSeconds of {pod.spec.active_deadline_seconds} s allow."
+        return broken(
+            about, "was ended", Finding("DeadlineExceeded", cause, edit(where, "Raise activeDeadlineSeconds"))
+        )
+    if findings:
+        return broken(about, "has failed", *findings)
+    text = f"It has failed: {reason or 'its status does not say why'} {message}".rstrip()
+    step = Next("See its log", kubectl(pod.namespace, "logs", pod.name, "--all-containers"))
+    return broken(about, "has failed", Finding("PodFailed", f"{text}.", step))
+
+
+def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diagnosis:
+    """Explain a scheduled pod whose containers are still starting."""
+    unmet = [g.condition_type for g in pod.spec.readiness_gates if not _holds(pod, g.condition_type)]
+    ready = pod.condition("ContainersReady")
+    if unmet and ready is not None and ready.true:
+        cause = f"Its containers are ready, but the readiness gate {several(unmet)} is not: a controller has to set it."
+        step = Next("Check the controller that sets it", kubectl(pod.namespace, "get", "pod", pod.name, "-o", "yaml"))
+        return broken(about, "waits at a readiness gate", Finding("ReadinessGate", cause, step))
+    events = world.events(pod)
+    started = pod.status.start_time or pod.metadata.creation_timestamp
+    lasts = ago(started, world.now)
+    latest = next(
+        (e for e in events if e.type == "Warning" and e.reason in ("FailedMount", "FailedCreatePodSandBox")), None
+    )
+    if latest is not None and not pod.status.container_statuses:
+        return broken(
+            about, f"has been unable to start for {lasts}", configuration(latest.message, home(world, pod, "Pod"))
+        )
+    if not pod.status.container_statuses and started is not None and world.now - started > _UNTOUCHED:
+        cause = f"The agent of node {pod.spec.node_name} has not picked it up after {lasts}."
+        step = Next("Check the agent", f"kybern why node/{pod.spec.node_name}")
+        return broken(about, "is scheduled but not started", Finding("NodeSilent", cause, step))
+    pulling = next((e for e in events if e.reason in ("Pulling", "Pulled")), None)
+    if pulling is not None and pulling.reason == "Pulling":
+        return waiting(about, f"has been pulling an image ({sentence(pulling.message, 120)}) for {lasts}")
+    if pod_status == "Running":
+        return waiting(about, f"has been running for {lasts} and is not ready yet")
+    return waiting(about, f"has been starting for {lasts}")
+
+
+def _holds(pod: Pod, kind: str) -> bool:
+    condition = pod.condition(kind)
+    return condition is not None and condition.true
+
+
+def explain_pods(world: ClusterState, pods: list[Pod]) -> tuple[Diagnosis, ...]:
+    """One sample pod per kind of problem, most frequent first. Only a few distinct pods are examined."""
+    poor = sorted((p for p in pods if not p.ready and p.status.phase != "Succeeded"), key=lambda p: p.name)
+    shaky = [p for p in pods if p.ready and any(s.restart_count for s in p.status.container_statuses)]
+    alike: dict[tuple[str, ...], list[Pod]] = {}
+    for pod in (*poor, *shaky):
+        alike.setdefault(_look(pod), []).append(pod)
+    groups = sorted(alike.values(), key=len, reverse=True)[:4]
+    verdicts = [_of_group(world, group) for group in groups]
+    return tuple(sorted((v for v in verdicts if v.state is not State.FINE), key=lambda v: v.state is not State.BROKEN))
+
+
+def _look(pod: Pod) -> tuple[str, ...]:
+    """A grouping key: pods with the same key have the same problem."""
+    scheduled = pod.condition("PodScheduled")
+    reason = scheduled.message if scheduled is not None and not scheduled.true else ""
+    return summarize(pod).reason, reason, pod.spec.node_name if pod.deleting else ""
+
+
+def _of_group(world: ClusterState, group: list[Pod]) -> Diagnosis:
+    verdict = explain_pod(world, group[0])
+    if len(group) == 1 or not verdict.chain:
+        return verdict
+    first, *rest = verdict.chain
+    says = f"{first.says}; the same goes for {count(len(group) - 1, 'more pod')}"
+    return Diagnosis(verdict.state, (type(first)(first.object, first.state, says), *rest), verdict.findings)

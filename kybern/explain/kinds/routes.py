@@ -1,0 +1,53 @@
+"""What the built-in proxies report about an Ingress, HTTPRoute or Gateway."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from kybern.api.types import Event
+from kybern.api.types.base import Object
+from kybern.api.types.ingresses import NO_PROXY, PROBLEM_REASONS, REPORT_INTERVAL, SERVED, SERVING, Ingress
+from kybern.explain.cluster_state import AnyObject, ClusterState, when
+from kybern.explain.formatting import kubectl, ref, sentence
+from kybern.explain.kinds.generic import explain_any
+from kybern.explain.model import Diagnosis, Finding, Next, broken
+
+
+def proxy_finding(world: ClusterState, about: Object, kind: str) -> Finding | None:
+    """The problem that a proxy has reported last, unless it is over. A proxy repeats what still holds."""
+    reports = (event for event in world.events(about) if event.reason in (*PROBLEM_REASONS, SERVED))
+    last = max(reports, key=lambda event: event.revision, default=None)
+    if last is None or last.reason == SERVED or _is_stale(world, last):
+        return None
+    step = Next(f"Change the {kind}, or what it refers to", kubectl(about.namespace, "edit", str(ref(about, kind))))
+    return Finding(last.reason, f"The proxy reports: {sentence(last.message)}.", step)
+
+
+def no_proxy_finding(world: ClusterState, ingress: Ingress) -> Finding | None:
+    """Why no node serves an Ingress of the built-in proxy, as the masters report it."""
+    reports = (event for event in world.events(ingress) if event.reason == NO_PROXY)
+    last = max(reports, key=lambda event: event.revision, default=None)
+    if last is None or ingress.status.load_balancer.ingress or _is_stale(world, last):
+        return None
+    step = Next("See which nodes run the proxy", f"kubectl get nodes -L {SERVING}")
+    return Finding(NO_PROXY, f"The masters report: {sentence(last.message)}.", step)
+
+
+def _is_stale(world: ClusterState, event: Event) -> bool:
+    return world.now - (when(event) or world.now) > timedelta(seconds=3 * REPORT_INTERVAL)
+
+
+def explain_route(world: ClusterState, about: AnyObject) -> Diagnosis:
+    """The verdict on an HTTPRoute or a Gateway, whose conditions are listed by parent or by listener."""
+    named = ref(about)
+    for key in ("parents", "listeners"):
+        entries = about.found.get(key)
+        for entry in entries if isinstance(entries, list) else ():
+            for condition in AnyObject(status=entry).conditions:
+                if condition.status == "False" and condition.type in ("Accepted", "ResolvedRefs"):
+                    cause = f"It reports {condition.reason}: {sentence(condition.message or condition.type)}."
+                    step = Next("See its details", kubectl(about.namespace, "describe", str(named)))
+                    return broken(named, "is not served as it is written", Finding("ConditionFails", cause, step))
+    if (finding := proxy_finding(world, about, about.kind)) is not None:
+        return broken(named, "is not served as it is written", finding)
+    return explain_any(world, about)

@@ -1,0 +1,180 @@
+"""Why a pod is unschedulable: rules out nodes, one reason at a time, until none is left."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from kybern.api import quantity, wellknown
+from kybern.api.helpers.node_affinity import matches_node_affinity
+from kybern.api.helpers.pod_requests import amount_of, total_requests
+from kybern.api.helpers.tolerations import tolerated
+from kybern.api.resources import NODES
+from kybern.api.types import Node, Pod, Taint
+from kybern.explain.cluster_state import ClusterState
+from kybern.explain.formatting import count, labels, sentence, several, size
+from kybern.explain.model import Finding, Next, Ref
+from kybern.explain.owners import edit, set_in
+
+_PART = re.compile(r"(?P<number>\d+) (?P<text>.+)")
+_HINDERING = ("NoSchedule", "NoExecute")
+# Taints that the cluster itself puts on nodes.
+_SICK = (wellknown.TAINT_NOT_READY, wellknown.TAINT_UNREACHABLE)
+
+# Explanations and remedies for the scheduler's other reasons, by prefix.
+_RULES: Mapping[str, tuple[str, str, str]] = {
+    "node(s) didn't match pod anti-affinity rules": (
+        "AntiAffinity", "its anti-affinity keeps it off every node that has such a pod already",
+        "Add a node, ask for fewer replicas, or make the rule preferred instead of required",
+    ),
+    "node(s) didn't satisfy existing pods anti-affinity rules": (
+        "AntiAffinity", "the anti-affinity of existing pods excludes it",
+        "Add a node, or relax the other pods' anti-affinity",
+    ),
+    "node(s) didn't match pod affinity rules": (
+        "Affinity", "its pod affinity matches no running pods",
+        "Start those pods, or fix the labels in podAffinity",
+    ),
+    "node(s) didn't match pod topology spread constraints": (
+        "TopologySpread", "its topologySpreadConstraints allow no more pods there",
+        "Add a node in another zone, raise maxSkew, or set whenUnsatisfiable to ScheduleAnyway",
+    ),
+    "node(s) didn't have free ports for the requested pod ports": (
+        "PortTaken", "its host port is in use on every node",
+        "Use a Service instead of hostPort, or ask for fewer replicas",
+    ),
+    "node(s) didn't match PersistentVolume's node affinity": (
+        "VolumeElsewhere", "its volume is on a node where it cannot run",
+        "Make room on the volume's node: `kubectl describe pv` names it",
+    ),
+    "node(s) didn't find available persistent volumes to bind": (
+        "NoVolume", "no free volume fits its claim",
+        "Create a matching PersistentVolume, or use a storage class that provisions one",
+    ),
+    "Too many pods": ("NodesFull", "every node is at its pod limit", "Add a node"),
+}  # fmt: skip
+
+
+def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Ref) -> Finding:
+    """Why no node fits a pod. `message` is the scheduler's."""
+    if "persistentvolumeclaim" in message.lower():
+        return Finding(
+            "VolumeNotBound", f"Its volume is not ready yet: {_told(message)}.", edit(where, "Fix the claim")
+        )
+    nodes = world.find(NODES, Node)
+    if not nodes:
+        if world.may_find(NODES):
+            step = Next("Add one: this prints the join command", "sudo kybern token create")
+            return Finding("NoNodes", "The cluster has no node.", step)
+        return _by_message(message, where)
+    return _funnel(pod, nodes, where) or _by_message(message, where)
+
+
+def _funnel(pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding | None:
+    """The first reason that rules out all remaining nodes; None if some still appear to fit."""
+    fitting = [n for n in nodes if matches_node_affinity(pod, n)]
+    if not fitting:
+        return _none_chosen(pod, nodes, where)
+    all_of = "the node" if len(fitting) == 1 else f"all {len(fitting)} nodes"
+    which = f"{all_of} that it may run on" if len(fitting) < len(nodes) else all_of
+    hindering = {n.name: taint for n in fitting if (taint := _hindrance(pod, n)) is not None}
+    left = [n for n in fitting if n.name not in hindering]
+    if not left:
+        return _tainted(hindering, which, where)
+    return _too_large(pod, left, where)
+
+
+def _none_chosen(pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding:
+    selector = pod.spec.node_selector
+    unmatched = {k: v for k, v in selector.items() if not any(n.metadata.labels.get(k) == v for n in nodes)}
+    if unmatched:
+        text = labels(unmatched)
+        cause = f"None of the {count(len(nodes), 'node')} has the label {text}, which its nodeSelector asks for."
+        step = Next("Label a node, or fix the nodeSelector", f"kubectl label node NODE {text.replace(',', ' ')}")
+        return Finding("NodeSelectorMatchesNone", cause, step)
+    part = "nodeSelector and nodeAffinity" if selector else "nodeAffinity"
+    cause = f"Its {part} match{'' if selector else 'es'} none of the {count(len(nodes), 'node')}."
+    return Finding(
+        "NodeSelectorMatchesNone", cause, edit(where, f"Fix {part}; `kubectl get nodes --show-labels` helps")
+    )
+
+
+def _hindrance(pod: Pod, node: Node) -> Taint | None:
+    """A taint that keeps the pod off a node."""
+    taints = list(node.spec.taints)
+    if node.spec.unschedulable and all(t.key != wellknown.TAINT_UNSCHEDULABLE for t in taints):
+        taints.append(Taint(wellknown.TAINT_UNSCHEDULABLE, effect="NoSchedule"))
+    return next((t for t in taints if t.effect in _HINDERING and not tolerated(t, pod.spec.tolerations)), None)
+
+
+def _tainted(hindering: Mapping[str, Taint], which: str, where: Ref) -> Finding:
+    names = sorted(hindering)
+    taint, _ = Counter(hindering.values()).most_common(1)[0]
+    first = next(n for n in names if hindering[n] == taint)
+    if all(t.key in _SICK for t in hindering.values()):
+        cause = f"It can only run on {several(names)}, which {'is' if len(names) == 1 else 'are'} not ready."
+        return Finding("NodesNotReady", cause, Next("See what is wrong there", f"kybern why node/{first}"))
+    if taint.key == wellknown.TAINT_UNSCHEDULABLE:
+        cause = f"It can only run on {several(names)}, where scheduling is disabled (cordoned)."
+        return Finding("NodesCordoned", cause, Next("Uncordon the node", f"kubectl uncordon {first}"))
+    shown = f"{taint.key}={taint.value}:{taint.effect}" if taint.value else f"{taint.key}:{taint.effect}"
+    keep = "keeps" if len(names) == 1 else "keep"
+    where_to = f"{which[0].upper()}{which[1:]} ({several(names)})"
+    cause = f"{where_to} {keep} pods off with the taint {shown}, which it does not tolerate."
+    step = edit(
+        where, f"Add a toleration for {taint.key}, or remove the taint (`kubectl taint node {first} {taint.key}-`)"
+    )
+    return Finding("TaintNotTolerated", cause, step)
+
+
+def _too_large(pod: Pod, left: Sequence[Node], where: Ref) -> Finding | None:
+    """A request that no node could meet even if it were empty."""
+    for name, amount in total_requests(pod).items():
+        largest = max(left, key=lambda n: quantity.of(n.status.allocatable.get(name, 0)))
+        allocatable = largest.status.allocatable.get(name, "0")
+        if name == "pods" or amount <= amount_of(name, allocatable):
+            continue
+        requested = f"{_written(name, amount)} {_unit(name)}"
+        available = _written(name, amount_of(name, allocatable))
+        if available == _written(name, amount):
+            available = "slightly less"
+        cause = f"It asks for {requested}, and the largest node that it may run on, {largest.name}, has {available}."
+        step = set_in(where, "Ask for less, or add a larger node", "resources", f"--requests={name}=AMOUNT")
+        return Finding("LargerThanAnyNode", cause, step)
+    return None
+
+
+def _unit(resource: str) -> str:
+    return {"cpu": "CPUs"}.get(resource, f"of {resource}")
+
+
+def _written(resource: str, amount: int) -> str:
+    if resource == "cpu":
+        return f"{amount / 1000:.3f}".rstrip("0").removesuffix(".")
+    in_bytes = resource in ("memory", "ephemeral-storage") or resource.startswith("hugepages-")
+    return size(amount) if in_bytes else str(amount)
+
+
+def _by_message(message: str, where: Ref) -> Finding:
+    """Fall back to the most frequent reason in the scheduler's message."""
+    parts = [_PART.fullmatch(p.strip().rstrip(".")) for p in re.split(r",(?= \d)", _told(message))]
+    counted = sorted(((int(p["number"]), p["text"]) for p in parts if p), reverse=True)
+    for _, text in counted:
+        if text.startswith("Insufficient "):
+            name = text.removeprefix("Insufficient ")
+            cause = f"No node has enough {name} left for it: {_told(message)}."
+            step = "Add a node, stop something, or ask for less"
+            return Finding("NoRoom", cause, set_in(where, step, "resources", f"--requests={name}=AMOUNT"))
+        for beginning, (reason, cause, step) in _RULES.items():
+            if text.startswith(beginning):
+                return Finding(reason, f"No node can run it: {cause}.", edit(where, step))
+    return Finding(
+        "Unschedulable", f"No node can run it: {_told(message)}.", edit(where, "Relax what the pod asks for")
+    )
+
+
+def _told(message: str) -> str:
+    """The scheduler's reasons, without the node count and the preemption part."""
+    text = re.sub(r"^\d+/\d+ nodes are available: ", "", sentence(message.partition(" preemption: ")[0], 400))
+    return text.rstrip(". ")

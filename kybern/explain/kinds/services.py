@@ -1,0 +1,223 @@
+"""Why a Service or Ingress has no working backend."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Iterator, Sequence
+
+from kybern.api import selectors, wellknown
+from kybern.api.kinds.networking import INGRESS_CLASSES
+from kybern.api.resources import ENDPOINT_SLICES, PODS, SERVICES
+from kybern.api.types import EndpointSlice, Pod, Service, ServicePort
+from kybern.api.types.ingresses import IGNORED, Ingress, IngressBackend, IngressClass, is_ours
+from kybern.api.types.network import PORTS_ERROR
+from kybern.api.types.pods import ContainerPort
+from kybern.explain.cluster_state import ClusterState
+from kybern.explain.formatting import count, kubectl, labels, ref, sentence, several
+from kybern.explain.kinds.pods import explain_pods
+from kybern.explain.kinds.routes import no_proxy_finding, proxy_finding
+from kybern.explain.model import Diagnosis, Finding, Next, Ref, State, broken, fine, waiting
+
+
+def explain_service(world: ClusterState, service: Service) -> Diagnosis:
+    """The verdict on a Service."""
+    about = ref(service, "Service")
+    if service.spec.type == "ExternalName":
+        return fine(about, f"is an alias for {service.spec.external_name}")
+    if not service.spec.selector:
+        return _without_selector(world, service, about)
+    selector = selectors.from_mapping(service.spec.selector)
+    assert selector is not None  # noqa: S101 - the map is not empty
+    pods = world.find(PODS, Pod, service.namespace, labels=selectors.to_text(selector))
+    if not pods:
+        if not world.may_find(PODS, service.namespace, labels=selectors.to_text(selector)):
+            return _by_slices(world, service, about)
+        return broken(about, "has no endpoints", _no_matching_pods(world, service))
+    ready = [p for p in pods if p.ready and not p.deleting]
+    if not ready:
+        below = explain_pods(world, [p for p in pods if not p.finished])
+        says = f"none of its {count(len(pods), 'pod')} is ready"
+        return (broken if any(v.state is State.BROKEN for v in below) else waiting)(about, says, *below)
+    if wrong := _ports(world, service, ready):
+        return broken(about, f"{count(len(ready), 'ready pod')} behind it, and a port that leads nowhere", *wrong)
+    if service.spec.type == "LoadBalancer" and not service.status.load_balancer.ingress:
+        return _no_address(world, service, about)
+    refused = next((c for c in service.status.conditions if c.type == PORTS_ERROR and c.true), None)
+    if refused is not None:
+        cause = f"Its load balancer does not serve all of its ports: {sentence(refused.message)}."
+        step = Next("See which ports are in use", "kubectl get services -A")
+        return broken(about, "has a port that is not served outside", Finding("PortNotServed", cause, step))
+    return fine(about, f"{count(len(ready), 'ready pod')} answer{'s' if len(ready) == 1 else ''} behind it")
+
+
+def _no_matching_pods(world: ClusterState, service: Service) -> Finding:
+    selector = service.spec.selector
+    text = labels(selector)
+    everyone = [p for p in world.find(PODS, Pod, service.namespace) if not p.finished]
+    cause = f"No pod of namespace {service.namespace} has the labels {text} that Service {service.name} selects"
+    nearest = _nearest(selector, everyone, service.name)
+    if not nearest:
+        line = kubectl(service.namespace, "get", "pods", "--show-labels")
+        return Finding("SelectorMatchesNone", f"{cause}.", Next("Compare the labels of your pods", line))
+    line = kubectl(service.namespace, "set", "selector", f"service/{service.name}", labels(nearest))
+    cause = f"{cause}; there are pods with {labels(nearest)}."
+    return Finding("SelectorMatchesNone", cause, Next("If you meant those, select them", line))
+
+
+def _nearest(selector: dict[str, str], pods: Sequence[Pod], name: str) -> dict[str, str]:
+    """The same label keys with similar values that pods do have, if any."""
+    for pod in sorted(pods, key=lambda p: p.name):
+        available = {k: pod.metadata.labels.get(k, "") for k in selector}
+        alike = all(v and difflib.SequenceMatcher(None, v, selector[k]).ratio() >= 0.6 for k, v in available.items())
+        if alike or (all(available.values()) and name in available.values()):
+            return available
+    return {}
+
+
+def _ports(world: ClusterState, service: Service, ready: Sequence[Pod]) -> tuple[Finding, ...]:
+    """Target ports that no container names or listens on."""
+    declared = [
+        c for p in ready for container in (*p.spec.containers, *p.spec.init_containers) for c in container.ports
+    ]
+    findings = []
+    for port in service.spec.ports:
+        target = port.target_port if port.target_port is not None else port.port
+        number = (
+            target if isinstance(target, int) else next((c.container_port for c in declared if c.name == target), 0)
+        )
+        if not number:
+            port_names = sorted({c.name for c in declared if c.name})
+            hint = f"they name {several(port_names)}" if port_names else "they name none"
+            cause = f"Service {service.name} targets the port {target!r}, which no container of its pods names; {hint}."
+            findings.append(Finding("PortNotNamed", cause, _retarget(service, port, declared)))
+        elif port.protocol == "TCP" and (wrong := _not_listening(world, service, port, number, ready[0])) is not None:
+            findings.append(wrong)
+    return tuple(findings)
+
+
+def _not_listening(world: ClusterState, service: Service, port: ServicePort, number: int, pod: Pod) -> Finding | None:
+    """Check for a pod port with no listener, or only an unreachable one."""
+    heard = world.ports(pod)
+    if heard is None or heard.get(number):
+        return None
+    leads = f"Service {service.name} targets port {number}"
+    if number in heard:
+        cause = f"{leads}, on which the program in pod {pod.name} listens only on loopback (127.0.0.1)."
+        step = Next("Make the program listen on all addresses (0.0.0.0)", kubectl(pod.namespace, "logs", pod.name))
+        return Finding("PortOnLoopback", cause, step)
+    available = sorted(n for n, outside in heard.items() if outside)
+    listens = f"it listens on {several([str(n) for n in available])}" if available else "it listens on none"
+    cause = f"{leads}, on which nothing listens in pod {pod.name}; {listens}."
+    return Finding("PortNotListened", cause, _retarget(service, port, [ContainerPort(n) for n in available]))
+
+
+def _retarget(service: Service, port: ServicePort, available: Sequence[ContainerPort]) -> Next:
+    position = service.spec.ports.index(port)
+    value = str(available[0].container_port) if available else "PORT"
+    patch = f'[{{"op":"replace","path":"/spec/ports/{position}/targetPort","value":{value}}}]'
+    line = kubectl(service.namespace, "patch", f"service/{service.name}", "--type=json", "-p", patch)
+    return Next("Target the port that the program listens on", line)
+
+
+def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
+    number = _endpoints(world, service)
+    if number:
+        return fine(
+            about, f"has no selector; {count(number, 'endpoint')} {'was' if number == 1 else 'were'} given to it"
+        )
+    cause = f"Service {service.name} has no selector and no endpoints."
+    line = kubectl(service.namespace, "set", "selector", f"service/{service.name}", "LABEL=VALUE")
+    return broken(about, "has no endpoints", Finding("NoEndpoints", cause, Next("Set a selector", line)))
+
+
+def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
+    """Fall back to EndpointSlices for users who cannot read pods."""
+    number = _endpoints(world, service)
+    if number:
+        return fine(about, f"{count(number, 'endpoint')} behind it")
+    line = kubectl(service.namespace, "get", "pods", "--selector", labels(service.spec.selector))
+    step = Next("Ask someone with access to check the pods", line)
+    return broken(about, "has no endpoints", Finding("NoEndpoints", "No ready pod is behind it.", step))
+
+
+def _endpoints(world: ClusterState, service: Service) -> int:
+    slices = world.find(
+        ENDPOINT_SLICES, EndpointSlice, service.namespace, labels=f"{wellknown.LABEL_SERVICE_NAME}={service.name}"
+    )
+    return sum(e.conditions.ready is not False for s in slices for e in s.endpoints)
+
+
+def _no_address(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
+    event = next((e for e in world.events(service) if e.type == "Warning"), None)
+    if event is None:
+        return waiting(about, "answers inside the cluster, and waits for an external address")
+    cause = f"Its load balancer has no address: {sentence(event.message)}."
+    step = Next("See which addresses are in use", "kubectl get services -A")
+    return broken(about, "has no external address", Finding("NoLoadBalancer", cause, step))
+
+
+# --- Ingresses
+
+
+def explain_ingress(world: ClusterState, ingress: Ingress) -> Diagnosis:
+    """The verdict on an Ingress."""
+    about = ref(ingress, "Ingress")
+    if (unserved := no_proxy_finding(world, ingress)) is not None:
+        return broken(about, "is not served", unserved)
+    classes = {c.name: c for c in world.find(INGRESS_CLASSES, IngressClass)}
+    name = ingress.spec.ingress_class_name
+    if world.may_find(INGRESS_CLASSES) and ((name and name not in classes) or not (name or is_ours(ingress, classes))):
+        return broken(about, "has no ingress controller", _classless(ingress, name or "", sorted(classes)))
+    wrong = [finding for backend in _backends(ingress) if (finding := _backend(world, ingress, backend)) is not None]
+    reported = proxy_finding(world, ingress, "Ingress")
+    if reported is not None and reported.reason != IGNORED:
+        return broken(about, "is not served as it is written", reported, *wrong)
+    if wrong:
+        return broken(about, "has a backend that is not working", *wrong)
+    addresses = [i.ip or i.hostname for i in ingress.status.load_balancer.ingress]
+    if not addresses:
+        return waiting(about, "its Services answer; no node reports serving it yet")
+    remark = "" if reported is None else f". {reported.cause.removesuffix('.')}"
+    return fine(about, f"answers at {several(addresses)}{remark}")
+
+
+def _classless(ingress: Ingress, name: str, class_names: Sequence[str]) -> Finding:
+    available = f"there is {several(class_names)}" if class_names else "there is none"
+    cause = (
+        f"There is no IngressClass {name}; {available}."
+        if name
+        else f"It names no IngressClass, and none is the default; {available}."
+    )
+    patch = f'{{"spec":{{"ingressClassName":"{class_names[0] if class_names else "NAME"}"}}}}'
+    step = Next("Name a class that exists", kubectl(ingress.namespace, "patch", f"ingress/{ingress.name}", "-p", patch))
+    return Finding("IngressClassMissing", cause, step)
+
+
+def _backends(ingress: Ingress) -> Iterator[IngressBackend]:
+    """Every backend once."""
+    backends = [p.backend for rule in ingress.spec.rules if rule.http for p in rule.http.paths]
+    if ingress.spec.default_backend is not None:
+        backends.append(ingress.spec.default_backend)
+    return (backend for backend in dict.fromkeys(backends) if backend.service is not None)
+
+
+def _backend(world: ClusterState, ingress: Ingress, backend: IngressBackend) -> Finding | Diagnosis | None:
+    """The problem with a path's backend."""
+    reference = backend.service
+    if reference is None:
+        return None
+    service = world.get(SERVICES, Service, reference.name, ingress.namespace)
+    edit = kubectl(ingress.namespace, "edit", f"ingress/{ingress.name}")
+    if service is None:
+        if not world.missing(SERVICES, reference.name, ingress.namespace):
+            return None
+        cause = f"There is no Service {reference.name} in namespace {ingress.namespace}, which the Ingress targets."
+        return Finding("BackendMissing", cause, Next("Create the Service, or fix its name in the Ingress", edit))
+    port = reference.port
+    if not any((port.name and p.name == port.name) or p.port == port.number for p in service.spec.ports):
+        available = several([str(p.port) for p in service.spec.ports])
+        requested_port = port.name or port.number
+        cause = f"The Ingress targets port {requested_port} of Service {reference.name}, which has {available}."
+        return Finding("BackendPortMissing", cause, Next("Fix the port in the Ingress", edit))
+    below = explain_service(world, service)
+    return below if below.state is not State.FINE else None

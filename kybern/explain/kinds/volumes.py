@@ -1,0 +1,128 @@
+"""Why a claim has no volume, or its volume cannot be used."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from kybern.api.kinds.core.volumes import ACCEPT_DATA_LOSS, PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.storage import IS_DEFAULT, STORAGE_CLASSES
+from kybern.api.types import Pod
+from kybern.explain.cluster_state import AnyObject, ClusterState
+from kybern.explain.formatting import ago, kubectl, ref, sentence, several
+from kybern.explain.kinds import backups
+from kybern.explain.kinds.finalizers import explain_terminating
+from kybern.explain.model import Diagnosis, Finding, Next, State, broken, fine, waiting
+
+_FIRST_CONSUMER = "WaitForFirstConsumer"
+# The node's messages, from node/volumes.
+_DATA_MISSING = re.compile(
+    r"its data is missing: (?P<what>.*)\. Mount its disk .* To accept the loss and (?P<start>[a-z ]+): "
+    rf"kubectl annotate pv (?P<volume>\S+) --overwrite (?P<annotation>{re.escape(ACCEPT_DATA_LOSS)}=\w+)$"
+)
+_HANGS = re.compile(r"the file system of (?P<path>.+) has not answered for ")
+_ELSEWHERE = re.compile(r"node (?P<node>\S+) does not match the node affinity of volume (?P<volume>\S+)$")
+
+
+def volume_problem(message: str) -> Finding | None:
+    """What a node's message says about a volume whose data is not there or cannot be reached."""
+    if match := _DATA_MISSING.search(message):
+        cause = f"The data of volume {match['volume']} is missing: {match['what']}."
+        step = f"Mount its disk or restore the directory. Only to accept the loss and {match['start']}"
+        line = kubectl("", "annotate", "pv", match["volume"], "--overwrite", match["annotation"])
+        return Finding("VolumeDataMissing", cause, Next(step, line))
+    if match := _ELSEWHERE.search(message):
+        cause = f"Volume {match['volume']} is not on node {match['node']}: the node does not match its node affinity."
+        step = "Recreate the pod without nodeName, or on the node that the volume names"
+        return Finding("VolumeElsewhere", cause, Next(step, kubectl("", "describe", "pv", match["volume"])))
+    if match := _HANGS.search(message):
+        cause = f"The file system of {match['path']} does not answer on the pod's node."
+        step = "Bring its server or disk back, and the pod starts by itself. On the node, see what is mounted"
+        return Finding("VolumeHangs", cause, Next(step, "findmnt"))
+    return None
+
+
+def claims_of(world: ClusterState, pod: Pod) -> Iterator[AnyObject]:
+    """The claims a pod refers to; a missing one is an object without a uid."""
+    for volume in pod.spec.volumes:
+        source = volume.persistent_volume_claim
+        name = source.claim_name if source else f"{pod.name}-{volume.name}" if volume.ephemeral else ""
+        if not name:
+            continue
+        claim = world.get(PERSISTENT_VOLUME_CLAIMS, AnyObject, name, pod.namespace)
+        if claim is not None:
+            yield claim
+        elif world.missing(PERSISTENT_VOLUME_CLAIMS, name, pod.namespace):
+            metadata = type(pod.metadata)(name=name, namespace=pod.namespace)
+            yield AnyObject(kind="PersistentVolumeClaim", metadata=metadata)
+
+
+def explain_claim(world: ClusterState, claim: AnyObject) -> Diagnosis:
+    """The verdict on a claim, with its backups."""
+    verdict = explain_binding(world, claim)
+    if verdict.state is not State.FINE:
+        return verdict
+    about = ref(claim, "PersistentVolumeClaim")
+    if finding := backups.lost_with_node(world, [claim]):
+        return broken(about, "has its volume on a lost node", finding)
+    if finding := backups.failed_backup(world, claim):
+        return broken(about, f"{verdict.says}, but its last backup failed", finding)
+    return verdict
+
+
+def explain_binding(world: ClusterState, claim: AnyObject) -> Diagnosis:
+    """Whether a claim has a volume for its pods."""
+    about = ref(claim, "PersistentVolumeClaim")
+    if not claim.uid:
+        step = Next("Create it, or fix its name in the pod template", kubectl(claim.namespace, "get", "pvc"))
+        cause = f"There is no PersistentVolumeClaim {claim.name} in namespace {claim.namespace}."
+        return broken(about, "does not exist", Finding("ClaimMissing", cause, step))
+    if claim.deleting:
+        return explain_terminating(world, claim)
+    if doing := backups.in_progress(claim):
+        return waiting(about, doing)
+    phase = claim.found.get("phase")
+    if phase == "Bound":
+        return fine(about, f"has the volume {claim.wanted.get('volumeName', '')}".rstrip())
+    if phase == "Lost":
+        cause = f"Its volume {claim.wanted.get('volumeName', '')} is gone, along with its data."
+        line = kubectl(claim.namespace, "delete", "pvc", claim.name)
+        return broken(about, "has lost its volume", Finding("VolumeLost", cause, Next("Delete and recreate it", line)))
+    return _pending(world, claim)
+
+
+def _pending(world: ClusterState, claim: AnyObject) -> Diagnosis:
+    about, says = ref(claim), "has no volume"
+    name = claim.wanted.get("storageClassName")
+    classes = {c.name: c for c in world.find(STORAGE_CLASSES, AnyObject)}
+    may_list = world.may_find(STORAGE_CLASSES)
+    if name and may_list and name not in classes:
+        available = (
+            f"there {'is' if len(classes) == 1 else 'are'} {several(sorted(classes))}" if classes else "there is none"
+        )
+        cause = f"There is no StorageClass {name}, which the claim {claim.name} asks for; {available}."
+        line = kubectl(claim.namespace, "delete", "pvc", claim.name)
+        step = Next("Recreate the claim with a class that exists: a claim's class cannot be changed", line)
+        return broken(about, says, Finding("StorageClassMissing", cause, step))
+    events = world.events(claim)
+    event = next((e for e in events if e.reason in ("ProvisioningFailed", "FailedBinding", "VolumeMismatch")), None)
+    default = next((n for n, c in classes.items() if c.metadata.annotations.get(IS_DEFAULT) == "true"), "")
+    if not name and default:
+        cause = f"The claim {claim.name} wants no StorageClass, and no free volume fits it."
+        line = kubectl(claim.namespace, "delete", "pvc", claim.name)
+        step = Next(f"Recreate the claim without storageClassName: it gets the default, {default}", line)
+        return broken(about, says, Finding("NoStorageClass", cause, step))
+    if not name and may_list:
+        cause = f"The claim {claim.name} names no StorageClass, none is the default, and no free volume fits it."
+        patch = '{"metadata":{"annotations":{"storageclass.kubernetes.io/is-default-class":"true"}}}'
+        line = kubectl("", "patch", "storageclass", next(iter(classes), "NAME"), "-p", patch)
+        return broken(
+            about, says, Finding("NoStorageClass", cause, Next("Make a class the default, or name one", line))
+        )
+    if event is not None:
+        step = Next("See what the claim asks for", kubectl(claim.namespace, "describe", "pvc", claim.name))
+        cause = f"No volume could be provided for the claim {claim.name}: {sentence(event.message)}."
+        return broken(about, says, Finding("NotProvisioned", cause, step))
+    if any(e.reason in (_FIRST_CONSUMER, "WaitForPodScheduled") for e in events):
+        return waiting(about, "gets its volume when a pod that uses it has a node")
+    return waiting(about, f"has been waiting for its volume for {ago(claim.metadata.creation_timestamp, world.now)}")

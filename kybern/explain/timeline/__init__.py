@@ -1,0 +1,1 @@
+"""Breaks the time that a change took down into steps. Kubernetes has no counterpart."""

@@ -1,0 +1,80 @@
+"""Removes a host's configuration and data, and nothing else that lies in the same folders.
+
+`--dir` and `--data` may name folders that hold other things, administrators keep their own files beside ours, and
+disks and shares get mounted below.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from kybern import snapshots
+from kybern.bootstrap.cluster_file import Layout
+from kybern.linux import mount_points
+
+_UID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+# The files and folders that Kybern creates, by the folder that they are in.
+_CONFIGURATION = r"(cluster|store|master|node)\.yaml|admin\.kubeconfig"
+_PKI = r"(ca|store-ca|admin|master|master-client|store|store-client|node)\.(crt|key)|(service-account|encryption)\.key"
+_RUN = r"kybern-(store|master|node)\.(pid|log|ready)"
+# Data directories and their locks. docs/backup.md has the store set aside as store.old, and that holds Secrets too.
+_LOCKS = {"store": "lock", "store.old": "lock", "node": "agent.lock"}
+_VOLUMES = rf"pvc-{_UID}(_[a-z0-9._-]*)?|\.pvc-{_UID}(_[a-z0-9._-]*)?\.(identity|restoring)"
+
+
+def config_paths(layout: Layout) -> list[Path]:
+    """What Kybern created in the configuration folder. `cluster.yaml` is last: a repeated reset needs it."""
+    files = [*_matching(layout.folder / "pki", _PKI), *_matching(layout.folder, _CONFIGURATION)]
+    return sorted(files, key=lambda path: path.name == "cluster.yaml")
+
+
+def data_paths(layout: Layout, member: str) -> list[Path]:
+    """What Kybern created in the data folder. `member` is this host's store member, whose backups go too."""
+    # A daemon's first act is to create the lock in its data directory.
+    paths = [layout.data / name for name, lock in _LOCKS.items() if (layout.data / name / lock).is_file()]
+    if member and (backups := layout.data / "store-copies").is_dir():
+        paths += [Path(backup.file) for backup in snapshots.list_backups(backups, member)]
+    return [*paths, *_matching(layout.data / "run", _RUN), *_matching(layout.data / "volumes", _VOLUMES)]
+
+
+def remove(path: Path) -> None:
+    """Remove a file or a tree; of a mount point, only the contents.
+
+    Raises:
+        OSError: when that fails, or something is mounted below it; then nothing was removed.
+    """
+    if path.is_symlink() or not path.is_dir():
+        path.unlink(missing_ok=True)
+        return
+    real, points = path.resolve(), mount_points()
+    if below := next((point for point in points if real in point.parents), None):
+        raise OSError(errno.EBUSY, f"{below} is mounted")
+    # The lock marks the folder as ours, should this be interrupted.
+    for entry in sorted(path.iterdir(), key=lambda entry: entry.name in _LOCKS.values()):
+        if entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry)
+        else:
+            entry.unlink()
+    if real not in points:
+        path.rmdir()
+
+
+def prune(folder: Path) -> list[Path]:
+    """Remove a folder and those that Kybern creates in it, if they are empty; returns what is left in it."""
+    for name in ("pki", "store", "store-copies", "node", "run", "volumes", ""):
+        with suppress(OSError):
+            (folder / name).rmdir()
+    return sorted(folder.iterdir()) if folder.is_dir() else []
+
+
+def _matching(folder: Path, pattern: str) -> Iterator[Path]:
+    # With the temporary files that a crash may have left of them.
+    names = re.compile(rf"{pattern}|\.?({pattern})(\.[0-9a-f]{{8}})?\.new")
+    with suppress(FileNotFoundError, NotADirectoryError):
+        yield from (folder / name for name in sorted(os.listdir(folder)) if names.fullmatch(name))  # noqa: PTH208

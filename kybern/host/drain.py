@@ -1,0 +1,101 @@
+"""Cordons a node and evicts its pods, like `kubectl drain --ignore-daemonsets --delete-emptydir-data --force`.
+
+A node's own certificate is enough for its own Node and pods.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from kybern.api import resources
+from kybern.api.errors import StatusError
+from kybern.api.types.pods import MIRROR
+from kybern.client.interface import Client
+from kybern.errors import UserError
+
+# Seconds: for all pods to leave, and between two attempts.
+DRAIN_TIMEOUT = 300.0
+_RETRY_INTERVAL = 1.0
+
+
+def should_evict(pod: Mapping[str, Any]) -> bool:
+    """Whether a drain evicts this pod. DaemonSet pods and static pods would only come back."""
+    metadata = pod["metadata"]
+    owners = [owner["kind"] for owner in metadata.get("ownerReferences", ()) if owner.get("controller")]
+    return "DaemonSet" not in owners and MIRROR not in metadata.get("annotations", {})
+
+
+def skip_reason(node: str, nodes: Sequence[Mapping[str, Any]]) -> str:
+    """Why draining a node before it is reset would only waste time; empty when it would not."""
+    ready = {
+        candidate["metadata"]["name"]: not candidate.get("spec", {}).get("unschedulable")
+        for candidate in nodes
+        if any((c["type"], c["status"]) == ("Ready", "True") for c in candidate.get("status", {}).get("conditions", ()))
+    }
+    if ready.pop(node, None) is None:
+        return "this node is not ready"
+    return "" if any(ready.values()) else "no other node can take its pods"
+
+
+async def cordon(client: Client, node: str, *, on: bool = True) -> bool:
+    """Keep new pods off a node, or allow them again; returns whether that was a change.
+
+    Raises:
+        StatusError: when the API refuses or does not answer.
+    """
+    spec = msgspec.json.decode(await client.get(resources.NODES, node)).get("spec", {})
+    if bool(spec.get("unschedulable")) == on:
+        return False
+    await client.patch(resources.NODES, node, {"spec": {"unschedulable": on}})
+    return True
+
+
+async def evict(client: Client, node: str, report: Callable[[str], None]) -> int:
+    """Evict a node's pods as their disruption budgets allow, and wait until they are gone; returns their number.
+
+    Raises:
+        CliError: when some are left after `DRAIN_TIMEOUT` seconds.
+    """
+    evicted: set[str] = set()
+    reported: set[str] = set()
+    deadline = asyncio.get_running_loop().time() + DRAIN_TIMEOUT
+    while True:
+        try:
+            remaining = await _evict_once(client, node)
+            evicted |= remaining.keys()
+        except StatusError as error:
+            remaining = {"the API": error.message}
+        if not remaining:
+            return len(evicted)
+        for line in sorted(
+            {f"waiting for {subject}: {reason}" for subject, reason in remaining.items() if reason} - reported
+        ):
+            reported.add(line)
+            report(line)
+        if asyncio.get_running_loop().time() > deadline:
+            raise UserError(
+                f"{node} is not drained after {DRAIN_TIMEOUT:.0f} s, because of {', '.join(sorted(remaining))}"
+            )
+        await asyncio.sleep(_RETRY_INTERVAL)
+
+
+async def _evict_once(client: Client, node: str) -> dict[str, str]:
+    """The pods that are still there, each with the reason why its eviction was refused, if it was."""
+    pods = await client.list(resources.PODS, fields=f"spec.nodeName={node}")
+    remaining = {}
+    for pod in filter(should_evict, map(msgspec.json.decode, pods.items)):
+        name, namespace, uid = (pod["metadata"][field] for field in ("name", "namespace", "uid"))
+        refusal = ""
+        if "deletionTimestamp" not in pod["metadata"]:
+            # The uid protects a StatefulSet's replacement, which has the same name.
+            eviction = {"metadata": {"name": name}, "deleteOptions": {"preconditions": {"uid": uid}}}
+            try:
+                await client.create(resources.PODS, eviction, namespace, name=name, subresource="eviction")
+            except StatusError as error:
+                refusal = "" if error.code in (404, 409) else error.message
+        remaining[f"pod {namespace}/{name}"] = refusal
+    return remaining

@@ -1,0 +1,437 @@
+"""Prepares a host: system packages, commands on the PATH, systemd units, and settings of other programs.
+
+`inspect_host` inspects the host; `plan` and `preflight_checks` decide. Only the standard library of Python 3.10 (Ubuntu
+22.04) is used, so that `deploy/install.sh --dry-run` works before anything is installed.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import socket
+import stat
+import subprocess
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from kybern import atomic_file
+
+DAEMONS = ("kybern-store", "kybern-master", "kybern-node")
+COMMANDS = ("kybern", *DAEMONS)
+RENEWAL_UNIT = "kybern-renew"
+MASTER_PORTS = {2379: "store", 2380: "store", 6443: "Kubernetes API", 6444: "gRPC API", 6445: "joining"}
+NODE_PORTS = {10250: "node agent"}
+SYSTEMD_RUN_DIR = Path("/run/systemd/system")
+ADMIN_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+DOCKER_SETTINGS = Path("/etc/docker/daemon.json")
+# They keep systemd-networkd away from the pods' links and routes. deploy/networkd has a file of each name.
+NETWORKD_SETTINGS = (Path("/etc/systemd/networkd.conf.d/kybern.conf"), Path("/etc/systemd/network/05-kybern.network"))
+NEEDRESTART_SETTINGS = Path("/etc/needrestart/conf.d/kybern.conf")
+# What runs a node's containers: Docker, containerd, or (`cri`) another CRI runtime, which its owner installs.
+DOCKER, CONTAINERD, CRI = RUNTIMES = ("docker", "containerd", "cri")
+_DOCKER_SOCKET = Path("/var/run/docker.sock")
+_CRI_SOCKETS = (Path("/run/containerd/containerd.sock"), Path("/var/run/crio/crio.sock"))
+_NODE_SETTINGS = Path("/etc/kybern/node.yaml")
+_CONTAINERD_SETTINGS = Path("/etc/containerd/config.toml")
+# The Debian or Ubuntu package that provides each program.
+_ENGINES = {DOCKER: {"dockerd": "docker.io"}, CONTAINERD: {"containerd": "containerd"}, CRI: {}}
+_NODE_PROGRAMS = {
+    "iptables-restore": "iptables",
+    "conntrack": "conntrack",
+    "busybox": "busybox-static",
+    "ip": "iproute2",
+    # NetworkPolicies are enforced with it, whatever routes the Services.
+    "nft": "nftables",
+    "haproxy": "haproxy",
+    "restic": "restic",
+}
+# Copied from kybern.config.validation, which needs more than the standard library.
+MAX_NODE_NAME_LENGTH, MAX_MASTER_NAME_LENGTH = 52, 43
+_NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
+_CONTROLLERS = ("cpu", "memory", "pids")
+# Without these, the engine starts no container or pods have no network.
+_KERNEL_OPTIONS = ("NET_NS", "OVERLAY_FS", "VETH", "BRIDGE", "NF_CONNTRACK", "NF_NAT", "NF_TABLES")
+
+
+@dataclass(frozen=True, slots=True)
+class InstallPaths:
+    """Where things are installed."""
+
+    prefix: Path = Path(sys.prefix)
+    units: Path = Path("/etc/systemd/system")
+    commands: Path = Path("/usr/local/bin")
+
+
+@dataclass(frozen=True, slots=True)
+class HostFacts:
+    """What was found on a host."""
+
+    # The default name for `kybern init` and `kybern join`.
+    name: str = "host"
+    root: bool = True
+    systemd: bool = True
+    networkd: bool = False
+    apt: bool = True
+    # Which of the programs that a node needs are installed.
+    programs: frozenset[str] = frozenset()
+    # One of RUNTIMES.
+    runtime: str = DOCKER
+    # Docker's containerd.io package disables the CRI plugin.
+    cri_disabled: bool = False
+    apparmor: bool = False
+    needrestart: bool = False
+    ufw: bool = False
+    docker_snap: bool = False
+    python_prerelease: bool = False
+    # Whether this host is already in a cluster, in which case its own daemons hold the ports.
+    member: bool = False
+    taken_ports: Sequence[int] = ()
+    controllers: frozenset[str] = frozenset(_CONTROLLERS)
+    # False inside a container that was not given the kernel's memory controller.
+    memory_accounted: bool = True
+    kernel_lacks: Sequence[str] = ()
+    # None if unknown.
+    clock_in_step: bool | None = True
+    swap: bool = False
+    memory: int = 4 << 30
+    docker_settings: Mapping[str, object] | None = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class PreflightProblem:
+    """A problem with its remedy. A `fatal` one stops the installation."""
+
+    text: str
+    remedy: str
+    fatal: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """Something to do."""
+
+    text: str
+    act: Callable[[], object]
+
+
+def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
+    """Inspect this host without changing it. `runtime` defaults to the configured one, or Docker."""
+    ports = MASTER_PORTS | (NODE_PORTS if node else {})
+    path = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
+    programs = (*_NODE_PROGRAMS, *_ENGINES[DOCKER], *_ENGINES[CONTAINERD], "apparmor_parser")
+    memory = next(int(x.split()[1]) for x in _read("/proc/meminfo").splitlines() if x.startswith("MemTotal")) * 1024
+    systemd = SYSTEMD_RUN_DIR.is_dir()
+    return HostFacts(
+        name=socket.gethostname().partition(".")[0].lower(),
+        root=os.geteuid() == 0,
+        systemd=systemd,
+        networkd=systemd and _output_of("systemctl", "is-active", "systemd-networkd") == "active",
+        apt=shutil.which("apt-get", path=path) is not None,
+        programs=frozenset(p for p in programs if shutil.which(p, path=path)),
+        runtime=runtime or configured_runtime(_read(str(_NODE_SETTINGS))),
+        cri_disabled=cri_disabled(_read(str(_CONTAINERD_SETTINGS))),
+        apparmor=_read("/sys/module/apparmor/parameters/enabled").strip() == "Y",
+        needrestart=NEEDRESTART_SETTINGS.parent.is_dir(),
+        ufw="ENABLED=yes" in _read("/etc/ufw/ufw.conf").splitlines(),
+        docker_snap=Path("/snap/docker/current").exists(),
+        python_prerelease=sys.version_info.releaselevel != "final",
+        memory_accounted=Path("/sys/fs/cgroup/memory").is_dir() or "memory" in _unified_controllers(),
+        member=Path("/etc/kybern/cluster.yaml").exists(),
+        taken_ports=[port for port in ports if _is_port_in_use(port)],
+        controllers=_controllers(),
+        kernel_lacks=missing_kernel_options(_read(f"/boot/config-{os.uname().release}")),
+        clock_in_step=_is_clock_synchronized() if systemd else None,
+        swap=len(_read("/proc/swaps").splitlines()) > 1,
+        memory=memory,
+        docker_settings=_docker_settings(),
+    )
+
+
+def preflight_checks(host: HostFacts, *, node: bool) -> list[PreflightProblem]:
+    """The problems found on a host. Pure."""
+    failures = []
+    if not host.root:
+        failures.append(PreflightProblem("this needs root", "run it with sudo", fatal=True))
+    max_length = MAX_NODE_NAME_LENGTH if node else MAX_MASTER_NAME_LENGTH
+    if not host.member and (host.name == "localhost" or not _NAME.fullmatch(host.name) or len(host.name) > max_length):
+        rule = f"letters, digits and hyphens, {max_length} at most, and not localhost"
+        remedy = f"`hostnamectl hostname NAME`, or --name when it joins: {rule}"
+        failures.append(PreflightProblem(f"the host name {host.name!r} cannot be its name in a cluster", remedy))
+    if host.taken_ports and not host.member:
+        ports = ", ".join(f"{p} ({(MASTER_PORTS | NODE_PORTS)[p]})" for p in host.taken_ports)
+        failures.append(
+            PreflightProblem(f"other programs listen on {ports}", "`ss -ltnp` shows which; stop them, or move them")
+        )
+    if not host.apt and (packages := missing_packages(host, node=node)):
+        failures.append(
+            PreflightProblem(f"{', '.join(packages)} are missing", "install them: there is no apt-get here", fatal=True)
+        )
+    if host.clock_in_step is False:
+        remedy = "`apt-get install systemd-timesyncd`, or chrony: certificates and leases need clocks that agree"
+        failures.append(PreflightProblem("the clock is not synchronized", remedy))
+    if host.memory < 900 << 20:
+        failures.append(
+            PreflightProblem(f"there are only {host.memory >> 20} MiB of memory", "give this host 1 GiB or more")
+        )
+    if host.ufw and not host.member:
+        remedy = "`ufw allow from NETWORK`, for the machines' network and for the pods' (10.244.0.0/16 by default)"
+        failures.append(PreflightProblem("ufw is enabled, and blocks other machines and pods by default", remedy))
+    if host.python_prerelease:
+        remedy = "set PYTHON to a final release for deploy/install.sh"
+        failures.append(PreflightProblem("this Python is a pre-release, which lacks later security fixes", remedy))
+    return failures + (_node_preflight_checks(host) if node else [])
+
+
+def _node_preflight_checks(host: HostFacts) -> list[PreflightProblem]:
+    failures = []
+    if host.kernel_lacks:
+        remedy = "boot the distribution's standard kernel: pods need these"
+        failures.append(PreflightProblem(f"the kernel was built without {', '.join(host.kernel_lacks)}", remedy))
+    if absent := [c for c in _CONTROLLERS if c not in host.controllers]:
+        remedy = "boot with cgroup_enable=memory" if "memory" in absent else "use a kernel that has them"
+        failures.append(PreflightProblem(f"the kernel offers no cgroups for {', '.join(absent)}", remedy, fatal=True))
+    elif not host.memory_accounted:
+        remedy = "if this machine is a container, run it on a host that uses only cgroup v2"
+        failures.append(
+            PreflightProblem("the memory cgroup is not mounted, so limits and `kubectl top pods` won't work", remedy)
+        )
+    if host.runtime == DOCKER and host.docker_snap and "dockerd" not in host.programs:
+        remedy = "`snap remove docker`, then run this again to get the docker.io package"
+        failures.append(
+            PreflightProblem("Docker is installed as a snap, which cannot read pods' volumes", remedy, fatal=True)
+        )
+    if host.runtime == CONTAINERD and host.cri_disabled:
+        remedy = f"take cri out of disabled_plugins in {_CONTAINERD_SETTINGS}, then `systemctl restart containerd`"
+        failures.append(
+            PreflightProblem("containerd runs without its CRI plugin, through which pods are started", remedy)
+        )
+    if host.runtime == DOCKER and host.docker_settings is None:
+        remedy = 'add "live-restore": true to it yourself, so that pods survive a restart of the engine'
+        failures.append(PreflightProblem(f"{DOCKER_SETTINGS} is not JSON", remedy))
+    if host.swap:
+        remedy = "`swapoff -a`, and take it out of /etc/fstab: pods that swap are slow before they reach their limit"
+        failures.append(PreflightProblem("swap is on", remedy))
+    return failures
+
+
+def missing_kernel_options(kernel_config: str) -> list[str]:
+    """What a node needs and a kernel's build configuration lacks; nothing when the configuration is unknown. Pure."""
+    present = set(re.findall(r"^CONFIG_(\w+)=[ym]$", kernel_config, re.MULTILINE))
+    return [f"CONFIG_{option}" for option in _KERNEL_OPTIONS if present and option not in present]
+
+
+def missing_packages(host: HostFacts, *, node: bool) -> list[str]:
+    """The packages to install. Pure."""
+    if not node:
+        return []
+    programs = _ENGINES[host.runtime] | _NODE_PROGRAMS
+    packages = [package for program, package in programs.items() if program not in host.programs]
+    # With AppArmor in the kernel, engines need its parser, but their packages only recommend it.
+    return packages + (["apparmor"] if host.apparmor and "apparmor_parser" not in host.programs else [])
+
+
+def plan(host: HostFacts, paths: InstallPaths, units: Path, *, node: bool) -> list[Step]:
+    """The installation steps, in order. `units` is the folder with the unit files. Pure."""
+    steps = []
+    if packages := missing_packages(host, node=node):
+        steps.append(Step(f"install {' '.join(packages)} with apt-get", lambda: _install(packages)))
+    docker = node and host.runtime == DOCKER
+    if docker and host.docker_settings is not None and "live-restore" not in host.docker_settings:
+        text = f"keep pods running when Docker restarts (live-restore in {DOCKER_SETTINGS})"
+        steps.append(Step(text, lambda: _live_restore(host)))
+    if node and host.networkd:
+        text = f"keep systemd-networkd off the pods' links and routes ({', '.join(map(str, NETWORKD_SETTINGS))})"
+        steps.append(Step(text, lambda: _configure_networkd(units.parent / "networkd")))
+    if host.needrestart:
+        text = f"keep needrestart from restarting the daemons during package upgrades ({NEEDRESTART_SETTINGS})"
+        steps.append(
+            Step(text, lambda: _write(NEEDRESTART_SETTINGS, (units.parent / "needrestart/kybern.conf").read_text()))
+        )
+    names = ", ".join(COMMANDS)
+    steps.append(Step(f"put the commands {names} into {paths.commands}", lambda: _link(paths)))
+    steps.append(Step(f"put the systemd units into {paths.units}", lambda: _units(paths, units, host)))
+    return steps
+
+
+def _install(packages: Sequence[str]) -> None:
+    # On Ubuntu 24.04, needrestart would restart unrelated services without asking.
+    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
+    # On a new machine, unattended upgrades often hold the lock.
+    command = ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0", "-o", "DPkg::Lock::Timeout=300"]
+    subprocess.run([*command, "update"], env=environment, check=False, stdin=subprocess.DEVNULL)
+    # Debian 13 has the `docker` command in a package that the engine only recommends.
+    if "docker.io" in packages and "Recommends: docker-cli" in _output_of(
+        "env", "LC_ALL=C", "apt-cache", "depends", "docker.io"
+    ):
+        packages = [*packages, "docker-cli"]
+    install = [*command, "-y", "install", "--no-install-recommends", *packages]
+    subprocess.run(install, env=environment, check=True, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
+    if "haproxy" in packages and shutil.which("systemctl"):
+        # The package starts a service of its own. The node starts HAProxy itself, and only when it is needed.
+        now = ["--now"] if SYSTEMD_RUN_DIR.is_dir() else []
+        subprocess.run(["systemctl", "disable", *now, "haproxy.service"], check=False, capture_output=True)
+
+
+def _write(path: Path, text: str) -> None:
+    """Replace a file of the system; one that exists keeps its mode, and a symbolic link stays one."""
+    mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o644
+    # systemd masks a unit with a link to /dev/null.
+    if path.is_file() or not path.exists():
+        atomic_file.write(path.resolve(), text.encode(), mode=mode)
+
+
+def _live_restore(host: HostFacts) -> None:
+    _write(DOCKER_SETTINGS, json.dumps({**(host.docker_settings or {}), "live-restore": True}, indent=2) + "\n")
+    if host.systemd:
+        # This setting needs only a reload.
+        subprocess.run(["systemctl", "reload", "docker"], check=False, capture_output=True)
+
+
+def _configure_networkd(source: Path) -> None:
+    stale = [path for path in NETWORKD_SETTINGS if _read(str(path)) != (source / path.name).read_text()]
+    for path in stale:
+        _write(path, (source / path.name).read_text())
+    if stale:
+        # It reads its settings only when it starts, and keeps addresses and links meanwhile.
+        subprocess.run(["systemctl", "try-restart", "systemd-networkd"], check=False, capture_output=True)
+
+
+def _link(paths: InstallPaths) -> None:
+    paths.commands.mkdir(parents=True, exist_ok=True)
+    for command in COMMANDS:
+        link, program = paths.commands / command, paths.prefix / "bin" / command
+        if link.is_symlink() or not link.exists():
+            link.unlink(missing_ok=True)
+            link.symlink_to(program)
+
+
+def _units(paths: InstallPaths, units: Path, host: HostFacts) -> None:
+    paths.units.mkdir(parents=True, exist_ok=True)
+    for unit in sorted(units.glob("kybern-*")):
+        _write(paths.units / unit.name, unit_for(unit.read_text(), paths.prefix, Path(sys.base_prefix)))
+    Path("/etc/kybern").mkdir(mode=0o700, exist_ok=True)
+    if host.systemd:
+        subprocess.run(["systemctl", "daemon-reload"], check=True)
+        if host.member:
+            subprocess.run(["systemctl", "enable", "--now", f"{RENEWAL_UNIT}.timer"], check=False, capture_output=True)
+
+
+def unit_for(unit: str, prefix: Path, python: Path) -> str:
+    """Adapt a unit to the virtual environment in `prefix` and the Python that it is based on.
+
+    Sandboxed units hide home and temporary folders, so an installation in one of them is mounted back, read-only.
+    """
+    hiding = ("/home", "/root", "/tmp", "/var/tmp")  # noqa: S108 - only compared
+    hidden = sorted(str(path) for path in {prefix, python} if any(map(path.is_relative_to, hiding)))
+    unit = unit.replace("/opt/kybern/", f"{prefix}/")
+    if not hidden:
+        return unit
+    return unit.replace("ProtectHome=yes", f"ProtectHome=tmpfs\nBindReadOnlyPaths={' '.join(hidden)}")
+
+
+def _is_port_in_use(port: int) -> bool:
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(("", port))
+        except OSError:
+            return True
+    return False
+
+
+def _unified_controllers() -> list[str]:
+    return _read("/sys/fs/cgroup/cgroup.controllers").split()
+
+
+def _controllers() -> frozenset[str]:
+    # Version 1, or both: name, hierarchy, groups, whether it is enabled.
+    older = [line.split() for line in _read("/proc/cgroups").splitlines() if not line.startswith("#")]
+    return frozenset([*_unified_controllers(), *(words[0] for words in older if words[-1] == "1")])
+
+
+def _is_clock_synchronized() -> bool | None:
+    return {"yes": True, "no": False}.get(_output_of("timedatectl", "show", "--property=NTPSynchronized", "--value"))
+
+
+def cri_endpoint() -> str:
+    """The socket of this host's CRI runtime; empty if it has none, or has Docker."""
+    if _DOCKER_SOCKET.exists() or shutil.which("dockerd", path=ADMIN_PATH):
+        return ""
+    return next((f"unix://{socket}" for socket in _CRI_SOCKETS if socket.exists()), "")
+
+
+def configured_runtime(node_yaml: str) -> str:
+    """Which runtime a node's configuration names. Read as text: there may be no YAML library yet. Pure."""
+    words = [line.split("#")[0].split() for line in node_yaml.splitlines()]
+    if ["kind:", "cri"] not in words:
+        return DOCKER
+    return CONTAINERD if any(w[:1] == ["endpoint:"] and "containerd" in w[-1] for w in words) else CRI
+
+
+def cri_disabled(settings: str) -> bool:
+    """Whether containerd's config.toml disables its CRI plugin. Read as text: Python 3.10 has no tomllib."""
+    match = re.search(r"^\s*disabled_plugins\s*=\s*\[([^]]*)", re.sub(r"#.*", "", settings), re.MULTILINE)
+    return match is not None and re.search(r"\bcri\b", match[1]) is not None
+
+
+def _docker_settings() -> Mapping[str, object] | None:
+    text = _read(str(DOCKER_SETTINGS))
+    try:
+        settings = json.loads(text) if text.strip() else {}
+    except ValueError:
+        return None
+    return settings if isinstance(settings, dict) else None
+
+
+def _output_of(*command: str) -> str:
+    try:
+        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=10).stdout.strip()
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+
+
+def _read(path: str) -> str:
+    try:
+        return Path(path).read_text(encoding="utf-8")
+    except OSError:
+        return ""
+
+
+def main(arguments: Sequence[str]) -> int:
+    """`install.sh --dry-run` before anything is installed: say what would be done."""
+    node = "--node" in arguments
+    runtime = next((word.removeprefix("--runtime=") for word in arguments if word.startswith("--runtime=")), "")
+    host = inspect_host(node=node, runtime=runtime)
+    paths = InstallPaths(prefix=Path(os.environ.get("KYBERN_PREFIX", "/opt/kybern")))
+    print_plan(host, plan(host, paths, Path(), node=node), preflight_checks(host, node=node))
+    return 0
+
+
+def every_package() -> list[str]:
+    """Every system package that an installation may ask for; deploy/bundle.sh downloads them."""
+    return sorted(
+        {
+            name
+            for runtime in RUNTIMES
+            for name in missing_packages(HostFacts(runtime=runtime, apparmor=True), node=True)
+        }
+    )
+
+
+def print_plan(host: HostFacts, steps: Sequence[Step], failures: Sequence[PreflightProblem]) -> None:
+    """Print the planned steps and the problems."""
+    for step in steps:
+        print(f"would {step.text}")
+    for problem in failures:
+        if host.root or problem.text != "this needs root":
+            print(f"{'in the way' if problem.fatal else 'note'}: {problem.text}: {problem.remedy}")
+    if not any(problem.fatal for problem in failures if problem.text != "this needs root"):
+        print("nothing is in the way")
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,23 @@
+"""Data files that come with Kybern: systemd units and the example."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+# Their locations in an installed package (see pyproject.toml) and in a checkout.
+_PACKAGE = Path(__file__).resolve().parents[1] / "share"
+_CHECKOUT = Path(__file__).resolve().parents[2]
+
+
+def units() -> Path:
+    """The folder of the systemd units."""
+    return _first_existing(_PACKAGE / "systemd", _CHECKOUT / "deploy" / "systemd")
+
+
+def example() -> Path:
+    """`examples/hello.yaml`."""
+    return _first_existing(_PACKAGE / "examples" / "hello.yaml", _CHECKOUT / "examples" / "hello.yaml")
+
+
+def _first_existing(*places: Path) -> Path:
+    return next((place for place in places if place.exists()), places[0])

@@ -1,0 +1,8 @@
+"""The default folders of a host's configuration and data."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+CONFIG_DIR = Path("/etc/kybern")
+DATA_DIR = Path("/var/lib/kybern")

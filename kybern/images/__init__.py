@@ -1,0 +1,1 @@
+"""Container images: their names and formats, and pushing them to a cluster. The formats are the OCI's."""

@@ -1,0 +1,1 @@
+"""One lab host: its namespaces, network, processes and Docker Engine; the counterpart of a kind node."""

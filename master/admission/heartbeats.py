@@ -1,0 +1,56 @@
+"""Recognizes the writes that keep the cluster alive, which no webhook, policy or quota may delay or deny. Pure.
+
+Both the writer and the object must be the system's own; the same write by anybody else passes all of admission.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from kybern.api import resources, wellknown
+from kybern.pki import GROUP_MASTERS
+from master.admission.attributes import AdmissionRequest, Operation
+from master.auth import users
+from master.interface import User
+
+NODE_LEASE_NAMESPACE = "kube-node-lease"
+# Kybern's own, and those of Kubernetes' programs, which may run in their place.
+_ELECTION_LEASES = frozenset(("kybern-controllers", "kybern-scheduler", "kube-controller-manager", "kube-scheduler"))
+_HEALTH_TAINTS = frozenset((wellknown.TAINT_NOT_READY, wellknown.TAINT_UNREACHABLE))
+
+
+def is_system_lease(request: AdmissionRequest) -> bool:
+    """Whether a node writes its own Lease, or a master the Lease of an election."""
+    if request.resource != resources.LEASES or request.verb not in (Operation.CREATE, Operation.UPDATE):
+        return False
+    if request.namespace == NODE_LEASE_NAMESPACE:
+        return bool(request.name) and users.node_name(request.user) == request.name
+    return request.namespace == "kube-system" and request.name in _ELECTION_LEASES and _is_master(request.user)
+
+
+def is_node_health(request: AdmissionRequest) -> bool:
+    """Whether a node or a master changes only a Node's conditions, or a master only the taints that follow from them.
+
+    A node that has come back would otherwise stay unreachable, and lose its pods, while a webhook is down.
+    """
+    if request.resource != resources.NODES or request.document is None or request.old is None:
+        return False
+    own_status = request.subresource == "status" and users.node_name(request.user) == request.name
+    return (own_status or _is_master(request.user)) and _without_health(request.document) == _without_health(
+        request.old
+    )
+
+
+def _is_master(user: User) -> bool:
+    return user.name in (users.CONTROLLERS.name, users.SCHEDULER.name) or GROUP_MASTERS in user.groups
+
+
+def _without_health(node: Mapping[str, Any]) -> tuple[object, ...]:
+    metadata, spec, status = (node.get(part) or {} for part in ("metadata", "spec", "status"))
+    taints = [taint for taint in spec.get("taints") or () if taint.get("key") not in _HEALTH_TAINTS]
+    return (
+        {**metadata, "managedFields": None, "resourceVersion": None, "generation": None},
+        {**spec, "taints": taints},
+        {**status, "conditions": None},
+    )

@@ -1,0 +1,1 @@
+"""The built-in admission plugins. Kubernetes: plugin/pkg/admission."""

@@ -1,0 +1,1 @@
+"""The API over gRPC (kybern.v1.Objects), which node agents and the CLI use. Kubernetes has no counterpart."""

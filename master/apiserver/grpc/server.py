@@ -1,0 +1,39 @@
+"""The gRPC server of a master: kybern.v1.Objects and kybern.v1.Heartbeats, with health and reflection."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kybern.config.models import Tls
+from kybern.pb.v1 import heartbeats_pb2_grpc, objects_pb2_grpc
+from kybern.rpc.server import RpcServer
+from master.apiserver.audit import AuditLog
+from master.apiserver.flowcontrol.fair_queuing import FairQueues
+from master.apiserver.grpc import heartbeats
+from master.apiserver.grpc.service import SERVICE_NAME, ObjectsServicer
+from master.apiserver.handlers import ApiHandlers
+
+# An object of 1.4 MB may come as a Struct, which takes more bytes than its JSON.
+_MAX_MESSAGE_BYTES = 8 * 1024 * 1024
+# Clients do the pinging. The server's own pings only free the watches of those that are gone.
+_OPTIONS = [("grpc.keepalive_time_ms", 1500 * heartbeats.KEEPALIVE)]
+
+
+def grpc_server(
+    handlers: ApiHandlers,
+    address: str,
+    tls: Tls,
+    further: Sequence[str] = (),
+    audit: AuditLog | None = None,
+    queues: FairQueues | None = None,
+) -> RpcServer:
+    """The server, not started yet; `start` raises StartupError when it cannot listen.
+
+    `further` are names of services that the caller adds to it. `queues` are shared with the REST API.
+    """
+    services = [SERVICE_NAME, heartbeats.SERVICE_NAME, *further]
+    server = RpcServer(address, tls, services, max_message=_MAX_MESSAGE_BYTES, options=_OPTIONS)
+    objects_pb2_grpc.add_ObjectsServicer_to_server(ObjectsServicer(handlers, audit, queues), server.services)
+    servicer = heartbeats.HeartbeatsServicer(handlers.heartbeats, handlers.cacher, address)
+    heartbeats_pb2_grpc.add_HeartbeatsServicer_to_server(servicer, server.services)
+    return server

@@ -1,0 +1,1 @@
+"""Storage logic of particular kinds: allocators, graceful deletion, conversion. Kubernetes: pkg/registry."""

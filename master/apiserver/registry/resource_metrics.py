@@ -1,0 +1,183 @@
+"""Serves `metrics.k8s.io` and usage history from the meter's data."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any, TypedDict
+
+import msgspec
+
+from kybern.api import errors, offload, resources
+from kybern.api.errors import StatusError
+from kybern.api.kinds.metrics import NODE_METRICS, POD_METRICS
+from kybern.api.metadata import encode
+from kybern.api.quantity import canonical
+from kybern.clock import rfc3339
+from kybern.document import Document
+from master.apiserver.registry.context import ServerContext
+from master.apiserver.registry.pod_location import agent_address
+from master.interface import Listed, PodLocation, Target, UsageQuery
+from master.storage.cache.selection import Selection, select
+from master.storage.entry import Entry
+from master.storage.lookup import Lookup
+from master.usage.history import TIERS, Subject
+from master.usage.rates import Span
+
+# The resource that each metrics kind describes.
+_ENTRY_WEIGHT = 65
+_MEASURED = {NODE_METRICS: resources.NODES, POD_METRICS: resources.PODS}
+_KINDS = {"nodes": NODE_METRICS, "pods": POD_METRICS}
+# Series in one answer: a day of them has 1 MB.
+MAX_SERIES = 500
+
+
+class _AgentStatus(TypedDict, total=False):
+    addresses: Any
+    daemonEndpoints: Any
+
+
+class _Agent(TypedDict, total=False):
+    status: _AgentStatus
+
+
+# Decoding thousands of whole Nodes would stall the loop.
+_decode_agent = msgspec.json.Decoder(_Agent).decode
+
+
+def agents(lookup: Lookup) -> dict[str, PodLocation]:
+    """The agent addresses of all nodes that have reported one."""
+    locations = {}
+    for entry in lookup.all(resources.NODES):
+        try:
+            node = {"metadata": {"name": entry.name}, **_decode_agent(entry.raw)}
+            locations[entry.name] = PodLocation(entry.name, agent_address(node), "", "")
+        except StatusError:
+            continue
+    return locations
+
+
+def usage_target(query: UsageQuery) -> Target:
+    """The target to authorize a usage query against.
+
+    Raises:
+        StatusError: 400 when the question cannot be read.
+    """
+    resource = _KINDS.get(query.kind)
+    if resource is None:
+        raise errors.bad_request(f"kind: Unsupported value: {query.kind[:100]!r}: must be nodes or pods")
+    if query.window not in TIERS:
+        text = f"window: Unsupported value: {query.window[:100]!r}: must be {', '.join(TIERS)}"
+        raise errors.bad_request(text)
+    if query.kind == "nodes" and query.namespace:
+        raise errors.bad_request("namespace: Forbidden: nodes are not namespaced")
+    if query.name and query.kind == "pods" and not query.namespace:
+        raise errors.bad_request("namespace: Required value: needed when a pod is named")
+    return Target(resource, query.namespace)
+
+
+class ResourceMetrics:
+    """Answers metrics requests that are already authorized."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._scraper = context.scraper
+
+    async def get(self, target: Target) -> bytes:
+        """The metrics of a node or a pod.
+
+        Raises:
+            StatusError: 404 when there are none, or none yet.
+        """
+        entry = await self._context.lookup.get(_MEASURED[target.resource], target.namespace, target.name)
+        metrics = self._metrics(target.resource, entry) if entry is not None else None
+        if metrics is None:
+            raise errors.not_found(target.resource.plural, target.resource.group, target.name)
+        return metrics
+
+    async def list(self, selection: Selection) -> Listed:
+        """The metrics of all nodes or pods that are selected, by their own labels."""
+        cacher = self._context.cacher
+        await cacher.fresh()
+        measured = replace(selection, resource=_MEASURED[selection.resource])
+        revision, metrics = cacher.revision, []
+        for entry in await measured.among(list(cacher.of(measured.resource).candidates(measured))):
+            await offload.pace(_ENTRY_WEIGHT + entry.length // offload.BYTES_PER_WEIGHT)
+            metrics.append(self._metrics(selection.resource, entry))
+        return Listed([f for f in metrics if f is not None], revision)
+
+    def _metrics(self, resource: resources.Resource, entry: Entry) -> bytes | None:
+        if resource == NODE_METRICS:
+            span = self._scraper.span(entry.name)
+            if span is None:
+                return None
+            use = span.node()
+            return self._document(resource, entry, span, span.seconds, {"usage": _usage(use.cpu, use.memory)})
+        node = entry.fields(resources.PODS).get("spec.nodeName", "")
+        pod_usage = self._scraper.pod(node, entry.namespace, entry.name)
+        if pod_usage is None:
+            return None
+        span, pod = pod_usage
+        containers = [{"name": c.name, "usage": _usage(c.cpu, c.memory)} for c in pod.containers]
+        return self._document(resource, entry, span, pod.window, {"containers": containers})
+
+    def _document(
+        self, resource: resources.Resource, entry: Entry, span: Span, window: float, use: Mapping[str, Any]
+    ) -> bytes:
+        metadata: Document = {"name": entry.name, "creationTimestamp": rfc3339(self._context.clock.now())}
+        if entry.namespace:
+            metadata["namespace"] = entry.namespace
+        if entry.labels:
+            metadata["labels"] = dict(entry.labels)
+        return encode(
+            {
+                "kind": resource.kind,
+                "apiVersion": resource.api_version,
+                "metadata": metadata,
+                "timestamp": rfc3339(span.at),
+                "window": f"{window:.3f}s",
+                **use,
+            }
+        )
+
+    # --- over time
+
+    def usage(self, query: UsageQuery) -> bytes:
+        """Use over time, as docs/design/rest.md describes it."""
+        history, tier = self._scraper.history, TIERS[query.window]
+        chosen = sorted(self._subjects(query))
+        series = history.series(chosen[:MAX_SERIES], tier)
+        return msgspec.json.encode(
+            {
+                "since": _timestamp(history.since) if history.since else None,
+                "start": _timestamp(history.start(tier)),
+                "stepSeconds": tier.minutes * 60,
+                "omitted": len(chosen) - len(series),
+                "items": [{k: v for k, v in s.subject._asdict().items() if v} | dict(s.values) for s in series],
+            }
+        )
+
+    def _subjects(self, query: UsageQuery) -> Iterator[Subject]:
+        """The recorded series that match. Labels are only known for objects that still exist."""
+        resource = _MEASURED[_KINDS[query.kind]]
+        selection = select(resource, query.namespace, query.labels, "")
+        for subject in self._scraper.history.subjects():
+            if bool(subject.namespace) != resource.namespaced:
+                continue
+            if query.namespace not in ("", subject.namespace) or query.name not in ("", subject.name):
+                continue
+            if not selection.labels.empty:
+                entry = self._context.lookup.cached(resource, *subject)
+                if entry is None or not selection.matches(entry):
+                    continue
+            yield subject
+
+
+def _usage(cores: float, memory: float) -> dict[str, str]:
+    """In metrics-server's units: nanocores and KiB."""
+    return {"cpu": canonical(f"{round(cores * 1e9)}n"), "memory": canonical(f"{int(memory) // 1024}Ki")}
+
+
+def _timestamp(seconds: float) -> str:
+    return rfc3339(datetime.fromtimestamp(seconds, UTC))

@@ -1,0 +1,83 @@
+"""Builds the API of one process: the master's own, or an API worker's."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from contextlib import AsyncExitStack, closing
+from typing import Any
+
+from kybern import daemon
+from kybern.client.encrypted import EncryptedStore, Keyring
+from kybern.client.etcd import EtcdClient
+from kybern.client.settings import SettingsFollower
+from kybern.clock import SystemClock
+from kybern.config import authentication, encryption
+from kybern.config.models import MasterConfig
+from master.apiserver.audit import AuditLog
+from master.apiserver.local_client import LocalClient
+from master.apiserver.server import ApiServer
+from master.auth import users
+from master.auth.service_account_tokens import load_signing_key
+from master.control_plane_status import CONTROL_PLANE, ControlPlaneStatus
+from master.images.service import ImageService
+from master.rest.forwarding import Processes
+from master.rest.server import RestServer
+
+Part = Coroutine[Any, Any, None]
+
+
+class Api:
+    """The parts, of which none listens yet. `stack` closes them."""
+
+    def __init__(self, config: MasterConfig, stack: AsyncExitStack, processes: Processes | None = None) -> None:
+        key, clock = load_signing_key(config.service_account_key), SystemClock()
+        store = self.store = EtcdClient(config.store, config.store_tls)
+        stack.push_async_callback(store.close)
+        kept = EncryptedStore(store, Keyring(encryption.read(config.encryption))) if config.encryption else store
+        issuers = authentication.read(config.authentication) if config.authentication is not None else ()
+        server = self.server = ApiServer(kept, cluster=config.cluster, signing_key=key, issuers=issuers)
+        own = self.client = LocalClient(server.handlers, users.APISERVER)
+        self.follower = SettingsFollower(own, config.cluster, server.settings)
+        self.audit = None
+        if config.audit is not None:
+            self.audit = stack.enter_context(closing(AuditLog(config.audit, clock, shared=processes is not None)))
+        self.images = ImageService(config, server.settings, store, server.lookup, clock)
+        self.rest = RestServer(
+            server.handlers, server.authenticator, config, server.ready,
+            ask_store=store.revision, lookup=server.lookup, client=own, audit=self.audit,
+            definitions=server.definitions, settings=server.settings, images=self.images,
+            pages={CONTROL_PLANE: ControlPlaneStatus(config, store, own, clock).page}, processes=processes,
+        )  # fmt: skip
+        server.webhooks.post = self.rest.webhooks.post
+
+    def parts(self) -> list[Part]:
+        """What must run for it to answer."""
+        parts = [self.server.run(), after(self.server.synced, self.follower.run())]
+        return [*parts, self.rest.extensions.run()] if self.rest.extensions is not None else parts
+
+
+async def after(wait: Callable[[], Awaitable[object]], part: Part) -> None:
+    """Run a component once `wait` has returned."""
+    try:
+        await wait()
+    except asyncio.CancelledError:
+        part.close()
+        raise
+    await part
+
+
+async def until_stopped(process: daemon.Daemon, parts: Iterable[Part]) -> None:
+    """Run components concurrently; if one fails, the daemon exits."""
+    stopping = asyncio.create_task(process.run_until_stopped(), name="until-stopped")
+    tasks = [asyncio.create_task(part) for part in parts]
+    try:
+        waiting: set[asyncio.Task[None]] = {stopping, *tasks}
+        while not stopping.done():
+            done, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+    finally:
+        for task in (stopping, *tasks):
+            task.cancel()
+        await asyncio.gather(stopping, *tasks, return_exceptions=True)

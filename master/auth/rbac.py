@@ -1,0 +1,185 @@
+"""Role-based access control: bindings give users, groups and service accounts the rules of roles.
+
+Follows the watch cache: each change of a role or binding is read once, when it comes. What a user may do with a kind in
+a namespace is remembered until the next such change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from kybern.api.kinds import rbac
+from kybern.api.types.base import decode
+from kybern.api.types.rbac import BindingSubject, PolicyRule, Role, RoleBinding
+from master.auth import users
+from master.auth.attributes import NO_OPINION, AccessRequest, AuthorizationDecision, AuthorizationResult, no_opinion
+from master.auth.rbac_rules import matches
+from master.interface import User
+from master.storage.entry import Entry
+from master.storage.lookup import Lookup
+
+_CACHE_SIZE = 16_384
+_MAX_KEY_SIZE = 4096
+
+# A role's namespace (empty for ClusterRoles) and name.
+RoleKey = tuple[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class _Binding:
+    """A binding for one of its subjects. `reason` explains the decisions that it allows."""
+
+    role: RoleKey
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Grant:
+    """A permission for the named objects, or for all objects if there are no names."""
+
+    names: tuple[str, ...]
+    verdict: AuthorizationResult
+
+
+# By user or group, then by the binding's key in the store.
+_Subjects = dict[str, dict[bytes, _Binding]]
+
+
+class RbacAuthorizer:
+    """Decides by roles and bindings."""
+
+    def __init__(self, lookup: Lookup) -> None:
+        self._roles: dict[RoleKey, tuple[PolicyRule, ...]] = {}
+        # Bindings by their namespace; those of the whole cluster under "".
+        self._bindings: dict[str, _Subjects] = {}
+        self._cache: dict[tuple[object, ...], tuple[_Grant, ...]] = {}
+        # Counts changes, so that a caller can tell whether any arrived while it waited.
+        self.changes = 0
+        for resource in (rbac.ROLES, rbac.CLUSTER_ROLES):
+            lookup.follow(resource, self._role_changed)
+        for resource in (rbac.ROLE_BINDINGS, rbac.CLUSTER_ROLE_BINDINGS):
+            lookup.follow(resource, self._binding_changed)
+
+    def decide(self, access: AccessRequest) -> AuthorizationResult:
+        """Whether some role allows a request; it never denies one."""
+        resource = access.resource
+        key = (
+            access.user.name, access.user.groups, access.verb, resource.group, resource.plural, access.subresource,
+            access.namespace, access.path,
+        )  # fmt: skip
+        grants = self._cache.get(key)
+        if grants is None:
+            if len(self._cache) >= _CACHE_SIZE:
+                self._cache.clear()
+            grants = tuple(self._grants(access))
+            # An access review may ask about strings of megabytes.
+            size = sum(len(part) if isinstance(part, str) else sum(map(len, part)) + len(part) for part in key)
+            if size <= _MAX_KEY_SIZE:
+                self._cache[key] = grants
+        name = access.name or access.selected_name
+        for grant in grants:
+            if not grant.names or name in grant.names:
+                return grant.verdict
+        return self._no_opinion(access.user, access.namespace)
+
+    def _grants(self, access: AccessRequest) -> Iterator[_Grant]:
+        for binding in self._bindings_of(access.user, "" if access.path else access.namespace):
+            for rule in self._roles.get(binding.role, ()):
+                if matches(rule, access):
+                    yield _Grant(
+                        rule.resource_names, AuthorizationResult(AuthorizationDecision.ALLOWED, binding.reason)
+                    )
+                    if not rule.resource_names:
+                        return
+
+    def _no_opinion(self, user: User, namespace: str) -> AuthorizationResult:
+        lost = {b.role for b in self._bindings_of(user, namespace)} - self._roles.keys()
+        if not lost:
+            return NO_OPINION
+        kinds = (
+            (f'{"role" if where else "clusterrole"}.{rbac.ROLES.group} "{name}" not found') for where, name in lost
+        )
+        return no_opinion(f"RBAC: {', '.join(sorted(kinds))}")
+
+    def rules(self, user: User, namespace: str) -> Sequence[PolicyRule]:
+        """Everything that a user may do in a namespace; in the whole cluster when it is empty."""
+        roles = dict.fromkeys(b.role for b in self._bindings_of(user, namespace))
+        return [rule for role in roles for rule in self._roles.get(role, ())]
+
+    def role(self, namespace: str, name: str) -> Sequence[PolicyRule] | None:
+        """The rules of a Role, or of a ClusterRole when the namespace is empty; None when there is none."""
+        return self._roles.get((namespace, name))
+
+    def _bindings_of(self, user: User, namespace: str) -> Iterator[_Binding]:
+        subjects = (f"User {user.name}", *(f"Group {g}" for g in user.groups))
+        for where in ("", namespace) if namespace else ("",):
+            by_subject = self._bindings.get(where)
+            if by_subject is None:
+                continue
+            for subject in subjects:
+                yield from by_subject.get(subject, {}).values()
+
+    # --- following the cache
+
+    def _changed(self) -> None:
+        self.changes += 1
+        self._cache.clear()
+
+    def _role_changed(self, old: Entry | None, new: Entry | None) -> None:
+        self._changed()
+        if old is not None:
+            self._roles.pop((old.namespace, old.name), None)
+        if new is not None:
+            self._roles[new.namespace, new.name] = _rules(new)
+
+    def _binding_changed(self, old: Entry | None, new: Entry | None) -> None:
+        self._changed()
+        if old is not None:
+            by_subject = self._bindings.get(old.namespace, {})
+            for subject, _ in _bindings(old):
+                bound = by_subject.get(subject, {})
+                bound.pop(old.key, None)
+                if not bound:
+                    by_subject.pop(subject, None)
+            if not by_subject:
+                self._bindings.pop(old.namespace, None)
+        if new is not None:
+            for subject, binding in _bindings(new):
+                self._bindings.setdefault(new.namespace, {}).setdefault(subject, {})[new.key] = binding
+
+
+def _rules(entry: Entry) -> tuple[PolicyRule, ...]:
+    try:
+        return decode(entry.raw, Role).rules
+    except msgspec.ValidationError:
+        # Validation rejects these; one that was stored some other way grants nothing.
+        return ()
+
+
+def _bindings(entry: Entry) -> Iterator[tuple[str, _Binding]]:
+    try:
+        binding = decode(entry.raw, RoleBinding)
+    except msgspec.ValidationError:
+        return
+    reference = binding.role_ref
+    role = (entry.namespace if reference.kind == "Role" else "", reference.name)
+    shown = f'RoleBinding "{entry.name}/{entry.namespace}"' if entry.namespace else f'ClusterRoleBinding "{entry.name}"'
+    for subject in binding.subjects:
+        who = _subject(subject, entry.namespace)
+        if who:
+            about = f'{subject.kind} "{who[1]}"'
+            reason = f'RBAC: allowed by {shown} of {reference.kind} "{reference.name}" to {about}'
+            yield who[0], _Binding(role, reason)
+
+
+def _subject(subject: BindingSubject, namespace: str) -> tuple[str, str] | None:
+    """The user or group that a subject is, and how reasons name it; None when it is nobody."""
+    if subject.kind in ("User", "Group"):
+        return f"{subject.kind} {subject.name}", subject.name
+    where = subject.namespace or namespace
+    if subject.kind != "ServiceAccount" or not where:
+        return None
+    return f"User {users.ACCOUNT_PREFIX}{where}:{subject.name}", f"{subject.name}/{where}"

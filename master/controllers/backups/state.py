@@ -1,0 +1,31 @@
+"""What the work on backups reads of the cluster."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kybern.api.types import Node, Pod
+from kybern.client.informer import Informer
+from kybern.key import Key
+from master.controllers.util.volumes import Item, claims_of
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterCaches:
+    """The informers that all controllers share."""
+
+    claims: Informer[Item]
+    volumes: Informer[Item]
+    classes: Informer[Item]
+    nodes: Informer[Node]
+    pods: Informer[Pod]
+
+    def volume_of(self, claim: Item) -> Item | None:
+        """The volume that names the claim as the claim names it. A tenant can write any name into a claim."""
+        volume = self.volumes.get(Key("", claim.spec.get("volumeName") or ""))
+        return volume if volume is not None and (volume.spec.get("claimRef") or {}).get("uid") == claim.uid else None
+
+    def pods_of(self, claim: Key) -> list[Pod]:
+        """The pods that use a claim or wait for it."""
+        pods = (pod for pod in self.pods.all() if pod.namespace == claim.namespace and not pod.finished)
+        return [pod for pod in pods if claim in claims_of(pod)]

@@ -1,0 +1,261 @@
+"""Orders and renews certificates. Writes the table `kybern-acme`, and Secrets in kube-system; no other Secrets.
+
+Nodes answer the challenges, show the certificates, and report the table's problems on Ingresses and routes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib
+import logging
+import math
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, TypeVar
+
+import msgspec
+
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.resources import Resource
+from kybern.api.types import acme, gateways
+from kybern.api.types.acme import CERT_MANAGER, TABLE, AcmeTable, Attempts, HostState, secret_of
+from kybern.api.types.base import Object, View
+from kybern.api.types.ingresses import SERVING, is_ours, proxy_listens, proxy_ports, proxy_problem
+from kybern.client import kinds
+from kybern.client.controller import Controller, ControllerContext
+from kybern.client.kinds import Kind
+from kybern.clock import rfc3339
+from kybern.config.models import Acme
+from kybern.document import Document
+from kybern.key import Key
+from kybern.struct import replace
+from master.controllers.network.acme import keys, schedule, self_check
+from master.controllers.network.acme.hosts import Needed, needed_hosts
+from master.controllers.network.acme.schedule import ACCOUNT_BACKOFF, ORDER_BACKOFF, AcmeError
+
+if TYPE_CHECKING:
+    from master.controllers.network.acme.protocol import Account, Certificate
+
+log = logging.getLogger(__name__)
+
+V = TypeVar("V", bound=View)
+
+ACCOUNT = Key(TABLE.namespace, "kybern-acme-account")
+# Annotations of a certificate's Secret. One without them is somebody else's, and is served but never written.
+DIRECTORY, RENEW_AT, EXPIRES_AT = "kybern.io/acme-directory", "kybern.io/renew-at", "kybern.io/expires-at"
+MAX_PARALLEL_ORDERS = 4
+# Timers stand still while a machine sleeps, and do not follow a clock that is set.
+_MAX_WAIT = 3600.0
+_BATCH = 0.2
+
+
+class AcmeController(Controller):
+    """There is one key: all hosts share an account and a table."""
+
+    name = "acme-controller"
+    workers = 1
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._settings = context.settings
+        self.settings_key = TABLE
+        self._named_secrets: set[Key] = set()
+        self._ingresses = self.watch(kinds.INGRESSES, self._if_on, delay=_BATCH)
+        self._classes = self.watch(kinds.INGRESS_CLASSES, self._if_on)
+        self._nodes = self.watch(kinds.NODES, self._if_on, facts=proxy_listens, delay=_BATCH)
+        self._definitions = self.watch(kinds.CUSTOM_RESOURCE_DEFINITIONS, self._if_on, facts=lambda _: None)
+        self._maps = self.watch(
+            Kind(resources.CONFIG_MAPS, Object), lambda m: [TABLE] if m.key in (TABLE, gateways.TABLE) else []
+        )
+        self._secrets = self.watch(Kind(resources.SECRETS, Object), self._if_concerned, delay=_BATCH)
+        self._stored: AcmeTable | None = None
+        # Issued, but not stored yet, with the CA's directory: ordering them again would count against its limits.
+        self._unsaved: dict[str, tuple[Certificate, str]] = {}
+
+    def _if_on(self, _: Object) -> list[Key]:
+        return [TABLE] if self._settings.current.acme.email else []
+
+    def _if_concerned(self, secret: Object) -> list[Key]:
+        ours = secret.key == ACCOUNT or acme.is_certificate_secret(secret.key)
+        return self._if_on(secret) if ours or secret.key in self._named_secrets else []
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Publish the hosts, then order the certificates that are due first."""
+        settings = self._settings.current.acme
+        self._stored = await self._read(TABLE, acme.ENTRY, AcmeTable)
+        if not settings.email:
+            if self._stored is not None:
+                hosts = {host: HostState(issued=True) for host, state in self._stored.hosts.items() if state.issued}
+                await self._publish(replace(self._stored, hosts=hosts, thumbprint="", over_limit=()))
+            return None
+        if self._unsaved:
+            await self._save()
+        needed = await self._needed(settings)
+        table = schedule.carried_over(self._stored or AcmeTable(), settings, set(needed.hosts), self._now())
+        await self._remove_expired(needed.hosts)
+        try:
+            account_key = await self._account_key() if needed.hosts else b""
+            thumbprint = await asyncio.to_thread(keys.thumbprint, account_key) if account_key else ""
+        except ValueError as error:
+            problem = f"the key in Secret {ACCOUNT} is unusable ({error}): restore it, or delete it for a new account"
+            account = Attempts(error=problem[: schedule.MAX_ERROR_LENGTH])
+            await self._publish(self._with_hosts(replace(table, account=account), needed, settings))
+            return None
+        table = self._with_hosts(replace(table, thumbprint=thumbprint), needed, settings)
+        await self._publish(table)
+        starts = {host: self._start(table, host, settings) for host in needed.hosts}
+        due = [host for host in needed.hosts if starts[host] <= self._now()]
+        if not due or not any(map(proxy_listens, self._nodes.all())):
+            return min(_MAX_WAIT, math.inf if due else min(starts.values(), default=math.inf) - self._now())
+        # Hosts that keep failing must not hold up the others.
+        due.sort(key=lambda host: table.orders.get(host, Attempts()).failures)
+        table = await self._order(table, due[:MAX_PARALLEL_ORDERS], settings, account_key)
+        await self._save()
+        await self._publish(self._with_hosts(table, needed, settings))
+        return _BATCH
+
+    def _now(self) -> float:
+        return self.clock.now().timestamp()
+
+    async def _needed(self, settings: Acme) -> Needed:
+        routing = await self._read(gateways.TABLE, gateways.ENTRY, gateways.RoutingTable)
+        classes = {c.name: c for c in self._classes.all()}
+        ingresses = [i for i in self._ingresses.all() if is_ours(i, classes) and not i.deleting]
+        self._named_secrets = {Key(i.namespace, tls.secret_name) for i in ingresses for tls in i.spec.tls}
+        present = {key for key in self._named_secrets if self._secrets.get(key) is not None}
+        return await asyncio.to_thread(
+            needed_hosts,
+            ingresses,
+            routing or gateways.RoutingTable(),
+            present.__contains__,
+            cert_manager=self._definitions.get(CERT_MANAGER) is not None,
+            public=".letsencrypt.org/" in settings.directory,
+        )
+
+    def _renewal(self, host: str, settings: Acme) -> float:
+        """When the host needs a new certificate."""
+        if host in self._unsaved:
+            return math.inf
+        secret = self._secrets.get(secret_of(host))
+        if secret is None:
+            return 0.0
+        if (directory := secret.metadata.annotations.get(DIRECTORY)) is None:
+            return math.inf
+        return _time(secret, RENEW_AT) if directory == settings.directory else 0.0
+
+    def _start(self, table: AcmeTable, host: str, settings: Acme) -> float:
+        """When the host's next order may be made."""
+        waits = (table.account.next_attempt, table.orders.get(host, Attempts()).next_attempt)
+        return max(self._renewal(host, settings), *waits)
+
+    def _with_hosts(self, table: AcmeTable, needed: Needed, settings: Acme) -> AcmeTable:
+        hosts, orders = {}, dict(table.orders)
+        for host in sorted(needed.hosts):
+            due = self._renewal(host, settings) <= self._now()
+            if not due and host not in self._unsaved:
+                orders.pop(host, None)
+            hosts[host] = HostState(issued=self._secrets.get(secret_of(host)) is not None, due=due)
+        return replace(table, hosts=hosts, orders=orders, over_limit=needed.over_limit)
+
+    async def _order(self, table: AcmeTable, hosts: Sequence[str], settings: Acme, key: bytes) -> AcmeTable:
+        """Returns the table with the failures."""
+        await asyncio.to_thread(importlib.import_module, f"{__package__}.protocol")
+        from master.controllers.network.acme import protocol  # noqa: PLC0415 - not loaded while unused
+
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                account = await stack.enter_async_context(protocol.open_account(settings, key))
+            except AcmeError as error:
+                log.warning("no account with %s: %s", settings.directory, error)
+                attempt = schedule.begun(table.account, ACCOUNT_BACKOFF, self._now())
+                return replace(table, account=schedule.failed(attempt, error, self._now()))
+            serving = (
+                n for n in self._nodes.all() if SERVING in n.metadata.labels and n.ready and not proxy_problem(n)
+            )
+            proxies = [(node.internal_ip, proxy_ports(node)["HTTP"]) for node in serving]
+            await asyncio.gather(*(self_check.wait_for_proxies(proxies, host, table.thumbprint) for host in hosts))
+            begun = {h: schedule.begun(table.orders.get(h, Attempts()), ORDER_BACKOFF, self._now()) for h in hosts}
+            table = replace(table, account=Attempts(), orders=table.orders | begun)
+            await self._publish(table)
+            async with asyncio.TaskGroup() as tasks:
+                orders = {h: tasks.create_task(self._order_one(account, h, begun[h], settings)) for h in hosts}
+        return replace(table, orders=table.orders | {host: task.result() for host, task in orders.items()})
+
+    async def _order_one(self, account: Account, host: str, attempt: Attempts, settings: Acme) -> Attempts:
+        try:
+            self._unsaved[host] = (await account.order(host), settings.directory)
+        except AcmeError as error:
+            log.warning("no certificate for %s: %s", host, error)
+            return schedule.failed(attempt, error, self._now())
+        log.info("obtained a certificate for %s", host)
+        return attempt
+
+    async def _save(self) -> None:
+        for host, (certificate, directory) in list(self._unsaved.items()):
+            key = secret_of(host)
+            renewal = schedule.renewal_time(certificate.not_before, certificate.not_after, self._now())
+            times = {RENEW_AT: renewal, EXPIRES_AT: certificate.not_after}
+            annotations = {name: rfc3339(datetime.fromtimestamp(time, UTC)) for name, time in times.items()}
+            metadata = {"name": key.name, "annotations": annotations | {DIRECTORY: directory}}
+            data = {"tls.crt": b64encode(certificate.chain).decode(), "tls.key": b64encode(certificate.key).decode()}
+            await self._write(resources.SECRETS, {"metadata": metadata, "type": "kubernetes.io/tls", "data": data})
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self.cache_wait):
+                    await self._secrets.reached(self.client.written[resources.SECRETS])
+            del self._unsaved[host]
+
+    async def _remove_expired(self, hosts: Sequence[str]) -> None:
+        """A certificate outlives its Ingress: CAs limit how often they issue the same one."""
+        used = set(map(secret_of, hosts))
+        for secret in [s for s in self._secrets.all() if acme.is_certificate_secret(s.key) and s.key not in used]:
+            if DIRECTORY in secret.metadata.annotations and _time(secret, EXPIRES_AT) < self._now():
+                await self.client.delete(resources.SECRETS, secret.name, secret.namespace, uid=secret.uid)
+
+    async def _account_key(self) -> bytes:
+        try:
+            secret = kinds.SECRETS.read(await self.client.get(resources.SECRETS, ACCOUNT.name, ACCOUNT.namespace))
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+            key = keys.new_key()
+            document = {"metadata": {"name": ACCOUNT.name}, "data": {"tls.key": b64encode(key).decode()}}
+            await self.client.create(resources.SECRETS, document, ACCOUNT.namespace)
+            return key
+        return b64decode(secret.data.get("tls.key", "")) or b"none"
+
+    async def _read(self, key: Key, entry: str, view: type[V]) -> V | None:
+        """A table in a ConfigMap; None if there is none, or somebody has damaged it."""
+        if self._maps.get(key) is None:
+            return None
+        stored = kinds.CONFIG_MAPS.read(await self.client.get(resources.CONFIG_MAPS, key.name, key.namespace))
+        try:
+            return msgspec.json.decode(stored.data.get(entry, ""), type=view)
+        except msgspec.DecodeError as error:
+            log.warning("ConfigMap %s cannot be read: %s", key, error)
+            return None
+
+    async def _publish(self, table: AcmeTable) -> None:
+        if table == self._stored:
+            return
+        data = {acme.ENTRY: msgspec.json.encode(table).decode()}
+        await self._write(resources.CONFIG_MAPS, {"metadata": {"name": TABLE.name}, "data": data})
+        self._stored = table
+
+    async def _write(self, resource: Resource, document: Document) -> None:
+        try:
+            await self.client.patch(resource, document["metadata"]["name"], document, TABLE.namespace)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+            await self.client.create(resource, document, TABLE.namespace)
+
+
+def _time(secret: Object, annotation: str) -> float:
+    """0 if it cannot be read."""
+    try:
+        return datetime.fromisoformat(secret.metadata.annotations.get(annotation, "")).timestamp()
+    except ValueError:
+        return 0.0

@@ -1,0 +1,207 @@
+"""Talks to the CA with certbot's `acme` library, which blocks: each request runs in a thread.
+
+Imported only when a certificate is due.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import tempfile
+from collections.abc import AsyncIterator, Callable
+from datetime import datetime
+from typing import Any, NamedTuple, TypeVar
+
+import requests
+from acme import challenges, client, crypto_util, errors, messages
+from cryptography import x509
+from josepy import jwa, jwk
+from josepy.errors import Error as JoseError
+
+from kybern.config.models import Acme
+from master.controllers.network.acme import keys
+from master.controllers.network.acme.schedule import DEFAULT_RETRY_AFTER, AcmeError
+
+T = TypeVar("T")
+
+REQUEST_TIMEOUT = 20
+ORDER_TIMEOUT = 120.0
+_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.5, 30.0
+# A CA may refuse any nonce; the library tries twice.
+_NONCE_TRIES = 5
+_PREFIX = "urn:ietf:params:acme:error:"
+
+
+class Certificate(NamedTuple):
+    """A chain and its key in PEM, and its lifetime in seconds since the epoch."""
+
+    chain: bytes
+    key: bytes
+    not_before: float
+    not_after: float
+
+
+class _Connection:
+    """One sequence of requests: nonces and the last response are not shared between threads."""
+
+    def __init__(self, key: bytes, ca_file: str, account: messages.RegistrationResource | None = None) -> None:
+        self.network = client.ClientNetwork(
+            jwk.JWKEC.load(key), account, jwa.ES256, user_agent="kybern", timeout=REQUEST_TIMEOUT
+        )
+        # It is handed to requests, which takes a path too.
+        self.network.verify_ssl = ca_file or True  # type: ignore[assignment]
+        self.network.session.hooks["response"].append(self._note)
+        self._last: requests.Response | None = None
+
+    def _note(self, response: requests.Response, **_: Any) -> None:
+        self._last = response
+
+    def retry_after(self) -> float:
+        """The seconds that the last response asks to wait for; 0 if it does not."""
+        if self._last is None or "Retry-After" not in self._last.headers:
+            return 0.0
+        try:
+            # The library computes in local time without a zone.
+            return max(0.0, (client.ClientV2.retry_after(self._last, 0) - datetime.now()).total_seconds())
+        except (OverflowError, ValueError):
+            return DEFAULT_RETRY_AFTER
+
+    async def call(self, function: Callable[..., T], *arguments: object) -> T:
+        """Call the library. Raises AcmeError for whatever the CA or the network does."""
+        for _ in range(_NONCE_TRIES):
+            self._last = None
+            try:
+                return await asyncio.to_thread(function, *arguments)
+            except messages.Error as error:
+                if error.code != "badNonce":
+                    raise self._error(f"the CA refuses: {_problem(error)}", error.code) from error
+            except requests.exceptions.SSLError as error:
+                text = f"the certificate of the CA's server is not trusted (see acme.ca): {_innermost(error)}"
+                raise AcmeError(text) from error
+            except requests.RequestException as error:
+                raise self._error(f"the CA cannot be reached: {_innermost(error)}") from error
+            except (errors.Error, JoseError, AttributeError, LookupError, TypeError, ValueError) as error:
+                raise self._error(f"the CA's answer is not understood: HTTP {self._status()}, {error!r}") from error
+        raise AcmeError("the CA refuses every nonce")
+
+    def _status(self) -> int:
+        return 0 if self._last is None else self._last.status_code
+
+    def _error(self, text: str, code: str | None = None) -> AcmeError:
+        limited = code == "rateLimited" or self._status() == 429
+        return AcmeError(text, self.retry_after() or (DEFAULT_RETRY_AFTER if limited else 0.0))
+
+    async def pause(self) -> None:
+        """Wait between two polls."""
+        await asyncio.sleep(min(max(self.retry_after(), _POLL_INTERVAL), _MAX_POLL_INTERVAL))
+
+
+class Account:
+    """An account that the CA knows."""
+
+    def __init__(self, directory: messages.Directory, connect: Callable[[], _Connection]) -> None:
+        self._directory = directory
+        self._connect = connect
+
+    async def order(self, host: str) -> Certificate:
+        """A certificate with a new key. The proxies must answer the host's challenges already.
+
+        Raises:
+            AcmeError: when the CA does not issue one.
+        """
+        connection, key = self._connect(), keys.new_key()
+        api = client.ClientV2(self._directory, connection.network)
+        try:
+            with connection.network.session:
+                async with asyncio.timeout(ORDER_TIMEOUT):
+                    order = await connection.call(api.new_order, crypto_util.make_csr(key, [host]))
+                    for authorization in order.authorizations:
+                        await _validate(connection, api, authorization)
+                    chain = await _finalize(connection, api, order)
+        except TimeoutError as error:
+            raise AcmeError(f"the CA has not issued the certificate within {ORDER_TIMEOUT:.0f} s") from error
+        try:
+            leaf = x509.load_pem_x509_certificates(chain)[0]
+        except ValueError as error:
+            raise AcmeError("the CA's certificate is not PEM text") from error
+        if leaf.public_key() != keys.load(key).public_key():
+            raise AcmeError("the CA's certificate is for another key")
+        return Certificate(chain, key, leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp())
+
+
+@contextlib.asynccontextmanager
+async def open_account(settings: Acme, key: bytes) -> AsyncIterator[Account]:
+    """Register the key, or find its account and update the contact address.
+
+    Raises:
+        AcmeError: when the CA cannot be reached, or refuses.
+    """
+    with tempfile.NamedTemporaryFile(suffix=".pem") as trusted:
+        trusted.write(settings.ca.encode())
+        trusted.flush()
+        ca_file = trusted.name if settings.ca else ""
+        connection = _Connection(key, ca_file)
+        with connection.network.session:
+            directory = await connection.call(client.ClientV2.get_directory, settings.directory, connection.network)
+            api = client.ClientV2(directory, connection.network)
+            account = await connection.call(_register, api, settings.email)
+        yield Account(directory, functools.partial(_Connection, key, ca_file, account))
+
+
+def _register(api: client.ClientV2, email: str) -> messages.RegistrationResource:
+    wish = messages.NewRegistration.from_data(email=email, terms_of_service_agreed=True)
+    api.net.account = None
+    try:
+        return api.new_account(wish)
+    except errors.ConflictError as known:
+        account = api.query_registration(
+            messages.RegistrationResource(uri=known.location, body=messages.Registration())
+        )
+    # Let's Encrypt keeps no addresses.
+    if account.body.contact in ((), wish.contact):
+        return account
+    return api.update_registration(account, messages.Registration(contact=wish.contact))
+
+
+async def _validate(connection: _Connection, api: client.ClientV2, state: messages.AuthorizationResource) -> None:
+    if state.body.status == messages.STATUS_PENDING:
+        challenge = next((c for c in state.body.challenges if isinstance(c.chall, challenges.HTTP01)), None)
+        if challenge is None:
+            raise AcmeError("the CA offers no http-01 challenge for this host")
+        if challenge.status == messages.STATUS_PENDING:
+            await connection.call(api.answer_challenge, challenge, challenge.chall.response(api.net.key))
+    while state.body.status in (messages.STATUS_PENDING, messages.STATUS_PROCESSING):
+        await connection.pause()
+        state, _ = await connection.call(api.poll, state)
+    if state.body.status != messages.STATUS_VALID:
+        why = next((_problem(c.error) for c in state.body.challenges if c.error), state.body.status.name)
+        raise AcmeError(f"the CA cannot validate it (its DNS name must lead to port 80 of a node): {why}")
+
+
+async def _finalize(connection: _Connection, api: client.ClientV2, order: messages.OrderResource) -> bytes:
+    """The library's own loop sleeps in its thread, where a master that stops would have to wait for it."""
+
+    def fetch(url: str) -> requests.Response:
+        return api.net.post(url, None, new_nonce_url=api.directory["newNonce"])
+
+    while True:
+        body = await connection.call(lambda: messages.Order.from_json(fetch(order.uri).json()))
+        if body.status == messages.STATUS_READY:
+            await connection.call(api.begin_finalization, order)
+        elif body.status == messages.STATUS_VALID and body.certificate:
+            return (await connection.call(fetch, body.certificate)).content
+        elif body.status == messages.STATUS_INVALID:
+            raise AcmeError(f"the CA has given up the order: {_problem(body.error) if body.error else 'no reason'}")
+        await connection.pause()
+
+
+def _problem(error: messages.Error) -> str:
+    return f"{str(error.typ).removeprefix(_PREFIX)}: {error.detail or error.title or error.description}"
+
+
+def _innermost(error: BaseException) -> BaseException:
+    """The system's own words, without the layers of requests and urllib3."""
+    while (cause := error.__cause__ or error.__context__) is not None:
+        error = cause
+    return error

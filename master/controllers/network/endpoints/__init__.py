@@ -1,0 +1,4 @@
+"""EndpointSlices and Endpoints.
+
+The counterparts are `pkg/controller/{endpointslice,endpointslicemirroring,endpoint}`.
+"""

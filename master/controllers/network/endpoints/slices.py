@@ -1,0 +1,85 @@
+"""Maintains EndpointSlices for every Service with a selector. Writes only the slices it manages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from kybern.api import selectors, wellknown
+from kybern.api.types import EndpointSlice, Pod, Service
+from kybern.client import kinds
+from kybern.client.controller import Controller, ControllerContext
+from kybern.client.informer import Informer
+from kybern.key import Key
+from master.controllers.network.endpoints import pod_endpoints, writer
+from master.controllers.util import indices
+
+SERVICE_NAME = wellknown.LABEL_SERVICE_NAME
+MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
+MANAGER = "endpointslice-controller.k8s.io"
+HEADLESS = "service.kubernetes.io/headless"
+ZONE = wellknown.LABEL_ZONE
+
+# Seconds to batch pod changes, since a rollout changes many at once.
+BATCH_PERIOD = 0.1
+
+
+def services_of(services: Informer[Service], pod: Pod) -> Iterable[Key]:
+    """The Services that select a pod."""
+    labels = pod.metadata.labels.items()
+    return [s.key for s in indices.may_select(services, pod) if s.spec.selector and s.spec.selector.items() <= labels]
+
+
+def selected(pods: Informer[Pod], service: Service) -> list[Pod]:
+    """The pods that a Service selects."""
+    selector = selectors.from_mapping(service.spec.selector)
+    if selector is None:
+        return []
+    return indices.selected(pods, service.namespace, selector)
+
+
+def labels_of(service: Service) -> dict[str, str]:
+    """The labels of a Service's slices."""
+    headless = {HEADLESS: ""} if service.spec.headless else {}
+    inherited = {k: v for k, v in service.metadata.labels.items() if k not in (SERVICE_NAME, MANAGED_BY, HEADLESS)}
+    return {**inherited, **headless, SERVICE_NAME: service.name, MANAGED_BY: MANAGER}
+
+
+class EndpointSliceController(Controller):
+    """Reconciles one Service per key."""
+
+    name = "endpointslice-controller"
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._services = self.watch(kinds.SERVICES)
+        indices.by_selector(self._services, lambda service: service.spec.selector)
+        self._slices = self.watch(kinds.ENDPOINT_SLICES, self._of_slice)
+        self._nodes = self.read(kinds.NODES)
+        self._pods = self.watch(
+            kinds.PODS, lambda p: services_of(self._services, p), facts=pod_endpoints.facts, delay=BATCH_PERIOD
+        )
+        indices.by_label(self._pods)
+        self._slices.index("service", lambda s: (f"{s.namespace}/{s.service}",) if _managed(s) else ())
+
+    def _of_slice(self, changed: EndpointSlice) -> Iterable[Key]:
+        return (Key(changed.namespace, changed.service),) if _managed(changed) else ()
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Sync a Service's slices with its pods."""
+        service = self._services.get(key)
+        if service is None or service.deleting or not service.spec.selector:
+            return None  # the garbage collector takes the slices of a deleted Service
+        if service.spec.type == "ExternalName":
+            return None
+        desired = pod_endpoints.resolve(service, selected(self._pods, service), self._zone)
+        existing = self._slices.indexed("service", str(key))
+        await writer.sync_slices(self.client, writer.Source(service, labels_of(service)), existing, desired)
+        return None
+
+    def _zone(self, node: str) -> str | None:
+        cached = self._nodes.get(Key("", node))
+        return cached.metadata.labels.get(ZONE) or None if cached is not None else None
+
+
+def _managed(candidate: EndpointSlice) -> bool:
+    return bool(candidate.service) and candidate.metadata.labels.get(MANAGED_BY) == MANAGER

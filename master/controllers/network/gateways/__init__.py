@@ -1,0 +1,1 @@
+"""The Gateway API controller. Kubernetes has none built in."""

@@ -1,0 +1,1 @@
+"""Binding, provisioning, attaching and protecting volumes. The counterpart is `pkg/controller/volume`."""

@@ -1,0 +1,92 @@
+"""Keeps claims until no pod uses them, and volumes until no claim has them. Writes their finalizers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from kybern.api import wellknown
+from kybern.api.errors import Reason, StatusError
+from kybern.api.kinds.core.volumes import CLAIM_PROTECTION, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.resources import PODS, Resource
+from kybern.api.types import Object, Pod, decode
+from kybern.client import kinds
+from kybern.client.controller import Controller, ControllerContext
+from kybern.client.kinds import Kind
+from kybern.key import Key
+from master.controllers.util.volumes import Item, claims_of
+
+CLAIM_FINALIZER = CLAIM_PROTECTION
+VOLUME_FINALIZER = wellknown.FINALIZER_PV_PROTECTION
+
+
+def uses(pod: Pod, claim: Key) -> bool:
+    """Whether a pod uses a claim. Unscheduled pods cannot get a deleted claim, and finished ones need none."""
+    return bool(pod.spec.node_name) and not pod.finished and claim in claims_of(pod)
+
+
+class _Protection(Controller):
+    finalizer: str
+
+    async def _keep(self, resource: Resource, item: Object, *, used: bool) -> None:
+        """Keep the finalizer on an object until it is deleted and unused."""
+        finalizers = item.metadata.finalizers
+        has_finalizer, needed = self.finalizer in finalizers, used or not item.deleting
+        # Finalizers cannot be added to a terminating object.
+        if has_finalizer == needed or (item.deleting and not has_finalizer):
+            return
+        desired = [*finalizers, self.finalizer] if not has_finalizer else [f for f in finalizers if f != self.finalizer]
+        # Others write finalizers too: their changes must not be lost.
+        metadata = {"uid": item.uid, "resourceVersion": item.metadata.resource_version, "finalizers": desired}
+        try:
+            await self.client.patch(resource, item.name, {"metadata": metadata}, item.namespace)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+
+
+class ClaimProtectionController(_Protection):
+    """Reconciles one claim per key."""
+
+    name = "pvc-protection-controller"
+    finalizer = CLAIM_FINALIZER
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item))
+        self._pods = self.watch(kinds.PODS, _claims, facts=lambda p: (p.uid, p.spec.node_name, p.finished))
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Finalize a deleted claim once no pod uses it."""
+        claim = self._claims.get(key)
+        if claim is None:
+            return None
+        used = claim.deleting and (any(uses(p, key) for p in self._pods.all()) or await self._used(key))
+        await self._keep(PERSISTENT_VOLUME_CLAIMS, claim, used=used)
+        return None
+
+    async def _used(self, key: Key) -> bool:
+        """Check with a live read: the cache may be missing a new pod."""
+        listing = await self.client.list(PODS, key.namespace)
+        return any(uses(decode(item, Pod), key) for item in listing.items)
+
+
+class VolumeProtectionController(_Protection):
+    """Reconciles one volume per key."""
+
+    name = "pv-protection-controller"
+    finalizer = VOLUME_FINALIZER
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._volumes = self.watch(Kind(PERSISTENT_VOLUMES, Item))
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Finalize a deleted volume once it is unbound."""
+        volume = self._volumes.get(key)
+        if volume is not None:
+            await self._keep(PERSISTENT_VOLUMES, volume, used=volume.status.get("phase") == "Bound")
+        return None
+
+
+def _claims(pod: Pod) -> Iterable[Key]:
+    return list(claims_of(pod))

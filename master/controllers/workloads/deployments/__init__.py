@@ -1,0 +1,1 @@
+"""The Deployment controller. The counterpart is `pkg/controller/deployment`."""

@@ -1,0 +1,1 @@
+"""The Job controller. The counterpart is `pkg/controller/job`."""

@@ -1,0 +1,258 @@
+"""Keeps `replicas` live pods per ReplicaSet. Writes Pods (creates, deletes, owners) and ReplicaSets' status.
+
+Pods that are on their way out do not count, and neither do those stranded on a failed node (nodes/failover.py), so what
+a lost node held is replaced without its word.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, ClassVar
+
+from typing_extensions import override
+
+from kybern import backoff
+from kybern.api import selectors
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import conditions
+from kybern.api.helpers.tolerations import FAILOVER_CONDITION
+from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
+from kybern.api.selectors import Selector
+from kybern.api.types import Condition, Pod, ReplicaSet
+from kybern.client import kinds
+from kybern.client.controller import Controller, ControllerContext
+from kybern.client.kinds import Kind
+from kybern.key import Key
+from master.controllers.nodes import taint_eviction
+from master.controllers.util import batches, controller_ref, indices, pods
+from master.controllers.util.pod_control import (
+    BURST,
+    COUNTING_CACHE_WAIT,
+    PodControl,
+    pod_from_template,
+    rejection_message,
+)
+
+_FAILURE = "ReplicaFailure"
+# Every change of the status triggers another attempt, and a webhook may word each refusal differently.
+_FAILURE_STANDS = timedelta(seconds=10)
+_MAX_BACKOFF = 300.0
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """How many pods to create or which to delete, and the stranded pods whose replacements are ready."""
+
+    create: int = 0
+    delete: tuple[Pod, ...] = ()
+    evict: tuple[Pod, ...] = ()
+
+
+def plan(desired: int, owned: Collection[Pod], neighbours: Mapping[str, int], now: datetime) -> Plan:
+    """The step to the wanted count. `neighbours` counts, by node, the live pods of the same workload."""
+    living = _counted(owned)
+    evict = _replaced(desired, [p for p in owned if pods.stranded(p)], living)
+    surplus = len(living) - desired
+    if surplus <= 0:
+        return Plan(create=min(-surplus, BURST), evict=evict)
+    if any(p.condition(FAILOVER_CONDITION) for p in living):
+        # A node is back: its pods keep running, and their replacements, the youngest pods, go.
+        living.sort(key=lambda pod: (pod.ready, bool(pod.condition(FAILOVER_CONDITION)), _age(pod, now), pod.name))
+    else:
+        living.sort(key=lambda pod: _deletion_rank(pod, neighbours, now))
+    return Plan(delete=tuple(living[: min(surplus, BURST)]), evict=evict)
+
+
+def _counted(owned: Collection[Pod]) -> list[Pod]:
+    return [p for p in owned if pods.live(p) and not pods.stranded(p)]
+
+
+def _replaced(desired: int, stranded: Sequence[Pod], others: Collection[Pod]) -> tuple[Pod, ...]:
+    """The stranded pods that are not needed even if their node returns. Those with scratch data stay their time."""
+    if not stranded:
+        return ()
+    spare = len(stranded) - max(0, desired - sum(p.ready for p in others))
+    beyond_count = len(stranded) - desired
+    ranked = sorted(stranded, key=lambda p: (pods.has_scratch_data(p), p.name))[: max(0, min(spare, BURST))]
+    return tuple(p for at, p in enumerate(ranked) if at < beyond_count or not pods.has_scratch_data(p))
+
+
+def _age(pod: Pod, now: datetime) -> float:
+    return (now - (pod.metadata.creation_timestamp or now)).total_seconds()
+
+
+def pause(owner: ReplicaSet, owned: Collection[Pod], now: datetime) -> float:
+    """Seconds to wait before creating pods.
+
+    Pods with a `nodeName` bypass the scheduler, so a node that is lost or rejects them gets their replacements too. The
+    wait doubles with each round of such pods, and ends when they are gone.
+    """
+    if not pods.pinned(owner.spec.template):
+        return 0.0
+    lost = [p for p in owned if p.status.phase == "Failed" or pods.disrupted(p)]
+    if not lost:
+        return 0.0
+    wait = backoff.delay(len(lost) // max(owner.spec.replicas, 1), 1.0, _MAX_BACKOFF)
+    newest = max(p.metadata.creation_timestamp or now for p in lost)
+    return max(0.0, wait - (now - newest).total_seconds())
+
+
+def _deletion_rank(pod: Pod, neighbours: Mapping[str, int], now: datetime) -> tuple[object, ...]:
+    """Sorts the least useful pods first, as Kubernetes does."""
+    since = pods.ready_since(pod)
+    return (
+        *pods.progress(pod),
+        pods.deletion_cost(pod),
+        -neighbours.get(pod.spec.node_name, 0) if pod.spec.node_name else 0,
+        (now - since).total_seconds() if since is not None else 0.0,
+        -pods.restarts(pod),
+        _age(pod, now),
+        pod.name,
+    )
+
+
+def status(owner: ReplicaSet, owned: Collection[Pod], failure: Condition | None, now: datetime) -> dict[str, Any]:
+    """The status for the current pods. Zero fields are omitted, so they are None in a patch."""
+    living = _counted(owned)
+    ready = [p for p in living if p.ready]
+    labels = ((owner.spec.template.get("metadata") or {}).get("labels") or {}).items()
+    kept = conditions.without(owner.status.conditions, _FAILURE)
+    if failure is not None:
+        reported = conditions.find(owner.status.conditions, _FAILURE)
+        stands = reported is not None and _stands(reported, failure, now)
+        kept = tuple(owner.status.conditions) if stands else conditions.with_condition(kept, failure, now)
+    terminating = {"terminatingReplicas": sum(p.deleting and not p.finished for p in owned)}
+    return {
+        **({} if owner.kind == REPLICATION_CONTROLLERS.kind else terminating),
+        "replicas": len(living),
+        "fullyLabeledReplicas": sum(labels <= p.metadata.labels.items() for p in living) or None,
+        "readyReplicas": len(ready) or None,
+        "availableReplicas": sum(pods.available(p, owner.spec.min_ready_seconds, now) for p in ready) or None,
+        "observedGeneration": owner.metadata.generation or None,
+        "conditions": [conditions.to_document(c) for c in kept] or None,
+    }
+
+
+def _stands(reported: Condition, failure: Condition, now: datetime) -> bool:
+    """Whether the reported failure stays in the status: it is the same one, or too recent to be replaced."""
+    since = reported.last_transition_time
+    same = (reported.reason, reported.message) == (failure.reason, failure.message)
+    return since is not None and (same or now - since < _FAILURE_STANDS)
+
+
+def differs(owner: ReplicaSet, new: Mapping[str, Any]) -> bool:
+    """Whether a status differs from the stored one."""
+    old = owner.status
+    return (
+        (new["replicas"], new["fullyLabeledReplicas"] or 0, new["readyReplicas"] or 0)
+        != (old.replicas, old.fully_labeled_replicas, old.ready_replicas)
+        or (new["availableReplicas"] or 0, new["observedGeneration"] or 0)
+        != (old.available_replicas, old.observed_generation)
+        or new.get("terminatingReplicas") != old.terminating_replicas
+        or (new["conditions"] or []) != [conditions.to_document(c) for c in old.conditions]
+    )
+
+
+class ReplicaSetController(Controller):
+    """One key is one ReplicaSet."""
+
+    name = "replicaset-controller"
+    cache_wait = COUNTING_CACHE_WAIT
+    kind: ClassVar[Kind[ReplicaSet]] = kinds.REPLICA_SETS
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._sets = self.watch(self.kind)
+        indices.by_selector(self._sets, lambda owner: indices.required_labels(self.selector(owner)))
+        self._pods = self.watch(kinds.PODS, self._affected_keys)
+        indices.by_controller(self._sets)
+        indices.by_controller(self._pods)
+        self._pod_control = PodControl(self.client, self.events)
+
+    def _affected_keys(self, pod: Pod) -> Iterable[Key]:
+        controller = pod.controller
+        if controller is not None:
+            return (Key(pod.namespace, controller.name),) if controller.kind == self.kind.resource.kind else ()
+        if pod.deleting:
+            return ()
+        return [s.key for s in indices.may_select(self._sets, pod) if self._selects(s, pod)]
+
+    def selector(self, owner: ReplicaSet) -> Selector | None:
+        """What selects the pods of an owner; nothing when that is everything."""
+        selector = selectors.from_label_selector(owner.spec.selector)
+        return None if selector is None or selector.empty else selector
+
+    def _selects(self, owner: ReplicaSet, pod: Pod) -> bool:
+        selector = self.selector(owner)
+        return selector is not None and selector.matches(pod.metadata.labels)
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Adopt and release pods, create or delete to reach the count, then update the status."""
+        owner = self._sets.get(key)
+        if owner is None:
+            return None
+        selector = self.selector(owner)
+        if selector is None:
+            return None
+        owned, changed = await controller_ref.claim(
+            self.client, self.kind.resource, owner, selector, self._pods, adoptable=pods.live, releasable=pods.live
+        )
+        now = self.clock.now()
+        refused: list[StatusError] = []
+        creating, wait = True, 0.0
+        if not changed and not owner.deleting:
+            step = plan(owner.spec.replicas, owned, self._neighbours(owner), now)
+            creating = step.create > 0
+            if creating and (wait := pause(owner, owned, now)):
+                step = Plan()
+            refused = await self._pod_control.create(
+                owner, [pod_from_template(owner, owner.spec.template)] * step.create, owned
+            )
+            refused += await self._pod_control.delete(owner, step.delete)
+            evictions = (taint_eviction.evict(self.client, self.events, self.clock, pod) for pod in step.evict)
+            refused += await batches.gather_bounded(evictions)
+        failure = _failure(refused, owner, creating) if refused else None
+        await self._update_status(owner, status(owner, owned, failure, now))
+        if refused:
+            raise refused[0]
+        available = pods.next_available([p for p in owned if pods.live(p)], owner.spec.min_ready_seconds, now)
+        return min(wait, available or wait) if wait else available
+
+    async def _update_status(self, owner: ReplicaSet, new: Mapping[str, Any]) -> None:
+        if differs(owner, new):
+            patch = {"metadata": {"uid": owner.uid}, "status": new}
+            try:
+                await self.client.patch(self.kind.resource, owner.name, patch, owner.namespace, subresource="status")
+            except StatusError as error:
+                if error.reason != Reason.NOT_FOUND:
+                    raise
+
+    def _neighbours(self, owner: ReplicaSet) -> Mapping[str, int]:
+        """Live pods by node, of this set and of its siblings under the same Deployment."""
+        above = owner.controller
+        family = indices.controlled(self._sets, above.uid) if above is not None else (owner,)
+        counts: dict[str, int] = {}
+        for member in family:
+            for pod in indices.controlled(self._pods, member.uid):
+                if pod.spec.node_name and pods.live(pod):
+                    counts[pod.spec.node_name] = counts.get(pod.spec.node_name, 0) + 1
+        return counts
+
+
+def _failure(refused: Sequence[StatusError], owner: ReplicaSet, creating: bool) -> Condition:
+    reason = "FailedCreate" if creating else "FailedDelete"
+    message = rejection_message(refused[0], f"{owner.name}-") if creating else str(refused[0])
+    return Condition(type=_FAILURE, status="True", reason=reason, message=message)
+
+
+class ReplicationControllerController(ReplicaSetController):
+    """The same for ReplicationControllers, whose selector is a plain map."""
+
+    name = "replication-controller"
+    kind = Kind(REPLICATION_CONTROLLERS, ReplicaSet)
+
+    @override
+    def selector(self, owner: ReplicaSet) -> Selector | None:
+        return selectors.from_mapping(owner.spec.selector)

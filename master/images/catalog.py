@@ -1,0 +1,115 @@
+"""The names and manifests of pushed images, in the store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import msgspec
+
+from kybern.api import errors
+from kybern.client.store import (
+    CompactedError,
+    Compare,
+    Delete,
+    KeyValue,
+    Put,
+    StoreClient,
+    StoreRefusedError,
+    StoreUnavailableError,
+    Target,
+    prefix_end,
+)
+from kybern.images import manifests
+from kybern.images.manifests import PushedImage
+from kybern.images.references import Reference
+from master.images.keys import EVER_PUSHED, IMAGES
+
+MAX_IMAGES = 5000
+_PAGE = 200
+
+
+class Catalog:
+    """Reads are linearizable. Every method raises StatusError when the store fails."""
+
+    def __init__(self, store: StoreClient) -> None:
+        self._store = store
+
+    async def begin_push(self, name: Reference) -> None:
+        """Check that there is room for a name, and make sure that blobs get collected.
+
+        Raises:
+            StatusError: 422 when there are too many images.
+        """
+        with _store_errors():
+            count = (await self._store.range(IMAGES, prefix_end(IMAGES), limit=1)).count
+            if count >= MAX_IMAGES and not (await self._store.range(_key(name))).items:
+                text = f"the cluster holds {MAX_IMAGES} images, which is the limit; remove some"
+                raise errors.StatusError(422, errors.Reason.INVALID, text)
+            if not (await self._store.range(EVER_PUSHED)).items:
+                await self._store.txn((), [Put(EVER_PUSHED, b"true")])
+
+    async def put(self, image: PushedImage) -> None:
+        """Store an image, in place of any of its name."""
+        with _store_errors():
+            await self._store.txn((), [Put(IMAGES + image.name.encode(), msgspec.json.encode(image))])
+
+    async def remove(self, name: Reference) -> bool:
+        """Remove an image; False if there is none."""
+        with _store_errors():
+            absent = Compare(_key(name), Target.VERSION, 0)
+            return not (await self._store.txn([absent], (), [Delete(_key(name))])).succeeded
+
+    async def find(self, reference: Reference) -> PushedImage | None:
+        """The image that a pod means. A digest wins over a tag.
+
+        Raises:
+            StatusError: 500 when the entry of its tag cannot be read.
+        """
+        if reference.digest:
+            images, _ = await self.all(f"{reference.repository}:")
+            return next((image for image in images if image.digest == reference.digest), None)
+        with _store_errors():
+            pairs = (await self._store.range(_key(reference))).items
+        image = _decode(pairs[0]) if pairs else None
+        if pairs and image is None:
+            raise errors.internal(f"the entry of the pushed image {reference} cannot be read; push it again")
+        return image
+
+    async def all(self, prefix: str = "") -> tuple[list[PushedImage], list[str]]:
+        """The images whose full names start so, at one revision, and the names of those that cannot be read."""
+        images: list[PushedImage] = []
+        unreadable: list[str] = []
+        start = IMAGES + prefix.encode()
+        end, revision = prefix_end(start), 0
+        while True:
+            with _store_errors():
+                page = await self._store.range(start, end, limit=_PAGE, revision=revision)
+            for pair in page.items:
+                if (image := _decode(pair)) is not None:
+                    images.append(image)
+                else:
+                    unreadable.append(pair.key.removeprefix(IMAGES).decode(errors="replace"))
+            if not page.more:
+                return images, unreadable
+            start, revision = page.items[-1].key + b"\0", revision or page.revision
+
+
+def _key(name: Reference) -> bytes:
+    return IMAGES + str(name).encode()
+
+
+def _decode(pair: KeyValue) -> PushedImage | None:
+    try:
+        image = msgspec.json.decode(pair.value, type=PushedImage)
+        return image if manifests.blobs_of(image.variants) else None
+    except msgspec.MsgspecError:
+        return None
+
+
+@contextmanager
+def _store_errors() -> Iterator[None]:
+    try:
+        yield
+    except (StoreUnavailableError, StoreRefusedError, CompactedError) as error:
+        raise errors.unavailable(f"the store does not answer: {error}") from error

@@ -1,0 +1,139 @@
+"""Runs the scheduler and the controllers on the elected master only, with their writes fenced."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from random import Random
+
+from kybern import daemon
+from kybern.client.controller import ControllerContext
+from kybern.client.informer import Informers
+from kybern.client.interface import Client
+from kybern.client.leader import LeaderElector, Leadership
+from kybern.clock import Clock
+from kybern.config.live import LiveSettings
+from kybern.config.models import Cluster, ControllersConfig, SchedulerConfig, Tls
+from kybern.key import Key
+from kybern.pki import KeyPair
+from master.controllers.api.namespaces import Sweep
+from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_api
+from master.controllers.main import run_controllers
+from master.controllers.nodes.health import NodeHealthTracker
+from master.controllers.nodes.legacy_tolerations import LegacyTolerationController, rewrite_at_start
+from master.controllers.nodes.lifecycle import NodeLifecycleController
+from master.heartbeats import ELECTION, Heartbeats
+from master.scheduler.main import run_scheduler
+
+SCHEDULER, CONTROLLERS = "scheduler", "controllers"
+# The settings that the election and the controllers read only when they start.
+READ_AT_START = (
+    "load_balancer_addresses", "cloud_provider", "node_lease_interval", "node_grace_period",
+    "default_toleration_seconds", "leader_lease", "volumes_dir",
+)  # fmt: skip
+
+
+def lease_of(components: Sequence[str]) -> Key:
+    """The Lease that is held: one for both, or the scheduler's own when it runs without the controllers."""
+    return ELECTION if CONTROLLERS in components else Key("kube-system", "kybern-scheduler")
+
+
+class LeaderElectedComponents:
+    """Takes part in the election and runs the components while this master leads."""
+
+    def __init__(
+        self,
+        components: Sequence[str],
+        identity: str,
+        *,
+        scheduler: Client,
+        controllers: Client,
+        cluster: Cluster,
+        clock: Clock,
+        ca_pem: bytes,
+        scheduling: SchedulerConfig | None = None,
+        controlling: ControllersConfig | None = None,
+        authority: Callable[[], KeyPair | None] = lambda: None,
+        ask: ApiGetter = no_metrics_api,
+        sweep: Sweep | None = None,
+        settings: LiveSettings | None = None,
+        node_tls: Tls | None = None,
+        heartbeats: Heartbeats | None = None,
+        rng: Random | None = None,
+    ) -> None:
+        self._rng = rng or Random()  # noqa: S311 - jitter
+        self._heartbeats = heartbeats
+        self._settings = settings
+        self._components = components
+        self._scheduler = scheduler
+        self._controllers = controllers
+        self._cluster = cluster
+        self._clock = clock
+        self._ca_pem = ca_pem
+        self._scheduler_config = scheduling
+        self._controllers_config = controlling
+        self._disabled = controlling.disabled if controlling is not None else ()
+        self._load_ca = authority
+        self._ask = ask
+        self._sweep = sweep
+        self._node_tls = node_tls
+        if heartbeats is not None and CONTROLLERS in components and NodeLifecycleController.name not in self._disabled:
+            heartbeats.candidate = identity
+        elector = controllers if CONTROLLERS in components else scheduler
+        self._elector = LeaderElector(elector, lease_of(components), identity, clock, duration=cluster.leader_lease)
+
+    async def run(self) -> None:
+        """Campaign and lead until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            if CONTROLLERS in self._components and LegacyTolerationController.name not in self._disabled:
+                tasks.create_task(self._rewrite_tolerations(), name="legacy-tolerations")
+            await self._elector.run(self._lead)
+
+    async def _rewrite_tolerations(self) -> None:
+        context = ControllerContext(self._controllers, Informers(self._controllers), self._cluster, self._clock)
+        await rewrite_at_start(context)
+
+    async def _lead(self, leadership: Leadership) -> None:
+        # The controllers may read everything; the scheduler reads the same caches and writes in its own name.
+        reader = self._controllers if CONTROLLERS in self._components else self._scheduler
+        informers = Informers(reader)
+
+        def context(client: Client) -> ControllerContext:
+            return ControllerContext(
+                client,
+                informers,
+                self._cluster,
+                self._clock,
+                self._rng,
+                leadership.fence,
+                self._settings,
+            )
+
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(informers.run(), name="informers")
+                if CONTROLLERS in self._components:
+                    tasks.create_task(self._control(context(self._controllers), leadership), name=CONTROLLERS)
+                if SCHEDULER in self._components:
+                    tasks.create_task(run_scheduler(context(self._scheduler), self._scheduler_config), name=SCHEDULER)
+        finally:
+            # Controllers and their informers refer to each other.
+            daemon.thaw_gc()
+
+    async def _control(self, context: ControllerContext, leadership: Leadership) -> None:
+        vitals = NodeHealthTracker(context.cluster.node_grace_period, context.cluster.node_lease_interval)
+        with contextlib.ExitStack() as stack:
+            # Without our node controller, whoever judges nodes reads their Leases.
+            if self._heartbeats is not None and NodeLifecycleController.name not in self._disabled:
+                stack.enter_context(self._heartbeats.receiving(leadership, vitals.heard))
+            await run_controllers(
+                context,
+                ca_pem=self._ca_pem,
+                config=self._controllers_config,
+                authority=self._load_ca,
+                ask=self._ask,
+                sweep=self._sweep,
+                node_tls=self._node_tls,
+                vitals=vitals,
+            )

@@ -1,0 +1,67 @@
+"""Deletes what extension servers store in a namespace that is being deleted."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from urllib.parse import quote
+
+import msgspec
+
+from kybern.api.errors import StatusError, unavailable
+from kybern.api.resources import Resource
+from kybern.api.types import Object
+from master.auth.users import CONTROLLERS
+from master.rest.aggregation.availability import AvailabilityController, ExtensionServer
+
+
+class _List(msgspec.Struct):
+    items: list[Object] | None = None
+
+
+async def sweep(
+    extensions: AvailabilityController, namespace: str
+) -> tuple[dict[Resource, Sequence[Object]], list[StatusError]]:
+    """Delete the namespace's objects; the result is what is still there, and what failed."""
+    left: dict[Resource, Sequence[Object]] = {}
+    failures = []
+    for extension in extensions.all():
+        if not extension.available:
+            if _awaited(extension, namespace):
+                failures.append(unavailable(f"APIService {extension.name} does not answer: {extension.state[1]}"))
+            continue
+        for resource in _stored(extension):
+            try:
+                left[resource] = await _empty(extensions, resource, namespace)
+            except (StatusError, msgspec.MsgspecError) as error:
+                failures.append(unavailable(f"{resource}: {error}"))
+    return left, failures
+
+
+def _stored(extension: ExtensionServer) -> list[Resource]:
+    return [
+        Resource(*extension.group_version, entry.get("kind", ""), entry["name"])
+        for entry in extension.resources or ()
+        if entry.get("namespaced") and "/" not in entry["name"] and {"list", "delete"} <= set(entry.get("verbs") or ())
+    ]
+
+
+def _awaited(extension: ExtensionServer, namespace: str) -> bool:
+    """Whether a silent server may hold objects and may come back."""
+    if extension.service[0] == namespace or extension.state[0] == "ServiceNotFound":
+        return False
+    if extension.resources is None:
+        return not extension.group_version[0].endswith("metrics.k8s.io")
+    return bool(_stored(extension))
+
+
+async def _empty(extensions: AvailabilityController, resource: Resource, namespace: str) -> list[Object]:
+    path = f"/apis/{resource.api_version}/namespaces/{namespace}/{quote(resource.plural)}"
+
+    async def listed() -> list[Object]:
+        return msgspec.json.decode(await extensions.get(CONTROLLERS, path), type=_List).items or []
+
+    objects = await listed()
+    for item in objects:
+        if not item.deleting:
+            await extensions.delete(CONTROLLERS, f"{path}/{quote(item.name, safe='')}")
+    return objects and await listed()

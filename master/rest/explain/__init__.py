@@ -1,0 +1,1 @@
+"""The endpoints behind `kybern why` and `kybern timeline`. Kubernetes has no counterpart."""

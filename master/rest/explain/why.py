@@ -1,0 +1,113 @@
+"""`/kybern/v1/why` and `/kybern/v1/timeline`: questions about single objects, answered with what the user may read."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+import msgspec
+from aiohttp import web
+
+from kybern.api import offload, resources
+from kybern.api.errors import bad_request
+from kybern.api.resources import Resource
+from kybern.clock import Clock
+from kybern.explain.cluster_state import LOG_LINES, Ports, Tail
+from kybern.explain.fetch import fetch_and_explain
+from kybern.explain.kind_names import find_kind
+from kybern.pb.v1 import node_agent_pb2 as pb
+from master.apiserver.local_client import LocalClient
+from master.interface import Handlers, Target, User
+from master.rest.explain.timeline import TimelineBuilder
+from master.rest.http.responses import respond
+from master.rest.streaming.logs import container_ref
+from master.rest.streaming.node_client import NodeAgents
+
+WHY = "/kybern/v1/why"
+TIMELINE = "/kybern/v1/timeline"
+
+_PARAMETERS = frozenset({"kind", "namespace", "name", "pretty"})
+# A program may write without ever ending a line.
+_LOG_BYTES = 16 * 1024
+# Seconds that a node may take.
+_NODE_TIMEOUT = 5.0
+
+ObjectQuery = tuple[Resource, str, str]
+
+
+class ExplainHandler:
+    """Answers the questions about single objects."""
+
+    def __init__(self, handlers: Handlers, nodes: NodeAgents, clock: Clock) -> None:
+        self._handlers = handlers
+        self._nodes = nodes
+        self._clock = clock
+        self._timelines = TimelineBuilder(handlers, nodes, clock)
+        self._pages: Mapping[str, Callable[[User, ObjectQuery], Awaitable[object]]] = {
+            WHY: self._why,
+            TIMELINE: self._timeline,
+        }
+
+    def serves(self, path: str) -> bool:
+        """Whether a path is one of these."""
+        return path in self._pages
+
+    async def handle(self, request: web.BaseRequest, user: User, path: str) -> web.Response:
+        """GET with the parameters `kind`, `name` and, for kinds that have one, `namespace`."""
+        query = request.rel_url.query
+        subject = self._parse_query(query)
+        offload.set_tenant(subject[1] or user.name)
+        result = await self._pages[path](user, subject)
+        return respond(msgspec.json.encode(result), pretty=query.get("pretty", "") in ("1", "true"))
+
+    def _parse_query(self, query: Mapping[str, str]) -> ObjectQuery:
+        """The object that a request is about.
+
+        Raises:
+            StatusError: 400 naming the parameter.
+        """
+        if unknown := sorted(set(query) - _PARAMETERS):
+            raise bad_request(f"unknown parameter {unknown[0][:100]!r}: expected kind, namespace and name")
+        for name in ("kind", "name"):
+            if not query.get(name):
+                raise bad_request(f"the parameter {name} is missing: ask with ?kind=KIND&namespace=NAMESPACE&name=NAME")
+        resource = find_kind(query["kind"], self._handlers.registry)
+        namespace = (query.get("namespace") or "default") if resource.namespaced else ""
+        return resource, namespace, query["name"]
+
+    async def _why(self, user: User, subject: ObjectQuery) -> object:
+        client, nodes = LocalClient(self._handlers, user), _Nodes(self._handlers, self._nodes, user)
+        return await fetch_and_explain(client, nodes, self._handlers.registry, *subject, now=self._clock.now())
+
+    async def _timeline(self, user: User, subject: ObjectQuery) -> object:
+        return await self._timelines.timeline(user, *subject)
+
+
+class _Nodes:
+    """Asks the nodes of pods for one user: whoever may read a pod's log may know on which ports it listens."""
+
+    def __init__(self, handlers: Handlers, nodes: NodeAgents, user: User) -> None:
+        self._handlers = handlers
+        self._nodes = nodes
+        self._user = user
+
+    async def tail(self, question: Tail) -> Sequence[str]:
+        """The last lines of a container's log."""
+        target = Target(resources.PODS, question.namespace, question.pod, "log")
+        location = await self._handlers.locate(self._user, target, question.container, verb="get")
+        request = pb.LogsRequest(
+            container=container_ref(target, location), previous=question.previous, tail_lines=LOG_LINES
+        )
+        data = b""
+        async with self._nodes.stub(location) as stub:
+            async for piece in stub.Logs(request, timeout=_NODE_TIMEOUT):
+                data = (data + piece.data)[-_LOG_BYTES:]
+        return data.decode(errors="replace").splitlines()[-LOG_LINES:]
+
+    async def ports(self, question: Ports) -> Mapping[int, bool]:
+        """The ports that a pod listens on."""
+        target = Target(resources.PODS, question.namespace, question.pod, "log")
+        location = await self._handlers.locate(self._user, target, question.container, verb="get")
+        request = pb.ListeningRequest(namespace=question.namespace, pod=question.pod, pod_uid=location.pod_uid)
+        async with self._nodes.stub(location) as stub:
+            response = await stub.Listening(request, timeout=_NODE_TIMEOUT)
+        return {listener.port: listener.reachable for listener in response.listeners}

@@ -1,0 +1,1 @@
+"""HTTP plumbing: paths, options, content negotiation, upgrades. Kubernetes: k8s.io/apiserver/pkg/endpoints/handlers."""

@@ -1,0 +1,50 @@
+"""Post-processes responses: YAML on request, and compression of large bodies."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+from functools import partial
+
+import msgspec
+from aiohttp import web
+
+from kybern import manifest_yaml
+from kybern.api import offload
+from master.rest.http.negotiation import wants_yaml
+
+# As Kubernetes does: shorter answers are not worth the time.
+_MIN_COMPRESSED_BYTES = 128 * 1024
+GZIP_LEVEL = 1
+
+
+async def finish(request: web.BaseRequest, response: web.StreamResponse) -> web.StreamResponse:
+    """Encode a response as the client requested. Streamed responses are not touched."""
+    if not isinstance(response, web.Response) or response.prepared or not isinstance(response.body, bytes):
+        return response
+    if response.content_type == "application/json" and wants_yaml(request.headers.get("Accept", "")):
+        response.body = await offload.run(partial(_as_yaml, response.body), len(response.body) // 4)
+        response.content_type = "application/yaml"
+    if (
+        len(response.body) >= _MIN_COMPRESSED_BYTES
+        and request.method == "GET"
+        and "Content-Encoding" not in response.headers
+        and accepts_gzip(request.headers.get("Accept-Encoding", ""))
+    ):
+        response.body = await asyncio.to_thread(gzip.compress, response.body, GZIP_LEVEL)
+        response.headers["Content-Encoding"] = "gzip"
+        response.headers.add("Vary", "Accept-Encoding")
+    return response
+
+
+def _as_yaml(body: bytes) -> bytes:
+    return manifest_yaml.dump([msgspec.json.decode(body)], sort_keys=True).encode()
+
+
+def accepts_gzip(header: str) -> bool:
+    """Whether an Accept-Encoding header allows gzip."""
+    for clause in header.split(","):
+        name, _, parameters = clause.partition(";")
+        if name.strip().lower() == "gzip":
+            return parameters.replace(" ", "") not in ("q=0", "q=0.0", "q=0.00", "q=0.000")
+    return False

@@ -1,0 +1,70 @@
+"""Numbered channels on a WebSocket: each message begins with the number of its channel.
+
+Text-only clients use the base64 variant: a channel digit followed by the encoded data.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+
+from aiohttp import WSMsgType, web
+
+# Without a subprotocol a client speaks the first version, as with `channel.k8s.io`.
+FIRST, FIRST_TEXT = "channel.k8s.io", "base64.channel.k8s.io"
+V4, V4_TEXT, V5 = "v4.channel.k8s.io", "v4.base64.channel.k8s.io", "v5.channel.k8s.io"
+PROTOCOLS = (V5, V4, V4_TEXT, FIRST, FIRST_TEXT, "")
+_TEXTS = (FIRST_TEXT, V4_TEXT)
+
+# Of the libraries that people use, some take no message above 32 KiB. Base64 adds a third.
+MAX_CHUNK_BYTES = 24_000
+
+
+class ChannelSocket:
+    """A WebSocket that multiplexes numbered channels."""
+
+    def __init__(self, socket: web.WebSocketResponse, protocol: str) -> None:
+        self._socket = socket
+        self._text = protocol in _TEXTS
+        # The first version has no Statuses, only texts of errors.
+        self.says_status = protocol in (V4, V4_TEXT, V5)
+
+    async def receive(self) -> bytes | None:
+        """The next message: the byte of its channel, and what it says. None when the client is gone."""
+        while True:
+            message = await self._socket.receive()
+            if message.type is WSMsgType.BINARY:
+                data = bytes(message.data)
+            elif message.type is WSMsgType.TEXT:
+                # The Python client sends standard input as text, in any protocol.
+                data = message.data.encode()
+            else:
+                return None
+            data = from_text(data) if self._text else data
+            if data:
+                return data
+
+    async def send(self, channel: int, data: bytes) -> None:
+        """Send bytes of a channel, in as many messages as it takes; one for none.
+
+        Raises:
+            ConnectionError: when the client is gone.
+        """
+        for at in range(0, len(data) or 1, MAX_CHUNK_BYTES):
+            piece = data[at : at + MAX_CHUNK_BYTES]
+            if self._text:
+                await self._socket.send_str(f"{channel}{base64.b64encode(piece).decode()}")
+            else:
+                await self._socket.send_bytes(bytes((channel,)) + piece)
+
+    async def close(self) -> None:
+        """End the WebSocket."""
+        await self._socket.close()
+
+
+def from_text(data: bytes) -> bytes:
+    """Convert a base64 message to its binary form; empty if it is malformed."""
+    try:
+        return bytes((data[0] - ord("0"),)) + base64.b64decode(data[1:], validate=True)
+    except (IndexError, ValueError, binascii.Error):
+        return b""

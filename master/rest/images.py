@@ -1,0 +1,141 @@
+"""`/kybern/v1/images`: pushing, listing and removing images. RBAC knows them as `images.kybern.io`, by repository."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import TypeVar
+
+import msgspec
+from aiohttp import web
+
+from kybern.api import errors
+from kybern.api.resources import Resource
+from kybern.images import manifests, references
+from kybern.images.manifests import Blob, BlobList, ImageList, PushRequest
+from kybern.images.references import Reference
+from master.apiserver.request_info import RequestInfo
+from master.images.store import ImageStore
+from master.interface import Handlers, Target
+from master.rest.http.responses import respond
+from master.rest.http.uploads import BODY_TIMEOUT
+
+T = TypeVar("T")
+_Action = Callable[[web.BaseRequest, RequestInfo], Awaitable[object]]
+
+IMAGES = Resource("kybern.io", "v1", "Image", "images", namespaced=False)
+# Each request holds a few MB. They last too long to take a seat of the API's queues.
+MAX_REQUESTS = 16
+
+
+class ImageHandler:
+    """Serves the paths below `IMAGES_PATH`."""
+
+    def __init__(self, handlers: Handlers, store: ImageStore) -> None:
+        self._handlers = handlers
+        self._store = store
+        self._running = 0
+        self._routes: Mapping[tuple[str, str], tuple[str, _Action]] = {
+            ("GET", manifests.IMAGES_PATH): ("list", self._list),
+            ("POST", manifests.MISSING_PATH): ("create", self._missing),
+            ("PUT", manifests.BLOB_PATH): ("create", self._upload),
+            ("PUT", manifests.IMAGES_PATH): ("create", self._commit),
+            ("DELETE", manifests.IMAGES_PATH): ("delete", self._remove),
+        }
+
+    async def handle(self, request: web.BaseRequest, path: str, info: RequestInfo) -> web.Response:
+        """Authorize a request of `info.user`, and answer it."""
+        if (request.method, path) not in self._routes:
+            known = any(path == served for _, served in self._routes)
+            raise (
+                errors.method_not_allowed(request.method, IMAGES.plural, IMAGES.group)
+                if known
+                else errors.no_such_path()
+            )
+        verb, action = self._routes[request.method, path]
+        info.verb, info.resource, info.long_running = verb, IMAGES, path == manifests.BLOB_PATH
+        expected = {"name", "digest", "size"} if info.long_running else set() if verb == "list" else {"name"}
+        if set(request.query) != expected:
+            raise errors.bad_request(f"the parameters must be: {', '.join(sorted(expected)) or 'none'}")
+        info.name = "" if verb == "list" else _name(request).familiar_repository
+        await self._handlers.permit(info.user, verb, Target(IMAGES, name=info.name))
+        if self._running >= MAX_REQUESTS:
+            raise errors.too_many_requests(f"this master serves {MAX_REQUESTS} requests for images at a time")
+        self._running += 1
+        try:
+            return respond(msgspec.json.encode(await action(request, info)))
+        finally:
+            self._running -= 1
+
+    async def _list(self, _request: web.BaseRequest, _info: RequestInfo) -> ImageList:
+        return ImageList(list(await self._store.listing()))
+
+    async def _missing(self, request: web.BaseRequest, _: RequestInfo) -> BlobList:
+        blobs = (await _body(request, BlobList)).blobs
+        with _bad_request():
+            manifests.check_blobs(blobs)
+        return BlobList(await self._store.missing(_name(request), blobs))
+
+    async def _upload(self, request: web.BaseRequest, _: RequestInfo) -> Blob:
+        size = request.query["size"]
+        if not (size.isascii() and size.isdecimal() and len(size) < 19):
+            raise errors.bad_request("size: it must be a number of bytes")
+        blob = Blob(request.query["digest"], int(size))
+        with _bad_request():
+            manifests.check_blobs([blob])
+        await self._store.upload(_name(request), blob, _chunks(request))
+        return blob
+
+    async def _commit(self, request: web.BaseRequest, info: RequestInfo) -> object:
+        variants = (await _body(request, PushRequest)).variants
+        with _bad_request():
+            manifests.check_variants(variants)
+        return await self._store.commit(_name(request), variants, info.user.name)
+
+    async def _remove(self, request: web.BaseRequest, _: RequestInfo) -> object:
+        name = _name(request)
+        if not await self._store.catalog.remove(name):
+            raise errors.not_found(IMAGES.plural, IMAGES.group, name.familiar)
+        return {"kind": "Status", "apiVersion": "v1", "status": "Success"}
+
+
+def _name(request: web.BaseRequest) -> Reference:
+    with _bad_request("name: "):
+        return references.parse_tagged(request.query["name"])
+
+
+async def _body(request: web.BaseRequest, kind: type[T]) -> T:
+    with _in_time():
+        async with asyncio.timeout(BODY_TIMEOUT):
+            data = await request.read()
+    with _bad_request("the body: "):
+        return msgspec.json.decode(data, type=kind)
+
+
+async def _chunks(request: web.BaseRequest) -> AsyncIterator[bytes]:
+    while True:
+        with _in_time():
+            async with asyncio.timeout(BODY_TIMEOUT):
+                chunk = await request.content.read(manifests.CHUNK_BYTES)
+        if not chunk:
+            return
+        yield chunk
+
+
+@contextmanager
+def _in_time() -> Iterator[None]:
+    try:
+        yield
+    except TimeoutError:
+        raise errors.timeout(f"the body of the request has stalled for {BODY_TIMEOUT:.0f} s") from None
+    except (web.RequestPayloadError, ConnectionError):
+        raise errors.bad_request("the body of the request is broken off") from None
+
+
+@contextmanager
+def _bad_request(prefix: str = "") -> Iterator[None]:
+    try:
+        yield
+    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        raise errors.bad_request(f"{prefix}{error}") from error

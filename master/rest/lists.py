@@ -1,0 +1,115 @@
+"""Responses to lists. Large ones are encoded and sent piece by piece, as fast as the client reads them."""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from datetime import datetime
+from functools import partial
+
+import msgspec
+from aiohttp import web
+from typing_extensions import override
+
+from kybern import manifest_yaml
+from kybern.api import offload
+from kybern.api.resources import Resource
+from master.interface import Listed
+from master.rest.http.deferred_response import write_in_slices
+from master.rest.http.negotiation import Form, wants_yaml
+from master.rest.http.response_encoding import GZIP_LEVEL, accepts_gzip
+from master.rest.http.responses import JSON_HEADERS, OutputFormat, encode_list, items_encoder, list_envelope, respond
+
+# A list of up to this many bytes is sent at once, and a longer one in pieces of the second size.
+MAX_WHOLE_BYTES, CHUNK_BYTES = 1 << 20, 256 << 10
+# Seconds within which a client must take one piece.
+WRITE_TIMEOUT = 60.0
+
+
+async def respond_list(
+    request: web.BaseRequest, listed: Listed, resource: Resource, shape: OutputFormat, now: datetime
+) -> web.StreamResponse:
+    """The response with a list, in the form that was asked for."""
+    size = sum(map(len, listed.items))
+    if size <= MAX_WHOLE_BYTES or request.method == "HEAD":
+        body = await _run(partial(encode_list, listed, resource, shape, now), size, shape, len(listed.items))
+        return respond(body, pretty=shape.pretty)
+    envelope = list_envelope(listed, resource, shape)
+    encode = items_encoder(resource, shape, now)
+    as_yaml = wants_yaml(request.headers.get("Accept", ""))
+
+    async def pieces() -> AsyncGenerator[bytes, None]:
+        yield _yaml_head(envelope) if as_yaml else envelope.removesuffix(b"]}")
+        for number, batch in enumerate(offload.batches(listed.items, len, CHUNK_BYTES)):
+            if number and not as_yaml:
+                yield b","
+            data = await _run(partial(encode, batch), sum(map(len, batch)), shape, len(batch))
+            if as_yaml:
+                yield await offload.run(partial(_yaml_items, data), len(data))
+            elif shape.pretty:
+                yield msgspec.json.format(b"[%b]" % data, indent=2)[1:-2]
+            else:
+                yield data
+        if not as_yaml:
+            yield b"]}\n"
+
+    return _Streamed(pieces, request, "application/yaml" if as_yaml else JSON_HEADERS["Content-Type"])
+
+
+async def _run(encode: Callable[[], bytes], size: int, shape: OutputFormat, count: int) -> bytes:
+    if shape.accepted.form is Form.WHOLE:
+        # Joining bytes takes a thousandth of the time that decoding them would.
+        await offload.pace(size // 1024)
+        return encode()
+    return await offload.run(encode, size // offload.BYTES_PER_WEIGHT + 10 * count)
+
+
+def _yaml_head(envelope: bytes) -> bytes:
+    """The envelope with its list, the last key, left open."""
+    document = msgspec.json.decode(envelope)
+    key, _ = document.popitem()
+    return f"{manifest_yaml.dump([document], sort_keys=True)}{key}:\n".encode()
+
+
+def _yaml_items(items: bytes) -> bytes:
+    text = manifest_yaml.dump([msgspec.json.decode(b"[%b]" % items)], sort_keys=True)
+    # After a block scalar that keeps its trailing newlines, libyaml ends the document.
+    return text.removesuffix("...\n" if text.endswith("\n...\n") else "").encode()
+
+
+class _Streamed(web.StreamResponse):
+    """Writes its body when aiohttp finishes it, so a slow reader holds no seat of the request queues."""
+
+    def __init__(
+        self, pieces: Callable[[], AsyncGenerator[bytes, None]], request: web.BaseRequest, content_type: str
+    ) -> None:
+        super().__init__(headers={**JSON_HEADERS, "Content-Type": content_type})
+        self._unsent: Callable[[], AsyncGenerator[bytes, None]] | None = pieces
+        self._client = request.transport
+        self._gzip = request.method == "GET" and accepts_gzip(request.headers.get("Accept-Encoding", ""))
+        if self._gzip:
+            self.headers.extend({"Content-Encoding": "gzip", "Vary": "Accept-Encoding"})
+
+    @override
+    async def write_eof(self, data: bytes = b"") -> None:
+        unsent, self._unsent = self._unsent, None
+        if unsent is not None:
+            compressor = zlib.compressobj(GZIP_LEVEL, wbits=16 + zlib.MAX_WBITS) if self._gzip else None
+            async with aclosing(unsent()) as pieces:
+                async for piece in pieces:
+                    await self._send(await asyncio.to_thread(compressor.compress, piece) if compressor else piece)
+                    # Writing waits only for a slow client, and encrypting a piece takes about a millisecond.
+                    await asyncio.sleep(0)
+            data = compressor.flush() if compressor else b""
+        await super().write_eof(data)
+
+    async def _send(self, piece: bytes) -> None:
+        try:
+            async with asyncio.timeout(WRITE_TIMEOUT):
+                await write_in_slices(self, piece)
+        except TimeoutError:
+            if self._client is not None:
+                self._client.abort()
+            raise ConnectionResetError("the client does not read the response") from None

@@ -1,0 +1,138 @@
+"""Polls every node for its own and its pods' usage. Writes nothing: each API server keeps its own metrics.
+
+Polls are spread over the interval. The last two raw readings and one from a minute ago are kept per node, and rates are
+computed on demand.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+
+from kybern.api.errors import StatusError
+from kybern.clock import Clock
+from kybern.pb.v1 import node_agent_pb2 as pb
+from master.interface import PodLocation
+from master.usage.history import History, Subject
+from master.usage.rates import PodUsage, Span
+
+log = logging.getLogger(__name__)
+
+# Seconds between two readings of a node, and between its first two.
+INTERVAL = 15.0
+_FIRST_INTERVAL = 5.0
+# In a large cluster the interval grows to keep to this many readings a second, but stays below a minute:
+# a minute without a reading would be a gap in the history, and close the connection.
+_READINGS_PER_SECOND, MAX_INTERVAL = 40, 50.0
+# The readings of this many seconds start together, because waking gRPC's threads costs more than a call.
+_BURST_INTERVAL = 0.5
+# Metrics older than this are not served; in a large cluster, older than three intervals.
+STALE_AFTER = 45.0
+_MINUTE = 60
+
+FetchStats = Callable[[PodLocation], Awaitable[pb.StatsResponse]]
+
+
+@dataclass(slots=True)
+class _Node:
+    location: PodLocation
+    latest: pb.StatsResponse | None = None
+    before: pb.StatsResponse | None = None
+    span: Span | None = None
+    # When the latest reading came, by this process's clock.
+    at: float = 0.0
+    # The reading that the last point of its history ends with, and that point's minute.
+    recorded: pb.StatsResponse | None = None
+    minute: int = 0
+    polling: bool = False
+    silent: bool = False
+
+
+class Scraper:
+    """One API server's metrics. `nodes` lists the nodes and their agents' addresses."""
+
+    def __init__(self, nodes: Callable[[], Mapping[str, PodLocation]], clock: Clock) -> None:
+        self._locations = nodes
+        self._clock = clock
+        self._nodes: dict[str, _Node] = {}
+        self.history = History()
+
+    @property
+    def _interval(self) -> float:
+        return min(max(INTERVAL, len(self._nodes) / _READINGS_PER_SECOND), MAX_INTERVAL)
+
+    def span(self, node: str) -> Span | None:
+        """The last two readings of a node; None when there are none, or they are too old."""
+        state = self._nodes.get(node)
+        if state is None or self._clock.monotonic() - state.at > STALE_AFTER * self._interval / INTERVAL:
+            return None
+        return state.span
+
+    def pod(self, node: str, namespace: str, name: str) -> tuple[Span, PodUsage] | None:
+        """What a pod on a node uses."""
+        span = self.span(node)
+        use = span.pod(namespace, name) if span is not None else None
+        return (span, use) if span is not None and use is not None else None
+
+    def follow(self) -> None:
+        """Sync the set of nodes with the cluster."""
+        present = self._locations()
+        for name in self._nodes.keys() - present.keys():
+            del self._nodes[name]
+        for name, location in present.items():
+            self._nodes.setdefault(name, _Node(location)).location = location
+
+    async def run(self, fetch_stats: FetchStats) -> None:
+        """Poll until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                self.follow()
+                nodes = list(self._nodes.values())
+                size = max(1, int(len(nodes) * _BURST_INTERVAL / self._interval))
+                for at in range(0, len(nodes), size):
+                    burst = nodes[at : at + size]
+                    for node in burst:
+                        if not node.polling:
+                            node.polling = True
+                            tasks.create_task(self._read(node, fetch_stats))
+                    await asyncio.sleep(self._interval * len(burst) / len(nodes))
+                if not nodes:
+                    await asyncio.sleep(1.0)
+
+    async def _read(self, node: _Node, fetch_stats: FetchStats) -> None:
+        try:
+            self.take(node.location.node, await fetch_stats(node.location))
+            if node.span is None:
+                # So that the first figures need not wait for the next round.
+                await asyncio.sleep(_FIRST_INTERVAL)
+                self.take(node.location.node, await fetch_stats(node.location))
+        except StatusError as error:
+            level = logging.DEBUG if node.silent else logging.INFO
+            log.log(level, "cannot scrape the metrics of node %s: %s", node.location.node, error)
+            node.silent = True
+        else:
+            node.silent = False
+        finally:
+            node.polling = False
+
+    def take(self, name: str, reading: pb.StatsResponse) -> None:
+        """Store a node's reading."""
+        node = self._nodes.get(name)
+        if node is None:
+            # It was deleted in the meantime.
+            return
+        node.before, node.latest = node.latest, reading
+        node.at = self._clock.monotonic()
+        span = Span(node.before, reading) if node.before is not None else None
+        node.span = span if span is not None and span.good else None
+        now = self._clock.now().timestamp()
+        minute = int(now) // _MINUTE
+        if minute == node.minute:
+            return
+        if node.recorded is not None and (whole := Span(node.recorded, reading)).good:
+            uses = [(Subject("", name), whole.node())]
+            uses += [(Subject(*pod), use) for pod, use in whole.means()]
+            self.history.record(uses, now)
+        node.recorded, node.minute = reading, minute

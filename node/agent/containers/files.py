@@ -1,0 +1,120 @@
+"""The small files of a pod on the node: hosts, resolv.conf, termination messages, and what the agent stopped.
+
+They are stored next to the pod's volumes and removed with them.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from pathlib import Path
+from typing import BinaryIO
+
+from kybern import atomic_file
+from kybern.api.types import Container as ContainerSpec
+
+# Kubernetes' bounds for a termination message.
+MAX_MESSAGE = 4096
+# For the messages of all containers of a pod together, so that its status can still be stored.
+MAX_POD_MESSAGES = 64 * 1024
+FALLBACK_BYTES = 2048
+FALLBACK_LINES = 80
+
+
+def write_etc(pod_dir: Path, *, hosts: str, resolv: str, hostname: str) -> dict[str, Path]:
+    """Write what every container of a pod finds in /etc; the result maps container paths to host paths."""
+    etc = pod_dir / "etc"
+    etc.mkdir(parents=True, exist_ok=True)
+    files = {"hosts": hosts, "resolv.conf": resolv, "hostname": hostname + "\n"}
+    for name, text in files.items():
+        content = text.encode(errors="replace")
+        # In place: running containers have this very file mounted.
+        with _open_shared(etc / name, os.O_RDWR | os.O_CREAT) as file:
+            if file.read(len(content) + 1) != content:
+                file.seek(0)
+                file.truncate()
+                file.write(content)
+            os.fchmod(file.fileno(), 0o644)
+    return {f"/etc/{name}": etc / name for name in files}
+
+
+def _open_shared(path: Path, flags: int) -> BinaryIO:
+    """Open a file that containers can write. It may hold anything, be of any size, or have been replaced.
+
+    Raises:
+        OSError: when it is not a regular file, or a container holds a lease on it.
+    """
+    descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, 0o644)
+    if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+        os.close(descriptor)
+        raise OSError(errno.EINVAL, "Not a regular file", str(path))
+    return os.fdopen(descriptor, "r+b") if flags & os.O_RDWR else os.fdopen(descriptor, "rb")
+
+
+def message_path(pod_dir: Path, name: str, attempt: int) -> Path:
+    """The file that one attempt of a container may leave a message in."""
+    return pod_dir / "containers" / name / str(attempt)
+
+
+def make_message_file(pod_dir: Path, name: str, attempt: int) -> Path:
+    """Make that file, for any user to write to."""
+    path = message_path(pod_dir, name, attempt)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.touch()
+    path.chmod(0o666)
+    # Of earlier attempts only the last one is still asked for.
+    for old in path.parent.iterdir():
+        if old.name.isdecimal() and int(old.name) < attempt - 1:
+            old.unlink()
+    return path
+
+
+def read_message(pod_dir: Path, name: str, attempt: int) -> str:
+    """What a container left; empty when nothing."""
+    path = message_path(pod_dir, name, attempt)
+    try:
+        with _open_shared(path, os.O_RDONLY) as file:
+            return file.read(MAX_MESSAGE).decode(errors="replace")
+    except OSError:
+        return ""
+
+
+def falls_back_to_logs(spec: ContainerSpec | None, exit_code: int | None) -> bool:
+    """Whether the end of the log stands in for a message that was not left."""
+    return spec is not None and spec.termination_message_policy == "FallbackToLogsOnError" and exit_code != 0
+
+
+def record_stop_reason(pod_dir: Path, container_id: str, why: str) -> None:
+    """Remember that the agent itself stops a container, so that the next agent knows it too."""
+    atomic_file.write(pod_dir / "stopped" / container_id, why.encode())
+
+
+def remove_stop_reason(pod_dir: Path, container_id: str) -> None:
+    """The container is gone."""
+    (pod_dir / "stopped" / container_id).unlink(missing_ok=True)
+
+
+def set_post_start_pending(pod_dir: Path, container_id: str, pending: bool) -> None:
+    """Remember whether a container's postStart hook has yet to succeed, so that the next agent knows it too."""
+    path = pod_dir / "post-start" / container_id
+    if pending:
+        atomic_file.write(path, b"")
+    else:
+        path.unlink(missing_ok=True)
+
+
+def read_post_start_pending(pod_dir: Path) -> set[str]:
+    """The ids that `set_post_start_pending` has noted."""
+    try:
+        return {path.name for path in (pod_dir / "post-start").iterdir()}
+    except FileNotFoundError:
+        return set()
+
+
+def read_stop_reasons(pod_dir: Path) -> dict[str, str]:
+    """What `record_stop_reason` has noted, by container id."""
+    try:
+        return {path.name: path.read_text(errors="replace") for path in (pod_dir / "stopped").iterdir()}
+    except FileNotFoundError:
+        return {}

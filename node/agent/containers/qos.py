@@ -1,0 +1,92 @@
+"""Quality of service, and the numbers that the kernel gets for requests and limits."""
+
+from __future__ import annotations
+
+from kybern.api import quantity
+from kybern.api.types import Container as ContainerSpec
+from kybern.api.types import PodSpec
+from kybern.api.types.pods import ResourceRequirements
+from node.runtime.interface import ContainerResources
+
+GUARANTEED = "Guaranteed"
+BURSTABLE = "Burstable"
+BEST_EFFORT = "BestEffort"
+
+_PERIOD_US = 100_000
+# The kernel accepts no shorter quota and no fewer shares.
+_MIN_QUOTA_US = 1_000
+_MIN_SHARES = 2
+_MAX_SHARES = 262_144
+
+
+def qos_class(spec: PodSpec) -> str:
+    """The class that requests and limits of all containers make, or those of the pod where it has them."""
+    has_resources = False
+    guaranteed = True
+    containers = (*spec.init_containers, *spec.containers)
+    for resources in [spec.resources] if spec.resources is not None else [c.resources for c in containers]:
+        for name in ("cpu", "memory"):
+            limit = quantity.of(resources.limits.get(name))
+            request = quantity.of(resources.requests.get(name, resources.limits.get(name)))
+            has_resources = has_resources or limit > 0 or request > 0
+            guaranteed = guaranteed and limit > 0 and request == limit
+    if not has_resources:
+        return BEST_EFFORT
+    return GUARANTEED if guaranteed else BURSTABLE
+
+
+def limits_of(spec: PodSpec, container: ContainerSpec, *, capacity: int) -> ContainerResources:
+    """What the kernel enforces for a container; `capacity` is the node's memory in bytes."""
+    return _limits(effective_resources(spec, container), oom_score_adj(spec, container, capacity))
+
+
+def pod_limits(spec: PodSpec) -> ContainerResources | None:
+    """What the kernel enforces for all containers together; None for a pod without limits of its own."""
+    if spec.resources is None or not spec.resources.limits:
+        return None
+    together = sum(quantity.milli(c.resources.requests.get("cpu")) for c in spec.containers)
+    requests = {"cpu": f"{together}m", **spec.resources.requests} if together else spec.resources.requests
+    return _limits(ResourceRequirements(requests=requests, limits=spec.resources.limits), 0)
+
+
+def _limits(resources: ResourceRequirements, score: int) -> ContainerResources:
+    cpu_limit = quantity.milli(resources.limits.get("cpu"))
+    cpu_request = quantity.milli(resources.requests.get("cpu", resources.limits.get("cpu")))
+    quota = max(_MIN_QUOTA_US, cpu_limit * _PERIOD_US // 1000) if cpu_limit else 0
+    return ContainerResources(
+        cpu_shares=min(_MAX_SHARES, max(_MIN_SHARES, cpu_request * 1024 // 1000)),
+        cpu_period_us=_PERIOD_US if quota else 0,
+        cpu_quota_us=quota,
+        memory_bytes=quantity.whole(resources.limits.get("memory")),
+        oom_score_adj=score,
+    )
+
+
+def effective_resources(spec: PodSpec, container: ContainerSpec) -> ResourceRequirements:
+    """A container's requests and limits, falling back to the pod-level resources.
+
+    A pod's request is shared by the containers that do not have one; each of them may use all of the pod's limit.
+    """
+    own, of_pod = container.resources, spec.resources
+    if of_pod is None:
+        return own
+    requests = dict(own.requests)
+    for name in of_pod.requests.keys() - own.requests.keys() - own.limits.keys():
+        others = [c.resources.requests.get(name, c.resources.limits.get(name)) for c in spec.containers]
+        left = quantity.of(of_pod.requests[name]) - sum(quantity.of(other) for other in others if other is not None)
+        requests[name] = f"{max(left, quantity.of(0)) / max(1, others.count(None)):f}"
+    return ResourceRequirements(requests=requests, limits={**of_pod.limits, **own.limits})
+
+
+def oom_score_adj(spec: PodSpec, container: ContainerSpec, capacity: int) -> int:
+    """Which processes the kernel kills first when memory runs out: those that use more than they asked for."""
+    kind = qos_class(spec)
+    if kind == GUARANTEED:
+        return -997
+    if kind == BEST_EFFORT:
+        return 1000
+    resources = effective_resources(spec, container)
+    request = quantity.whole(resources.requests.get("memory", resources.limits.get("memory")))
+    share = 1000 - 1000 * request // capacity if capacity else 1000
+    # Strictly between those of the two other classes.
+    return min(999, max(3, share))

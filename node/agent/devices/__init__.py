@@ -1,0 +1,1 @@
+"""GPUs and other devices that plugins advertise: the kubelet's device manager."""

@@ -1,0 +1,1 @@
+"""Evicts pods under memory or disk pressure: the kubelet's eviction manager (`pkg/kubelet/eviction`)."""

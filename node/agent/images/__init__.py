@@ -1,0 +1,1 @@
+"""Image pulls, their credentials and image garbage collection: the kubelet's `pkg/kubelet/images`."""

@@ -1,0 +1,1 @@
+"""Syncs pods, one worker each: the kubelet's pod workers, `computePodActions` and `SyncPod`."""

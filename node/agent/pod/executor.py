@@ -1,0 +1,466 @@
+"""Does what the pod machine asks for, one action at a time; knows nothing of why.
+
+Any step may raise an exception that `node.agent.state.failures` knows; the caller retries later.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
+from dataclasses import replace
+from datetime import datetime, timedelta
+from functools import partial
+from pathlib import Path
+
+from kybern.api.types import Container as ContainerSpec
+from kybern.api.types import Pod
+from kybern.api.types.pods import EphemeralContainer
+from kybern.client.events import NORMAL, WARNING
+from node.agent.containers import dns, files, user_namespaces
+from node.agent.containers.config import RunContainerOptions, container_config, sandbox_config
+from node.agent.containers.env import service_variables
+from node.agent.containers.qos import limits_of
+from node.agent.containers.runtime_classes import handler_of
+from node.agent.containers.security_context import check_apparmor, security_of
+from node.agent.context import NodeContext
+from node.agent.images.manager import MISSING_PULL_SECRET
+from node.agent.nodestatus.machine_info import apparmor
+from node.agent.state.failures import ActionError, truncate_message
+from node.agent.state.model import (
+    IMAGE_REF_LABEL,
+    MAX_GRACE_SECONDS,
+    SANDBOX,
+    STOPPED_FOR_FAILURE,
+    Action,
+    AttachNetwork,
+    RemoveContainer,
+    RemoveSandbox,
+    ResizeContainer,
+    ResumeContainer,
+    RunPostStartHook,
+    RunSandbox,
+    SetUpVolumes,
+    StartContainer,
+    StopContainer,
+    StopSandbox,
+    TearDown,
+    is_live,
+    newest,
+)
+from node.agent.staticpods.file_source import is_static
+from node.agent.status.images import repository_digest
+from node.images.names import id_if_renamed
+from node.runtime.interface import Container, ContainerConfig, ContainerRuntimeError, Image, LogOptions, Sandbox
+from node.volumes.interface import VolumeError
+
+# Minimum seconds between the stop signal and SIGKILL, however long the hook took.
+_MIN_GRACE = 2.0
+_PARALLEL_STARTS = 2
+_SLOW_START_THRESHOLD = 45.0
+# How long a start waits for the API to bring its volumes up to date. Without the API, it uses the files that there are.
+_REFRESH_TIMEOUT = 5.0
+# Seconds for which the volumes' files are new enough for a pod's first container.
+_FRESH_FOR_FIRST_START = 10.0
+
+
+class ActionExecutor:
+    """Works on one pod. What it remembers can be found again: after a restart of the agent it starts empty."""
+
+    def __init__(self, node: NodeContext, pod: Callable[[], Pod]) -> None:
+        self._node = node
+        self._pod = pod
+        self.volumes: dict[str, Path] | None = None
+        self.torn_down = False
+        # Keys of the actions that can safely be cancelled right now.
+        self.interruptible: set[str] = set()
+        self._pre_stop_done: set[str] = set()
+        # One container at a time is prepared, which bounds the pod's threads when a volume hangs.
+        self._disk_lock = asyncio.Lock()
+        # Keeps a pod with many containers from filling the node's queue of starts.
+        self._start_limit = asyncio.Semaphore(_PARALLEL_STARTS)
+        # By container id, why it was stopped for a restart: `STOPPED_FOR_CHANGE` or `STOPPED_FOR_FAILURE`.
+        self.stopped: dict[str, str] = {}
+        self.post_start_pending: set[str] = set()
+        # By container id, when its grace period ends.
+        self.kill_times: dict[str, datetime] = {}
+        self._refresh_lock = asyncio.Lock()
+        self._refreshed_at = 0.0
+
+    async def recall(self) -> None:
+        """Find what an earlier agent has noted."""
+        pod_dir = self._node.volumes.pod_dir(self._pod().uid)
+        self.stopped = await self._node.blocking(lambda: files.read_stop_reasons(pod_dir))
+        self.post_start_pending = await self._node.blocking(lambda: files.read_post_start_pending(pod_dir))
+
+    async def refresh_volumes(self, max_age: float = 0.0) -> None:
+        """Bring ConfigMaps, Secrets and the like up to date, unless they were read at most `max_age` seconds ago."""
+        since = self._node.clock.monotonic() - max_age
+        async with self._refresh_lock:
+            if self._refreshed_at < since:
+                began = self._node.clock.monotonic()
+                await self._node.volumes.refresh(self._pod())
+                self._refreshed_at = began
+
+    async def do(self, action: Action) -> None:
+        """Do one action to its end."""
+        match action:
+            case RunSandbox():
+                await self._run_sandbox(action.attempt)
+            case AttachNetwork():
+                await self._attach(action.sandbox)
+            case SetUpVolumes():
+                self.torn_down = False
+                self.volumes = await self._node.volumes.set_up(self._pod())
+                self._refreshed_at = self._node.clock.monotonic()
+            case StartContainer():
+                await self._start(action)
+            case ResumeContainer() | RunPostStartHook():
+                await self._resume(action)
+            case StopContainer():
+                await self._stop(action)
+            case ResizeContainer():
+                await self._resize(action)
+            case StopSandbox():
+                await self._detach(action.sandbox)
+                await self._node.runtime.stop_sandbox(action.sandbox.id)
+            case RemoveSandbox():
+                await self._detach(action.sandbox)
+                await self._node.runtime.remove_sandbox(action.sandbox.id)
+            case RemoveContainer():
+                await self._node.runtime.remove_container(action.container.id)
+                await self._forget(action.container.id)
+            case TearDown():
+                await self._node.volumes.tear_down(self._pod().uid)
+                self.volumes = None
+                self.torn_down = True
+
+    def report(self, reason: str, message: str, *, warning: bool = False, container: str = "") -> None:
+        """An event about the pod, or about one container of it."""
+        pod = self._pod()
+        path = ""
+        if container:
+            fields = {"initContainers": pod.spec.init_containers, "ephemeralContainers": pod.spec.ephemeral_containers}
+            field = next((f for f, specs in fields.items() if any(c.name == container for c in specs)), "containers")
+            path = f"spec.{field}{{{container}}}"
+        self._node.events.record(
+            pod, reason, truncate_message(message), type=WARNING if warning else NORMAL, field_path=path
+        )
+
+    # --- sandbox
+
+    async def _run_sandbox(self, attempt: int) -> None:
+        pod = self._pod()
+        if attempt:
+            self.report("SandboxChanged", "Pod sandbox changed, it will be killed and re-created.")
+        hostname = dns.hostname_of(pod, self._node.config.name)
+        hostname = dns.kernel_hostname_of(pod, hostname, self._node.config.cluster)
+        if not pod.spec.host_network:
+            with self._cancellable(SANDBOX):
+                await self._node.gate.passed()
+        handler = await handler_of(pod.spec.runtime_class_name, self._node.read)
+        first_id = 0
+        if pod.spec.host_users is False:
+            first_id = await self._node.blocking(lambda: user_namespaces.allocate(self._node.volumes.pod_dir(pod.uid)))
+        async with self._node.sandbox_slots.slot(), self._node.starts.slot():
+            sandbox = await self._node.runtime.run_sandbox(sandbox_config(pod, attempt, hostname, handler, first_id))
+        # Outside the slots: it may wait for the network policies of the pod's namespace.
+        await self._attach(sandbox)
+
+    async def _attach(self, sandbox: Sandbox) -> None:
+        if self._pod().spec.host_network:
+            return
+        if sandbox.network_namespace is None:
+            raise ActionError("FailedCreatePodSandBox", "the sandbox has no network namespace")
+        address = sandbox.address or await self._node.network.attach(sandbox.id, sandbox.network_namespace, self._pod())
+        await self._node.network.admit(self._pod(), address)
+        self._node.pleg.set_address(sandbox.id, address)
+
+    async def _detach(self, sandbox: Sandbox) -> None:
+        if not self._pod().spec.host_network:
+            await self._node.network.detach(sandbox.id)
+            self._node.pleg.set_address(sandbox.id, "")
+
+    # --- containers
+
+    async def _start(self, action: StartContainer) -> None:
+        node, pod, spec = self._node, self._pod(), action.spec
+
+        def report(reason: str, message: str, warning: bool) -> None:
+            self.report(reason, message, warning=warning, container="" if reason == MISSING_PULL_SECRET else spec.name)
+
+        async with AsyncExitStack() as stack:
+            with self._cancellable(action.key):
+                image = await node.images.ensure(pod, spec, report, await self._images_used())
+                await self._refresh_for_start()
+                await stack.enter_async_context(self._start_limit)
+                address = self._address(action.sandbox)
+                try:
+                    env = await node.environment.build(pod, spec, self._services(pod), address)
+                except ActionError as error:
+                    report("Failed", f"Error: {error}", True)
+                    raise
+            container_id = await self._create_and_start(action, image, env, address)
+        await self._post_start(action.key, container_id, spec, address)
+
+    async def _refresh_for_start(self) -> None:
+        """A container that restarts to read its new configuration must find it."""
+        first = not self._node.pleg.seen(self._pod().uid).containers
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_REFRESH_TIMEOUT):
+                await self.refresh_volumes(_FRESH_FOR_FIRST_START if first else 0.0)
+
+    async def _images_used(self) -> set[str]:
+        """The ids of the images that this pod's containers have run here."""
+        pod = self._pod()
+        statuses = (*pod.status.init_container_statuses, *pod.status.container_statuses)
+        containers = self._node.pleg.seen(pod.uid).containers
+        used = {c.image_id for c in containers} | {s.image_id for s in statuses}
+        present = {c.name for c in containers}
+        for reference in {s.image_id for s in statuses if "@" in s.image_id and s.name not in present}:
+            if (image := await self._node.runtime.image(reference)) is not None:
+                used.add(image.id)
+        return used
+
+    async def _create_and_start(
+        self, action: StartContainer, image: Image, env: Sequence[tuple[str, str]], address: str
+    ) -> str:
+        node, spec = self._node, action.spec
+        try:
+            # Before taking one of the node's turns: a volume may hang.
+            config = await self._configure(action, image, env, address)
+            async with AsyncExitStack() as slot:
+                with self._cancellable(action.key):
+                    await slot.enter_async_context(node.starts.slot())
+                with self._report_if_slow(spec):
+                    container_id = await node.runtime.create_container(action.sandbox, config)
+                    self.report("Created", f"Container created: {spec.name}", container=spec.name)
+                    await self._start_created(container_id, spec)
+        except ActionError as error:
+            self.report("Failed", f"Error: {error}", warning=True, container=spec.name)
+            raise
+        except ContainerRuntimeError as failure:
+            # A failed start has already been reported.
+            if not failure.unavailable and failure.reason != "RunContainerError":
+                self.report("Failed", f"Error: {failure}", warning=True, container=spec.name)
+            raise
+        return container_id
+
+    async def _configure(
+        self, action: StartContainer, image: Image, env: Sequence[tuple[str, str]], address: str
+    ) -> ContainerConfig:
+        node, pod, spec = self._node, self._pod(), action.spec
+        with self._cancellable(action.key):
+            devices = await node.devices.prepare(pod, spec)
+            await self._disk_lock.acquire()
+        try:
+            await self._verify_volumes()
+            options = RunContainerOptions(
+                env=devices.environment(env),
+                volumes=self.volumes or {},
+                files=await self._files(pod, address),
+                message_file=await self._message_file(pod, spec, action.attempt),
+                limits=limits_of(pod.spec, spec, capacity=node.host.memory_bytes),
+                security=security_of(pod, spec, image, node.config.data_dir / "seccomp"),
+                pin=partial(node.volumes.pin, pod.uid, spec.name),
+                recursive_read_only=node.runtime_version.recursive_read_only,
+            )
+            check_apparmor(options.security, enabled=apparmor())
+            config = await node.blocking(
+                lambda: container_config(pod, spec, spec.image, action.attempt, action.backoff, options)
+            )
+        finally:
+            self._disk_lock.release()
+        config = devices.apply(config)
+        labels = {**config.labels, IMAGE_REF_LABEL: repository_digest(spec.image, image.digests)}
+        return replace(config, image_id=id_if_renamed(image), target=self._target(spec), labels=labels)
+
+    async def _verify_volumes(self) -> None:
+        """A disk may have been unmounted since the volumes were set up."""
+        try:
+            paths = await self._node.volumes.verify(self._pod())
+        except VolumeError as error:
+            self.report("FailedMount", str(error), warning=True)
+            raise ActionError("CreateContainerConfigError", str(error)) from error
+        if self.volumes is not None:
+            self.volumes |= paths
+
+    async def _start_created(self, container_id: str, spec: ContainerSpec) -> None:
+        if spec.lifecycle is not None and spec.lifecycle.post_start is not None:
+            await self._set_post_start_pending(container_id, pending=True)
+        try:
+            await self._node.runtime.start_container(container_id)
+        except ContainerRuntimeError as failure:
+            if not failure.unavailable:
+                self.report("Failed", f"Error: {failure}", warning=True, container=spec.name)
+            raise
+        self.report("Started", f"Container started: {spec.name}", container=spec.name)
+
+    async def _resume(self, action: ResumeContainer | RunPostStartHook) -> None:
+        """Finish the start that an earlier agent began."""
+        if isinstance(action, ResumeContainer):
+            async with self._disk_lock:
+                await self._verify_volumes()
+            async with self._start_limit, self._node.starts.slot():
+                await self._start_created(action.container.id, action.spec)
+        runtime_pod = self._node.pleg.seen(self._pod().uid)
+        sandbox = next((s for s in runtime_pod.sandboxes if s.id == action.container.sandbox_id), None)
+        address = self._address(sandbox) if sandbox is not None else ""
+        await self._post_start(action.key, action.container.id, action.spec, address)
+
+    async def _post_start(self, key: str, container_id: str, spec: ContainerSpec, address: str) -> None:
+        hook = spec.lifecycle.post_start if spec.lifecycle is not None else None
+        if hook is None:
+            return
+        with self._cancellable(key):
+            result = await self._node.hooks.hook(hook, spec, container_id, address)
+        if result.ok:
+            await self._set_post_start_pending(container_id, pending=False)
+            return
+        self.report("FailedPostStartHook", f"PostStartHook failed: {result.message}", warning=True, container=spec.name)
+        # The next decision stops it.
+        await self._record_stop_reason(container_id, STOPPED_FOR_FAILURE)
+
+    async def _record_stop_reason(self, container_id: str, why: str) -> None:
+        """Before it is stopped: its end must not be seen without the reason."""
+        if self.stopped.get(container_id) != why:
+            self.stopped[container_id] = why
+            pod_dir = self._node.volumes.pod_dir(self._pod().uid)
+            # A full disk must not keep it from being stopped.
+            with suppress(OSError):
+                await self._node.blocking(lambda: files.record_stop_reason(pod_dir, container_id, why))
+
+    async def _set_post_start_pending(self, container_id: str, *, pending: bool) -> None:
+        pod_dir = self._node.volumes.pod_dir(self._pod().uid)
+        # A full disk must not keep it from starting.
+        with suppress(OSError):
+            await self._node.blocking(lambda: files.set_post_start_pending(pod_dir, container_id, pending))
+        (self.post_start_pending.add if pending else self.post_start_pending.discard)(container_id)
+
+    async def _forget(self, container_id: str) -> None:
+        self._pre_stop_done.discard(container_id)
+        self.kill_times.pop(container_id, None)
+        if container_id in self.post_start_pending:
+            await self._set_post_start_pending(container_id, pending=False)
+        if self.stopped.pop(container_id, None) is not None:
+            pod_dir = self._node.volumes.pod_dir(self._pod().uid)
+            with suppress(OSError):
+                await self._node.blocking(lambda: files.remove_stop_reason(pod_dir, container_id))
+
+    async def _stop(self, action: StopContainer) -> None:
+        container, spec, grace = action.container, action.spec, min(action.grace_seconds, MAX_GRACE_SECONDS)
+        if action.again:
+            await self._record_stop_reason(container.id, action.again)
+        if container.id not in self._pre_stop_done:
+            self.report("Killing", action.message, container=container.name)
+        hook = spec.lifecycle.pre_stop if spec is not None and spec.lifecycle is not None else None
+        if hook is not None and spec is not None and grace > 0 and container.id not in self._pre_stop_done:
+            self._pre_stop_done.add(container.id)
+            started_at = self._node.clock.monotonic()
+            on_host = self._pod().spec.host_network
+            address = self._node.host.address if on_host else self._node.pleg.address(container.sandbox_id)
+            result = await self._node.hooks.hook(hook, spec, container.id, address, grace)
+            if not result.ok:
+                text = f"PreStopHook failed: {result.message}"
+                self.report("FailedPreStopHook", text, warning=True, container=container.name)
+            grace = max(_MIN_GRACE, grace - (self._node.clock.monotonic() - started_at))
+        self._pre_stop_done.add(container.id)
+        self.kill_times[container.id] = self._node.clock.now() + timedelta(seconds=grace)
+        await self._node.runtime.stop_container(container.id, grace)
+
+    async def _resize(self, action: ResizeContainer) -> None:
+        limits = limits_of(self._pod().spec, action.spec, capacity=self._node.host.memory_bytes)
+        if limits.memory_bytes:
+            usage = await self._node.runtime.usage()
+            used = next((u.memory_working_set_bytes for u in usage if u.container_id == action.container.id), 0)
+            if used > limits.memory_bytes:
+                # The kernel would end it.
+                text = f"attempting to set the memory limit ({limits.memory_bytes}) below current usage ({used})"
+                raise ActionError("ResizeError", f"container {action.spec.name}: {text}")
+        await self._node.runtime.update_container(action.container.id, limits)
+
+    # --- what a container needs
+
+    def _target(self, spec: ContainerSpec) -> str:
+        """The id of the container whose process namespace an ephemeral container joins, or empty."""
+        name = spec.target_container_name if isinstance(spec, EphemeralContainer) else ""
+        if not name:
+            return ""
+        containers = self._node.pleg.seen(self._pod().uid).containers
+        target = newest(c for c in containers if c.name == name and is_live(c))
+        if target is None:
+            raise ActionError("CreateContainerConfigError", f"unable to find target container {name}: it does not run")
+        return target.id
+
+    def _address(self, sandbox: Sandbox) -> str:
+        if self._pod().spec.host_network:
+            return self._node.host.address
+        return self._node.pleg.address(sandbox.id)
+
+    def _services(self, pod: Pod) -> dict[str, str]:
+        if not self._node.services.has_synced and is_static(pod):
+            return {}
+        if not self._node.services.has_synced:
+            raise ActionError(
+                "CreateContainerConfigError",
+                "services have not yet been read at least once, cannot construct envvars",
+            )
+        return service_variables(self._node.services.all(), pod.namespace, links=pod.spec.enable_service_links)
+
+    async def _files(self, pod: Pod, address: str) -> dict[str, Path]:
+        node = self._node
+        cluster = node.config.cluster
+        hostname = dns.hostname_of(pod, node.config.name)
+
+        def write() -> dict[str, Path]:
+            resolver = dns.resolver_of(pod, cluster, dns.host_resolver(node.host_resolv))
+            host_file = node.host_hosts.read_text(errors="replace") if pod.spec.host_network else ""
+            hosts = dns.hosts_of(pod, cluster, hostname, address, host_file)
+            pod_dir = node.volumes.pod_dir(pod.uid)
+            name = dns.kernel_hostname_of(pod, hostname, cluster)
+            return files.write_etc(pod_dir, hosts=hosts, resolv=resolver.text(), hostname=name)
+
+        return await node.blocking(write)
+
+    async def _message_file(self, pod: Pod, spec: ContainerSpec, attempt: int) -> Path | None:
+        if not spec.termination_message_path:
+            return None
+        pod_dir = self._node.volumes.pod_dir(pod.uid)
+        return await self._node.blocking(lambda: files.make_message_file(pod_dir, spec.name, attempt))
+
+    async def termination_message(self, container: Container, spec: ContainerSpec | None) -> str:
+        """What a container that has ended left as a message."""
+        uid = self._pod().uid
+        pod_dir = self._node.volumes.pod_dir(uid)
+        text = await self._node.blocking(lambda: files.read_message(pod_dir, container.name, container.attempt))
+        if text or not files.falls_back_to_logs(spec, container.exit_code):
+            return text
+        tail = b""
+        try:
+            async with asyncio.timeout(5.0):
+                options = LogOptions(tail_lines=files.FALLBACK_LINES)
+                async for chunk in self._node.runtime.logs(container.id, options):
+                    tail = (tail + chunk)[-files.FALLBACK_BYTES :]
+        except (ContainerRuntimeError, TimeoutError):
+            return ""
+        return tail.decode(errors="replace")
+
+    @contextmanager
+    def _report_if_slow(self, spec: ContainerSpec) -> Iterator[None]:
+        """A start that hangs is retried without an error, and the pod would only say ContainerCreating."""
+        text = f"The runtime has not started the container within {_SLOW_START_THRESHOLD:g} s"
+        text += "; check its image and its mounts"
+        report = partial(self.report, "SlowStart", text, warning=True, container=spec.name)
+        timer = asyncio.get_running_loop().call_later(_SLOW_START_THRESHOLD, report)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    @contextmanager
+    def _cancellable(self, key: str) -> Iterator[None]:
+        self.interruptible.add(key)
+        try:
+            yield
+        finally:
+            self.interruptible.discard(key)

@@ -1,0 +1,170 @@
+"""Asks containers: commands, HTTP requests, connections, gRPC health checks. Also runs lifecycle hooks.
+
+Requests go from the node to the pod's address, as a client of the pod would send them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import grpc
+import grpc.aio
+from grpc_health.v1 import health_pb2
+from typing_extensions import override
+
+from kybern.api.types import Container as ContainerSpec
+from kybern.api.types import Pod
+from kybern.api.types.pods import GrpcAction, HttpGetAction, LifecycleHandler, Probe, TcpSocketAction
+from kybern.rpc.credentials import DIRECT_OPTIONS
+from node.agent.containers.env import SizeBudget, expand
+from node.agent.prober.http import HttpProbeError, fetch
+from node.agent.prober.worker import Prober, ProbeResult
+from node.agent.state.failures import ActionError
+from node.runtime.interface import ContainerRuntimeError, Runtime
+
+# How much of an answer is shown.
+_MAX_OUTPUT = 1024
+# A postStart hook has no timeout of its own.
+_HOOK_TIMEOUT = 3600.0
+# An empty host would mean the node's own loopback.
+_NO_ADDRESS = ProbeResult(False, "the pod has no address")
+
+
+class NetworkProber(Prober):
+    """Implements `Prober`."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+
+    @override
+    async def probe(self, probe: Probe, pod: Pod, spec: ContainerSpec, container_id: str, address: str) -> ProbeResult:
+        timeout = float(max(1, probe.timeout_seconds))
+        try:
+            async with asyncio.timeout(timeout + 1.0):
+                if probe.exec is not None:
+                    return await self._exec(container_id, _expanded(probe.exec.command, spec), timeout)
+                async with asyncio.timeout(timeout):
+                    if probe.http_get is not None:
+                        return await self._http(probe.http_get, spec, address)
+                    if probe.tcp_socket is not None:
+                        return await _tcp(probe.tcp_socket, spec, address)
+                    if probe.grpc is not None:
+                        return await _grpc(probe.grpc, address)
+        except TimeoutError:
+            # A command also times out when it is the runtime that hangs.
+            unknown = probe.exec is not None and not await self._runtime_answers()
+            return ProbeResult(False, f"no answer within {timeout:g} s", unknown=unknown)
+        except ActionError as error:
+            return ProbeResult(False, str(error))
+        return ProbeResult(False, "the probe has no action that this node knows")
+
+    async def hook(
+        self,
+        hook: LifecycleHandler,
+        spec: ContainerSpec,
+        container_id: str,
+        address: str,
+        seconds: float = _HOOK_TIMEOUT,
+    ) -> ProbeResult:
+        """Run a lifecycle hook with a timeout. Never raises."""
+        try:
+            async with asyncio.timeout(seconds):
+                if hook.exec is not None:
+                    return await self._exec(container_id, hook.exec.command, seconds)
+                if hook.http_get is not None:
+                    return await self._http(hook.http_get, spec, address)
+                if hook.tcp_socket is not None:
+                    return await _tcp(hook.tcp_socket, spec, address)
+                if hook.sleep is not None:
+                    await asyncio.sleep(hook.sleep.seconds)
+        except TimeoutError:
+            return ProbeResult(False, f"it took longer than {seconds:g} s")
+        return ProbeResult(True)
+
+    async def _runtime_answers(self) -> bool:
+        try:
+            await self._runtime.version()
+        except ContainerRuntimeError:
+            return False
+        return True
+
+    async def _exec(self, container_id: str, command: tuple[str, ...], timeout: float) -> ProbeResult:
+        try:
+            result = await self._runtime.exec_sync(container_id, command, timeout)
+        except ContainerRuntimeError as failure:
+            return ProbeResult(False, str(failure), unknown=failure.unavailable)
+        output = result.output[:_MAX_OUTPUT].decode(errors="replace")
+        return ProbeResult(result.exit_code == 0, output)
+
+    async def _http(self, action: HttpGetAction, spec: ContainerSpec, address: str) -> ProbeResult:
+        port = port_of(action.port, spec)
+        if port is None:
+            return ProbeResult(False, f"there is no port {action.port!r}")
+        if not (host := action.host or address):
+            return _NO_ADDRESS
+        url_host = f"[{host}]" if ":" in host else host
+        path = action.path if action.path.startswith("/") else f"/{action.path}"
+        url = f"{action.scheme.lower()}://{url_host}:{port}{path}"
+        try:
+            response = await fetch(url, [(h.name, h.value) for h in action.http_headers])
+        except HttpProbeError as error:
+            return ProbeResult(False, f'Get "{url}": {error}')
+        if not 200 <= response.status < 400:
+            return ProbeResult(False, f"HTTP probe failed with statuscode: {response.status}")
+        if response.status >= 300:
+            text = f"Probe terminated redirects, Response body: {response.body[:_MAX_OUTPUT]}"
+            return ProbeResult(True, text, warning=True)
+        return ProbeResult(True, response.body[:_MAX_OUTPUT])
+
+
+def _expanded(command: tuple[str, ...], spec: ContainerSpec) -> tuple[str, ...]:
+    """A probe's command may refer to those variables whose values are written in the pod."""
+    variables = {variable.name: variable.value for variable in spec.env if variable.value_from is None}
+    budget = SizeBudget()
+    return tuple(expand(word, variables, budget) for word in command)
+
+
+def port_of(port: int | str, spec: ContainerSpec) -> int | None:
+    """The number of a port that is given by number or by name."""
+    if isinstance(port, int):
+        return port
+    if port.isdecimal() and len(port) <= 5:
+        return int(port)
+    return next((p.container_port for p in spec.ports if p.name == port), None)
+
+
+async def _tcp(action: TcpSocketAction, spec: ContainerSpec, address: str) -> ProbeResult:
+    port = port_of(action.port, spec)
+    if port is None:
+        return ProbeResult(False, f"there is no port {action.port!r}")
+    if not (action.host or address):
+        return _NO_ADDRESS
+    try:
+        _, writer = await asyncio.open_connection(action.host or address, port)
+    except (ValueError, OverflowError) as error:
+        return ProbeResult(False, f"dial tcp: {error}")
+    except OSError as error:
+        return ProbeResult(False, f"dial tcp {action.host or address}:{port}: {error.strerror or error}")
+    writer.close()
+    with contextlib.suppress(OSError):
+        await writer.wait_closed()
+    return ProbeResult(True)
+
+
+async def _grpc(action: GrpcAction, address: str) -> ProbeResult:
+    if not address:
+        return _NO_ADDRESS
+    target = f"[{address}]:{action.port}" if ":" in address else f"{address}:{action.port}"
+    async with grpc.aio.insecure_channel(target, DIRECT_OPTIONS) as channel:
+        check = channel.unary_unary(
+            "/grpc.health.v1.Health/Check",
+            request_serializer=health_pb2.HealthCheckRequest.SerializeToString,
+            response_deserializer=health_pb2.HealthCheckResponse.FromString,
+        )
+        try:
+            response = await check(health_pb2.HealthCheckRequest(service=action.service))
+        except grpc.aio.AioRpcError as error:
+            return ProbeResult(False, f"{error.code().name}: {(error.details() or '')[:_MAX_OUTPUT]}")
+    ok = response.status == health_pb2.HealthCheckResponse.SERVING
+    return ProbeResult(ok, "" if ok else f"service unhealthy (responded with {response.status})")

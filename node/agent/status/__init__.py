@@ -1,0 +1,1 @@
+"""Generates Pod.status and writes it to the API: the kubelet's status manager (`pkg/kubelet/status`)."""

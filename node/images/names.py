@@ -1,0 +1,46 @@
+"""The names under which a runtime keeps images that the agent has fetched for it. Pure.
+
+A pushed image does not get its own name there, or it would hide the registry's image after it was removed. And a
+runtime cannot be told to give an image a name with a digest.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+
+from kybern.images import references
+from kybern.images.references import INTERNAL_DOMAIN, Reference
+from node.runtime.interface import Image
+
+# How the repository begins that an image has while it is pulled from the relay.
+RELAYED = "kybern-relay-"
+
+
+def pushed_name(reference: Reference) -> str:
+    """`app:1` is kept as `pushed.kybern.invalid/docker.io/library/app:1`."""
+    return _internal("pushed-digest" if reference.digest else "pushed", reference)
+
+
+def relayed_name(reference: Reference) -> str:
+    """The name of an image of a registry: its own, unless that has a digest."""
+    return _internal("digest", reference) if reference.digest else str(reference)
+
+
+def id_if_renamed(image: Image) -> str:
+    """The id of an image that the runtime may not know by the name that a pod gives; otherwise empty."""
+    return image.id if any(f".{INTERNAL_DOMAIN}/" in tag for tag in image.tags) else ""
+
+
+def is_relayed(name: str) -> bool:
+    """Whether it is a name from the middle of a pull."""
+    return name.startswith("127.0.0.1:") and f"/{RELAYED}" in name
+
+
+def _internal(kind: str, reference: Reference) -> str:
+    tag = reference.digest.replace(":", "-")[:128] or reference.tag
+    # No host has an underscore, so two registries never get one name.
+    path = f"{reference.domain.lower().replace(':', '__')}/{reference.path}"
+    with suppress(ValueError):
+        return str(references.parse(f"{kind}.{INTERNAL_DOMAIN}/{path}:{tag}"))
+    return f"{kind}.{INTERNAL_DOMAIN}/{hashlib.sha256(path.encode()).hexdigest()}:{tag}"

@@ -1,0 +1,319 @@
+"""The node's network as one: pod network, routes, service routing, DNS."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+import shutil
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import IPv4Address
+
+from kybern.client import kinds
+from kybern.client.events import EventRecorder
+from kybern.client.informer import Informers
+from kybern.client.interface import Client
+from kybern.clock import Clock
+from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.live import LiveSettings
+from kybern.config.models import NodeConfig
+from kybern.daemon import StartupError, require_root
+from kybern.tasks import supervise
+from node.dns.overrides import OverridingResolver
+from node.dns.responder import Responder
+from node.dns.server import DnsServer
+from node.dns.services import InformerDirectory
+from node.dns.upstream import Forwarder, Upstreams
+from node.dns.zone import Zone
+from node.network.informers import NetworkInformers
+from node.network.interface import PodNetwork
+from node.network.ipam import parse_any
+from node.network.l2_announcer import L2Announcer
+from node.network.linux.commands import RoutingError, run_tool
+from node.network.linux.firewall_monitor import FirewallMonitor
+from node.network.linux.host_addresses import HostAddresses
+from node.network.linux.monitor import LinkMonitor
+from node.network.linux.nft import Table
+from node.network.local_pods import LocalPods
+from node.network.overlay.wireguard_keys import KeyPublisher
+from node.network.pods.bridge import LinuxPodNetwork
+from node.network.pods.cni import cni_wiring
+from node.network.pods.policy_gate import Enforcer, GuardedPodNetwork
+from node.network.policies.compiler import HOOKS, POLICY_TABLE
+from node.network.policies.enforcer import PolicyEnforcer
+from node.network.problems import ObjectProblems
+from node.network.reconciler import NetworkReconciler
+from node.network.settings import DNS_PORT, settings_of
+from node.network.source_guard import SOURCE_TABLE, SourceGuard
+from node.proxy.conntrack import Conntrack, ExpectedFlows, KernelConntrack, NoConntrack
+from node.proxy.health_checks import HealthCheckServer
+from node.proxy.ingress.launcher import ProxyLauncher
+from node.proxy.interface import RoutingBackend
+from node.proxy.iptables import IptablesRouting
+from node.proxy.loopback import LoopbackPorts
+from node.proxy.model import Target
+from node.proxy.nftables import SERVICE_TABLE, NftablesRouting, ipv6_routing
+from node.proxy.proxier import Proxier
+from node.proxy.reserved import API_SERVICE, Reserved, reserved_of
+from node.proxy.rules import PREFIX
+
+log = logging.getLogger(__name__)
+
+_MAX_PROBLEM_LENGTH = 400
+
+
+class NetworkStack:
+    """What the agent starts.
+
+    `pod_network` can be used from the start: it refuses (NetworkError) until the node has its range. `run` keeps
+    everything going until it is cancelled, and leaves links and rules in force then. Informers are shared: pass the
+    agent's own `Informers` and run them there (after this was made), or none to have them made and run here.
+    `pods` follows the agent's informer of this node's pods.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        client: Client,
+        clock: Clock,
+        informers: Informers | None = None,
+        live: LiveSettings | None = None,
+    ) -> None:
+        """Nothing is touched before `run`.
+
+        Raises:
+            StartupError: when the configuration's ranges or addresses are not valid; the text names the field.
+        """
+        settings = self._settings = settings_of(config)
+        self._live = live or LiveSettings(config.cluster)
+        self._informers = Informers(client) if informers is None else informers
+        self._runs_informers = informers is None
+        shared = self.informers = NetworkInformers(self._informers)
+        self._network = LinuxPodNetwork(settings)
+        self._reconciler = NetworkReconciler(settings, shared.nodes, self._network, self._learn_tunnelled)
+        self._keys: KeyPublisher | None = None
+        if settings.transport == "wireguard":
+            self._keys = KeyPublisher(settings.wireguard_key, settings.node, shared.nodes, client)
+        grace = config.cluster.node_grace_period
+        self._announcer = L2Announcer(settings, shared, self._network, client, clock, grace)
+        self._checks = HealthCheckServer(settings.node, shared)
+        self._needs_haproxy = config.ingress is not None
+        self._ingress = ProxyLauncher(config, client, self._informers, clock)
+        self._ingress.on_change = self._notify
+        self.pods = LocalPods()
+        self._events = EventRecorder(client, "kybern-network", clock, host=config.name)
+        self._problems = ObjectProblems(self._events)
+        reserved = settings.reserved_ports | {("tcp", port) for port in settings.local_ports}
+        self._loopback = LoopbackPorts(self.pods, self._problems, reserved, settings.ipv6)
+        # Called when `address_problem` or `proxy_problem` may have changed.
+        self.on_change: Callable[[], None] = lambda: None
+        listening = parse_any(config.agent_address.rpartition(":")[0].strip("[]"))
+        virtual = (settings.pods, settings.services, *settings.balancers)
+        self._addresses = HostAddresses(settings.address, listening, virtual)
+        self._uses_nftables = config.service_routing == "nftables"
+        routing = NftablesRouting(settings) if self._uses_nftables else IptablesRouting(settings)
+        self.proxier = self._make_proxier(routing, KernelConntrack(), clock, None)
+        routing6 = ipv6_routing(settings)
+        self._proxier6 = None if routing6 is None else self._make_proxier(routing6, NoConntrack(), clock, settings.ipv6)
+        self._proxiers = [*filter(None, (self.proxier, self._proxier6))]
+        table = Table("inet", POLICY_TABLE, HOOKS)
+        self.policies = PolicyEnforcer(self._informers, self.pods, table, clock, settings.ipv6, self._problems)
+        self._cni = cni_wiring(config)
+        self._sources: SourceGuard | None = None
+        if not settings.by_cni:
+            namespaces = self._informers.of(kinds.NAMESPACES)
+            self._sources = SourceGuard(settings, self._network.addresses, self.pods, namespaces, clock, self._problems)
+        enforcers: list[Enforcer] = [*self._proxiers, self.policies, *([self._sources] if self._sources else [])]
+        self._guarded = GuardedPodNetwork(self._cni or self._network, self.pods, enforcers, self._ports_changed)
+        self._dns = self._make_dns(config, clock)
+
+    def _make_proxier(
+        self, backend: RoutingBackend, flows: Conntrack, clock: Clock, ipv6: Ipv6Ranges | None
+    ) -> Proxier:
+        shared, settings = self.informers, self._settings
+
+        def reserved() -> Reserved:
+            hosts = reserved_of(settings, shared.nodes.all(), shared.slices_of(API_SERVICE), self._addresses.current)
+            servers = ((parse_any(server.host), server.port) for server in self._upstreams.current())
+            return replace(hosts, name_servers=frozenset((host, port) for host, port in servers if host is not None))
+
+        return Proxier(
+            settings.node, shared, backend, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
+        )
+
+    def _make_dns(self, config: NodeConfig, clock: Clock) -> DnsServer:
+        settings = self._settings
+        try:
+            upstreams = self._upstreams = Upstreams(config.upstream_dns, settings.dns, clock)
+        except ValueError as error:
+            raise StartupError(f"upstream_dns: {error}") from error
+        directory = InformerDirectory(self.informers)
+        resolver = OverridingResolver(
+            self._live,
+            Forwarder(upstreams, clock),
+            lambda servers: Forwarder(Upstreams(servers, settings.dns, clock), clock),
+        )
+        return DnsServer(
+            Responder(Zone(settings, directory), directory, resolver), str(settings.dns), settings.dns_port
+        )
+
+    async def _serve_dns(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._dns.run(), name="dns-server")
+            await self.proxier.ready.wait()
+            # A client that keeps its socket would stay on the port where an agent of version 0.1.0 listened.
+            address, port = self._settings.dns, self._settings.dns_port
+            try:
+                await KernelConntrack().clear_stale(ExpectedFlows({Target(address, DNS_PORT): {Target(address, port)}}))
+            except OSError as error:
+                log.warning("old UDP flows to the cluster DNS cannot be cleared: %s", error)
+
+    async def _follow_pools(self) -> None:
+        current = self._live.current
+        while True:
+            if self._settings.set_pools(current):
+                for proxier in self._proxiers:
+                    proxier.hosts_changed()
+                self._announcer.pool_changed()
+            current = await self._live.changed(current)
+
+    @property
+    def address_problem(self) -> str:
+        """Why other hosts cannot reach this one at the node's address; empty when nothing is known against it."""
+        return self._addresses.problem
+
+    @property
+    def proxy_problem(self) -> str | None:
+        """Why the Ingress proxy does not listen; empty when it does, None without one."""
+        return self._ingress.problem
+
+    @property
+    def degraded(self) -> str:
+        """Which rules and routes are not as they should be; empty when all are."""
+        problems = [proxier.loop.problem for proxier in self._proxiers]
+        problems += [self.policies.loop.problem, self._reconciler.problem, self._dns.problem]
+        if self._sources is not None:
+            problems += [self._sources.loop.problem, self._sources.unsupported]
+        if unreachable := self._network.unreachable:
+            problems.append(f"no route leads to the pods of {len(unreachable)} node(s), such as {unreachable[0]}")
+        return "; ".join(problem[:_MAX_PROBLEM_LENGTH] for problem in problems if problem)
+
+    @property
+    def pod_network(self) -> PodNetwork:
+        """The pod network, for the agent."""
+        return self._guarded
+
+    async def ready(self) -> None:
+        """Wait until pods can be wired, service rules are in force and DNS answers.
+
+        Needs the Node object with its range: do not wait for this before the node is registered.
+        """
+        for part in (self._reconciler, self.proxier, self._dns, self._proxier6):
+            if part is not None:
+                await part.ready.wait()
+
+    async def run(self) -> None:
+        """Run all parts until cancelled.
+
+        Raises:
+            StartupError: when this host cannot do it: no root, no iptables.
+        """
+        require_root("the pod network")
+        if self._uses_nftables:
+            await _require_nft("service_routing: nftables")
+        elif shutil.which("iptables-restore") is None or shutil.which("iptables-save") is None:
+            raise StartupError("service routing needs iptables-save and iptables-restore: install iptables")
+        else:
+            # What the other backend may have left.
+            with suppress(RoutingError):
+                await Table("ip", SERVICE_TABLE, {}).remove()
+        # What an earlier agent found holds until this one has looked: rules that are in force must not flap.
+        with suppress(OSError):
+            self.proxier.set_tunnelled(await self._network.tunnelled())
+        self._read_addresses()
+        parts: dict[str, Callable[[], Awaitable[None]]] = {
+            "pod network": self._reconciler.run,
+            "link monitor": LinkMonitor(self._reconciler.check, self._read_addresses).run,
+            "firewall monitor": self._firewall_monitor().run,
+            "network events": self._events.run,
+            "network problems": self._problems.run,
+            "service routing": self.proxier.run,
+            "load balancers": self._announcer.run,
+            "health checks": self._checks.run,
+            "host ports on loopback": self._loopback.run,
+            "network policies": self.policies.run,
+            "cluster DNS": self._serve_dns,
+            "address pools": self._follow_pools,
+            "ingress": self._ingress.run,
+        }
+        if self._sources is not None:
+            parts["source guard"] = self._sources.run
+        if self._cni is not None:
+            parts["CNI cleanup"] = self._cni.run
+        if self._proxier6 is not None:
+            await _require_nft("cluster.service_cidr_v6")
+            parts["service routing of IPv6"] = self._proxier6.run
+        if self._keys is not None:
+            if shutil.which("wg") is None:
+                raise StartupError("cluster.pod_transport: wireguard needs wg: install wireguard-tools")
+            parts["WireGuard key"] = self._keys.run
+        if self._needs_haproxy and shutil.which("haproxy") is None:
+            raise StartupError("ingress needs haproxy: install haproxy")
+        async with asyncio.TaskGroup() as tasks:
+            if self._runs_informers:
+                tasks.create_task(self._informers.run(), name="network informers")
+            for name, run in parts.items():
+                tasks.create_task(supervise(name, run), name=name)
+
+    def _firewall_monitor(self) -> FirewallMonitor:
+        def repair_services() -> None:
+            for proxier in self._proxiers:
+                proxier.loop.repair()
+
+        repairs: dict[bytes, Callable[[], None]] = {
+            PREFIX.encode(): repair_services,
+            # The other tables' names begin with this one.
+            f"{SERVICE_TABLE}\0".encode(): repair_services,
+            POLICY_TABLE.encode(): self.policies.loop.repair,
+        }
+        if self._sources is not None:
+            repairs[SOURCE_TABLE.encode()] = self._sources.loop.repair
+        return FirewallMonitor(repairs, repair_services)
+
+    def _read_addresses(self) -> None:
+        try:
+            changed = self._addresses.refresh()
+        except OSError as error:
+            log.warning("the addresses of this host cannot be read: %s", error.strerror)
+            return
+        if changed:
+            for proxier in self._proxiers:
+                proxier.hosts_changed()
+            self._reconciler.check()
+            self._notify()
+
+    def _notify(self) -> None:
+        self.on_change()
+
+    def _ports_changed(self) -> None:
+        if self._sources is not None:
+            self._sources.ports_changed()
+
+    def _learn_tunnelled(self, nodes: frozenset[IPv4Address]) -> None:
+        self.proxier.set_tunnelled(nodes)
+
+    async def close(self) -> None:
+        """Stop the pod network's thread; `pod_network` must not be used afterwards."""
+        await self._network.close()
+
+
+async def _require_nft(setting: str) -> None:
+    try:
+        output = await run_tool("", "nft", "--version", package="nftables")
+    except RoutingError as error:
+        raise StartupError(f"{setting} needs nft: install nftables") from error
+    # Older versions cannot use a random number in the key of a map.
+    if [int(part) for part in re.findall(r"\d+", output)[:3]] < [1, 0, 6]:
+        raise StartupError(f"{setting} needs nft 1.0.6 or newer, but this host has {output.strip()}")

@@ -1,0 +1,55 @@
+"""Kernel settings that routing pods needs, each with its reason."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from pathlib import Path
+
+from node.network.linux.links import BRIDGE
+
+log = logging.getLogger(__name__)
+
+_ROOT = Path("/proc/sys")
+
+# Applied in this order; a setting that is right already is not written.
+SETTINGS = {
+    # Pods' packets are forwarded between the bridge and the uplink.
+    "net/ipv4/ip_forward": "1",
+    # Packets from one pod to another come in and go out by the bridge, and the kernel would tell the sender of every
+    # one of them about the shorter way, which does not exist for pods. An interface sends redirects when its own
+    # setting or the one for all is on, so both must be off.
+    "net/ipv4/conf/all/send_redirects": "0",
+    f"net/ipv4/conf/{BRIDGE}/send_redirects": "0",
+    # Drop packets from the bridge whose source is outside the node's pod range. The kernel uses the higher of this and
+    # conf/all, so hosts that set that to 2 (loose) do not get this check.
+    f"net/ipv4/conf/{BRIDGE}/rp_filter": "1",
+}
+
+# Raised to at least these values, once the kernel has loaded conntrack.
+MINIMUMS = {
+    # As kube-proxy does. With the default of 60 s, a half-closed connection loses its address translation, and its
+    # source port may be given to another connection.
+    "net/netfilter/nf_conntrack_tcp_timeout_close_wait": 3600,
+}
+
+# Not changed: bridge-nf-call-iptables, because routing works either way (see node.network.linux.links), and
+# route_localnet, which would let neighbours reach services that listen only on loopback.
+
+
+def apply(root: Path = _ROOT) -> None:
+    """Write what differs.
+
+    Raises:
+        OSError: when a setting cannot be read or written; the text names it.
+    """
+    for name, value in SETTINGS.items():
+        path = root / name
+        if path.read_text(encoding="ascii").strip() != value:
+            path.write_text(value, encoding="ascii")
+            log.info("set %s to %s", name.replace("/", "."), value)
+    for name, minimum in MINIMUMS.items():
+        with contextlib.suppress(OSError):
+            if int((root / name).read_text(encoding="ascii")) < minimum:
+                (root / name).write_text(str(minimum), encoding="ascii")
+                log.info("set %s to %s", name.replace("/", "."), minimum)

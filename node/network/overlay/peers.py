@@ -1,0 +1,66 @@
+"""The other nodes as the pod network sees them: whose pods are where. Pure."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network
+
+from kybern.api import ip
+from kybern.api.types import Node
+from node.network.ipam import parse_address, parse_network
+from node.network.overlay.wireguard_keys import ANNOTATION, is_key
+
+log = logging.getLogger(__name__)
+
+# A smaller range has no room for a gateway and a pod.
+_MAX_PREFIX = 30
+
+
+@dataclass(frozen=True)
+class Peer:
+    """Another node: the range of its pods, and the address that this host reaches it by."""
+
+    name: str
+    pods: IPv4Network
+    address: IPv4Address
+    # Its public key for WireGuard; empty when it has none.
+    key: str = ""
+
+
+def peers_of(nodes: Iterable[Node], own: str, cluster: IPv4Network | None = None) -> tuple[Peer, ...]:
+    """Every other node that has a range and an address. Nodes that share a range are left out.
+
+    Of two nodes with one key the older one has it. `cluster` is the range of all pods: a route to a range outside it
+    would divert other traffic, and one that the kernel refuses would keep this node from becoming ready.
+    """
+    peers: dict[IPv4Network, Peer] = {}
+    keys: set[str] = set()
+    disputed: set[IPv4Network] = set()
+    for node in sorted(nodes, key=_age):
+        address = parse_address(node.internal_ip)
+        if node.name == own or address is None or not node.spec.pod_cidr:
+            continue
+        try:
+            pods = parse_network(node.spec.pod_cidr)
+        except ValueError as error:
+            log.warning("node %s: spec.podCIDR: %s", node.name, error)
+            continue
+        if ip.special_purpose(address) or address.is_multicast or pods.prefixlen > _MAX_PREFIX:
+            log.warning("node %s: no route can lead to %s by way of %s", node.name, pods, address)
+            continue
+        if cluster is not None and (not pods.subnet_of(cluster) or address in cluster):
+            log.warning("node %s: %s must be inside %s, and its address %s outside", node.name, pods, cluster, address)
+            continue
+        if pods in peers:
+            disputed.add(pods)
+        key = node.metadata.annotations.get(ANNOTATION, "")
+        peers[pods] = Peer(node.name, pods, address, key if is_key(key) and key not in keys else "")
+        keys.add(key)
+    return tuple(peer for pods, peer in peers.items() if pods not in disputed)
+
+
+def _age(node: Node) -> tuple[float, str]:
+    created = node.metadata.creation_timestamp
+    return created.timestamp() if created is not None else 0.0, node.name

@@ -1,0 +1,1 @@
+"""The annotations and regular expressions of ingress-nginx, as HAProxy's configuration."""

@@ -1,0 +1,130 @@
+"""Keeps HAProxy's servers equal to the ready endpoints without reloading it. Pure.
+
+A compiled configuration has a placeholder for each backend's endpoints. It is loaded with spare servers, which are
+then given addresses through HAProxy's runtime API. A reload would take longer than a pod takes to end, and leave a
+process behind for as long as one of its WebSockets is open.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from kybern.api.types import EndpointSlice
+from kybern.key import Key
+from node.network.ipam import parse_any
+from node.proxy.model import Target
+
+# Servers of one backend, and of all backends of a namespace. Each takes HAProxy some kilobytes.
+MAX_SERVERS = 1024
+MAX_SERVERS_PER_NAMESPACE = 10_000
+_PLACEHOLDER = "#endpoints "
+
+Slices = Callable[[Key], Iterable[EndpointSlice]]
+
+
+class Pool(NamedTuple):
+    """The endpoints of one port and IP version of a Service, and the options of their servers."""
+
+    service: Key
+    port: str
+    version: int
+    options: str
+
+    def placeholder(self) -> str:
+        """The line that stands for the servers."""
+        return f"{_PLACEHOLDER}{self.service.namespace},{self.service.name},{self.port},{self.version},{self.options}"
+
+
+@dataclass
+class _Backend:
+    name: str
+    pool: Pool
+    # The server of each endpoint, and the spare ones. The one that was freed last is used last.
+    numbers: dict[Target, int]
+    spare: deque[int]
+    # Whether a reload would give it more servers.
+    may_grow: bool
+
+    def lines(self) -> Iterator[str]:
+        servers = {number: str(target) for target, number in self.numbers.items()}
+        servers |= dict.fromkeys(self.spare, "192.0.2.0:1 disabled")
+        return (f"  server s{number} {text} {self.pool.options}".rstrip() for number, text in sorted(servers.items()))
+
+
+class Pools:
+    """The servers of one loaded configuration. `usable` says which endpoints the proxy may connect to."""
+
+    def __init__(self, text: str, slices: Slices, usable: Callable[[Target], bool]) -> None:
+        self._usable = usable
+        self._parts: list[str | _Backend] = []
+        self._backends: dict[Key, list[_Backend]] = defaultdict(list)
+        # Whether a backend has more endpoints than servers, so that it should be reloaded.
+        self.outgrown = False
+        used: Counter[str] = Counter()
+        known: dict[Pool, list[Target]] = {}
+        name = ""
+        for line in text.split("\n"):
+            name = line.removeprefix("backend ") if line.startswith("backend ") else name
+            if not line.startswith(f"  {_PLACEHOLDER}"):
+                self._parts.append(line)
+                continue
+            namespace, service, port, version, options = line.removeprefix(f"  {_PLACEHOLDER}").split(",", 4)
+            pool = Pool(Key(namespace, service), port, int(version), options)
+            if pool not in known:
+                known[pool] = self._targets(pool, slices)
+            wish = 2 * len(known[pool]) + 2
+            count = min(wish, MAX_SERVERS, MAX_SERVERS_PER_NAMESPACE - used[namespace])
+            used[namespace] += count
+            numbers = {target: number for number, target in enumerate(known[pool][:count])}
+            backend = _Backend(name, pool, numbers, deque(range(len(numbers), count)), may_grow=count == wish)
+            self._parts.append(backend)
+            self._backends[pool.service].append(backend)
+
+    @property
+    def services(self) -> Iterable[Key]:
+        """Those whose endpoints are followed."""
+        return self._backends.keys()
+
+    def text(self) -> str:
+        """The configuration with the present endpoints."""
+        return "\n".join(line for part in self._parts for line in ([part] if isinstance(part, str) else part.lines()))
+
+    def update(self, service: Key, slices: Slices) -> list[str]:
+        """Take over a Service's endpoints. Returns the commands that do the same in HAProxy."""
+        commands: list[str] = []
+        known: dict[Pool, list[Target]] = {}
+        for backend in self._backends.get(service, ()):
+            if not backend.numbers and not backend.spare:
+                continue
+            if backend.pool not in known:
+                known[backend.pool] = self._targets(backend.pool, slices)
+            targets = known[backend.pool]
+            # Old endpoints go last, or a backend whose endpoints all change would have none for a moment.
+            disable: dict[int, str] = {}
+            for target in backend.numbers.keys() - targets:
+                backend.spare.append(backend.numbers.pop(target))
+                disable[backend.spare[-1]] = f"set server {backend.name}/s{backend.spare[-1]} state maint"
+            for target in (target for target in targets if target not in backend.numbers):
+                if not backend.spare:
+                    self.outgrown |= backend.may_grow
+                    break
+                number = backend.numbers[target] = backend.spare.popleft()
+                server = f"set server {backend.name}/s{number}"
+                commands += [disable.pop(number)] if number in disable else []
+                commands += [f"{server} addr {target.address} port {target.port}", f"{server} state ready"]
+            commands += disable.values()
+        return commands
+
+    def _targets(self, pool: Pool, slices: Slices) -> list[Target]:
+        targets: set[Target] = set()
+        for endpoint_slice in slices(pool.service):
+            number = next((p.port for p in endpoint_slice.ports if p.name == pool.port), None)
+            ready = (
+                e.addresses[0] for e in endpoint_slice.endpoints if e.addresses and e.conditions.ready is not False
+            )
+            addresses = (a for a in map(parse_any, ready) if a is not None and a.version == pool.version)
+            targets.update(Target(address, number) for address in addresses if number)
+        return sorted(filter(self._usable, targets))[:MAX_SERVERS]

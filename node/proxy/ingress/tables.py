@@ -1,0 +1,52 @@
+"""Follows a table that the masters keep in a ConfigMap, and keeps the last good one on disk."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Generic, TypeVar
+
+import msgspec
+
+from kybern.api.types.base import View
+from kybern.client import kinds
+from kybern.client.informer import Informer
+from kybern.client.interface import Client
+from kybern.key import Key
+from node.proxy.ingress.files import ConfigDirectory
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T", bound=View)
+
+
+class FollowedTable(Generic[T]):
+    """The caller runs `informer`. `file` is the name of the copy on disk."""
+
+    def __init__(self, client: Client, key: Key, entry: str, view: type[T], folder: ConfigDirectory, file: str) -> None:
+        self.informer = Informer(client, kinds.CONFIG_MAPS, namespace=key.namespace, fields=f"metadata.name={key.name}")
+        self._key = key
+        self._entry = entry
+        self._view = view
+        self._folder = folder
+        self._file = file
+
+    async def read(self) -> T:
+        """The table; the last good one while it cannot be read."""
+        if self.informer.has_synced:
+            stored = self.informer.get(self._key)
+            text = "{}" if stored is None else stored.data.get(self._entry, "")
+            try:
+                table = await asyncio.to_thread(self._decode, text)
+            except msgspec.DecodeError as error:
+                log.warning("ConfigMap %s cannot be read, so its last good version is served: %s", self._key, error)
+            else:
+                await asyncio.to_thread(self._folder.save_table, self._file, text)
+                return table
+        try:
+            return self._decode(await asyncio.to_thread(self._folder.saved_table, self._file))
+        except msgspec.DecodeError:
+            return self._view()
+
+    def _decode(self, text: str) -> T:
+        return msgspec.json.decode(text, type=self._view)

@@ -1,0 +1,1 @@
+"""The backend for containerd and CRI-O: Kubernetes' `cri-client`."""

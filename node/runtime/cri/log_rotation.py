@@ -1,0 +1,48 @@
+"""Log files of CRI runtimes are written for ever: the node exchanges those that have grown, and removes them."""
+
+from __future__ import annotations
+
+import shutil
+from datetime import UTC, datetime
+from pathlib import Path
+
+from node.runtime.logs.reader import parts
+
+# As with Docker: what is older is dropped.
+MAX_BYTES = 10 * 1024 * 1024
+MAX_FILES = 3
+
+
+def create(path: Path) -> None:
+    """Create an empty log. The runtime creates no folders, and an empty one would be cleaned up."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.touch(mode=0o640)
+
+
+def rotate(path: Path, now: datetime) -> bool:
+    """Rename a log that has grown, and drop the oldest; says whether the runtime must begin a new file."""
+    try:
+        if path.stat().st_size < MAX_BYTES:
+            return False
+    except FileNotFoundError:
+        return False
+    for old in parts(path)[MAX_FILES - 1 :]:
+        old.unlink(missing_ok=True)
+    path.rename(path.with_name(f"{path.name}.{now.astimezone(UTC):%Y%m%d-%H%M%S}"))
+    return True
+
+
+def remove(path: Path) -> None:
+    """Remove a container's log, and the folders above it that are empty then (its own and its pod's)."""
+    for file in parts(path):
+        file.unlink(missing_ok=True)
+    for folder in (path.parent, path.parent.parent):
+        try:
+            folder.rmdir()
+        except OSError:
+            return
+
+
+def remove_all(folder: Path) -> None:
+    """Remove a pod's folder, with the logs of containers that were never created or that somebody else removed."""
+    shutil.rmtree(folder, ignore_errors=True)

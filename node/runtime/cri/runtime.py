@@ -1,0 +1,700 @@
+"""Containers run by any runtime that speaks version 1 of the CRI on a Unix socket: containerd from 1.6 on, CRI-O.
+
+The runtime's labels and metadata are the only memory; the cache here holds what cannot change any more and is rebuilt
+after a restart. Logs are files that the runtime writes and this module rotates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from pathlib import Path
+
+from typing_extensions import override
+
+from kybern.clock import Clock, SystemClock
+from kybern.config.models import CriRuntime as CriConfig
+from kybern.pb.cri import runtime_pb2 as pb
+from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
+from kybern.tasks import spawn_supervised
+from node.runtime import cdi, pod_cgroups
+from node.runtime.cri import config as cri_config
+from node.runtime.cri import convert, ctr, log_rotation, setup, streams
+from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError
+from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
+from node.runtime.interface import (
+    Container,
+    ContainerConfig,
+    ContainerResources,
+    ContainerRuntimeError,
+    ContainerState,
+    ContainerUsage,
+    ExecResult,
+    Image,
+    ImageExporter,
+    LogOptions,
+    PodIdentity,
+    ProcessStream,
+    Runtime,
+    RuntimeEvent,
+    RuntimeVersion,
+    Sandbox,
+    SandboxConfig,
+)
+from node.runtime.logs import reader
+from node.runtime.logs.paths import pod_logs
+from node.runtime.oom import OomKills
+from node.runtime.processes import kill_member, signal_of
+from node.runtime.references import normalize
+from node.runtime.stats import cgroups, containers, network
+
+log = logging.getLogger(__name__)
+
+# Seconds.
+_HEALTH_TIMEOUT = 5.0
+_RENAME_INTERVAL = 0.05
+_START_TIMEOUT = 60.0
+# A runtime whose network plugin has just been written looks at the folder within moments.
+_NETWORK_TIMEOUT = 20.0
+# Between two lists: where the runtime sends no events, where it does, and right after one.
+_POLL_INTERVAL, _RELIST_INTERVAL, _MIN_RELIST_DELAY = 1.0, 10.0, 0.05
+# Between two looks at the sizes of logs.
+_LOG_ROTATION_INTERVAL = 30.0
+# The kernel's report that memory ran out may come after the exit that it caused.
+_SETTLE_TIME = timedelta(seconds=5)
+_KILLED = 137
+# A command's output that is kept (probes show a line of it).
+_MAX_EXEC_OUTPUT_BYTES = 1024 * 1024
+_CANNOT_RUN, _NOT_FOUND = 126, 127
+# Not /tasks/exit, which also follows every command of a probe.
+_TASK_DELETE_EVENTS = SubscribeRequest(filters=['namespace==k8s.io,topic=="/tasks/delete"'])
+
+
+class CriRuntime(Runtime, ImageExporter):
+    """`node.runtime.interface.Runtime` on a CRI socket."""
+
+    def __init__(self, config: CriConfig, *, clock: Clock | None = None) -> None:
+        self._config = config
+        self._clock = clock or SystemClock()
+        self._client = CriClient(config.endpoint)
+        self._socket = Path(config.endpoint.removeprefix("unix://"))
+        self._settings: setup.CriSettings | None = None
+        self._name = ""
+        self._preparing = asyncio.Lock()
+        # Network namespace and address of sandboxes that are ready; None for the host's network.
+        self._networks: dict[str, tuple[Path, str] | None] = {}
+        self._shares: dict[str, frozenset[str]] = {}
+        self._status_cache: dict[str, pb.ContainerStatus] = {}
+        self._image_ids: dict[str, str] = {}
+        self._oom_kills = OomKills()
+        # The main process of containers that run.
+        self._pids: dict[str, int] = {}
+        # Whether the runtime sends events at present.
+        self._has_event_stream = False
+        self._rotating: asyncio.Task[None] | None = None
+
+    @override
+    async def version(self) -> RuntimeVersion:
+        response = await self._client.call(
+            self._client.runtime.Version, pb.VersionRequest(version="v1"), seconds=_HEALTH_TIMEOUT
+        )
+        self._name = response.runtime_name
+        # Learned by `prepare`, which follows the first answer.
+        recursive = self._settings is not None and self._settings.recursive_read_only
+        name, version = response.runtime_name, response.runtime_version
+        return RuntimeVersion(name, version, setup.cgroup_version(), recursive_read_only=recursive)
+
+    @override
+    async def prepare(self) -> None:
+        """Writes a CNI configuration where the host has none."""
+        async with self._preparing:
+            await self.version()
+            self._settings = await self._read_settings()
+            if cni_config := await asyncio.to_thread(setup.prepare_network, self._settings):
+                log.info("pods get their network by %s", cni_config)
+            await self._wait_for_network()
+            await self._ensure_pause()
+            if self._rotating is None:
+                self._rotating = spawn_supervised(self._rotate, name="log-rotation")
+
+    @override
+    async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
+        listed = await self._list_sandboxes(uid)
+        if not uid:
+            for gone in (self._networks.keys() | self._shares.keys()) - {item.id for item in listed}:
+                self._networks.pop(gone, None)
+                self._shares.pop(gone, None)
+        return [sandbox for item in listed if (sandbox := await self._sandbox(item))]
+
+    @override
+    async def containers(self, uid: str = "") -> Sequence[Container]:
+        listed = await self._list_containers(uid)
+        if not uid:
+            for gone in self._status_cache.keys() - {item.id for item in listed}:
+                del self._status_cache[gone]
+        return [self._oom_kills.with_reason(one) for item in listed if (one := await self._container(item))]
+
+    @override
+    async def events(self) -> AsyncIterator[RuntimeEvent]:
+        """Differences between lists, which are made when the runtime reports anything."""
+        woken = asyncio.Event()
+        following = spawn_supervised(functools.partial(self._follow, woken), name="cri-events")
+        try:
+            before: dict[str, tuple[int, RuntimeEvent]] = {}
+            delay = _MIN_RELIST_DELAY
+            while True:
+                # A runtime's lists are a little behind its events: look again soon, then less and less often.
+                delay = _MIN_RELIST_DELAY if woken.is_set() else min(3 * delay, _RELIST_INTERVAL)
+                woken.clear()
+                now = await self._states()
+                changed = [item[1] for key, item in (before | now).items() if before.get(key) != now.get(key)]
+                before = now
+                for event in changed:
+                    yield event
+                # Batch exits into one list, the more so the longer the list is.
+                await asyncio.sleep(len(now) / 1000)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(delay if self._has_event_stream else min(delay, _POLL_INTERVAL)):
+                        await woken.wait()
+        finally:
+            following.cancel()
+            await asyncio.wait({following})
+
+    @override
+    async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
+        with _with_reason("CreatePodSandboxError"):
+            # An older runtime would ignore the field and run the pod as the host's users.
+            if config.first_host_id and config.runtime_handler not in (await self._cached_settings()).user_namespaces:
+                text = "this runtime has no per-pod user namespaces (hostUsers: false)"
+                raise ContainerRuntimeError(f"{text}; they need containerd 2 or CRI-O, with runc 1.2 or crun")
+            # Without it the runtime would ask a registry.
+            await self._ensure_pause()
+            logs = self._config.log_directory
+            message = cri_config.sandbox_config(config, await self._cgroup_of(config.pod, shares(config)), logs)
+            request = pb.RunPodSandboxRequest(config=message, runtime_handler=config.runtime_handler)
+            response = await self._run_sandbox(request)
+            self._shares[response.pod_sandbox_id] = shares(config)
+            status = pb.PodSandboxStatusRequest(pod_sandbox_id=response.pod_sandbox_id, verbose=True)
+            inspected = await self._client.call(self._client.runtime.PodSandboxStatus, status, seconds=REQUEST_TIMEOUT)
+        network = None if config.host_network else convert.network(inspected)
+        self._networks[response.pod_sandbox_id] = network
+        listed = pb.PodSandbox(
+            id=inspected.status.id,
+            metadata=inspected.status.metadata,
+            state=inspected.status.state,
+            created_at=inspected.status.created_at,
+        )
+        return convert.sandbox(listed, network)
+
+    @override
+    async def stop_sandbox(self, sandbox_id: str) -> None:
+        request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
+        with _ignore_not_found():
+            await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
+
+    @override
+    async def remove_sandbox(self, sandbox_id: str) -> None:
+        with _ignore_not_found():
+            status_request = pb.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id)
+            inspected = (
+                await self._client.call(self._client.runtime.PodSandboxStatus, status_request, seconds=REQUEST_TIMEOUT)
+            ).status
+            pod, shared = convert.pod_of(inspected.metadata), convert.shares_of(inspected.labels)
+            inside = [item.id for item in await self._list_containers(pod.uid) if item.pod_sandbox_id == sandbox_id]
+            await asyncio.gather(*(self.remove_container(item) for item in inside))
+            await self.stop_sandbox(sandbox_id)
+            request = pb.RemovePodSandboxRequest(pod_sandbox_id=sandbox_id)
+            await self._client.end(self._client.runtime.RemovePodSandbox, request, seconds=_START_TIMEOUT)
+            if await self._list_sandboxes(pod.uid):
+                return
+            await asyncio.to_thread(log_rotation.remove_all, pod_logs(self._config.log_directory, pod))
+            if POD_CGROUP in shared:
+                await asyncio.to_thread(pod_cgroups.remove, await self._cgroup_of(pod, shared))
+
+    @override
+    async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
+        with _with_reason("CreateContainerError"):
+            shared = await self._shared(sandbox.id)
+            group = await self._cgroup_of(sandbox.pod, shared)
+            if POD_CGROUP in shared and config.pod_limits is not None:
+                await asyncio.to_thread(pod_cgroups.limit, group, config.pod_limits)
+            if cdi.requested(config) and not (await self._read_settings()).cdi:
+                config = await asyncio.to_thread(cdi.inject, config)
+            logs = self._config.log_directory
+            request = pb.CreateContainerRequest(
+                pod_sandbox_id=sandbox.id,
+                config=cri_config.container_config(sandbox, shared, config),
+                sandbox_config=cri_config.existing_sandbox_config(sandbox, shared, group, logs),
+            )
+            # containerd checks this field, not the sandbox's actual configuration.
+            request.sandbox_config.linux.security_context.privileged = config.security.privileged
+            await asyncio.to_thread(log_rotation.create, pod_logs(logs, sandbox.pod) / request.config.log_path)
+            response = await self._client.call(self._client.runtime.CreateContainer, request, seconds=_START_TIMEOUT)
+        return response.container_id
+
+    @override
+    async def start_container(self, container_id: str) -> None:
+        with _with_reason("RunContainerError"):
+            request = pb.StartContainerRequest(container_id=container_id)
+            try:
+                await self._client.call(self._client.runtime.StartContainer, request, seconds=_START_TIMEOUT)
+            except ContainerRuntimeError as failure:
+                raise _explained(failure) from failure
+        await self._set_oom_group(container_id)
+
+    async def _set_oom_group(self, container_id: str) -> None:
+        if setup.cgroup_version() == 2:
+            cgroups.set_oom_group(await self._pid(container_id), container_id)
+
+    @override
+    async def stop_container(self, container_id: str, grace_seconds: float) -> None:
+        with _ignore_not_found():
+            if grace_seconds > 0 and await self._stop_with_custom_signal(container_id, grace_seconds):
+                grace_seconds = 0
+            seconds = cri_config.whole_seconds(grace_seconds)
+            request = pb.StopContainerRequest(container_id=container_id, timeout=seconds)
+            await self._client.end(self._client.runtime.StopContainer, request, seconds=seconds + _START_TIMEOUT)
+
+    async def _stop_with_custom_signal(self, container_id: str, grace_seconds: float) -> bool:
+        """Send the signal that the pod names, and wait; False when it names none: then the runtime sends its own."""
+        request = pb.ContainerStatusRequest(container_id=container_id, verbose=True)
+        inspected = await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)
+        stop_signal = signal_of(inspected.status.labels.get(cri_config.STOP_SIGNAL, ""))
+        pid = int(convert.document(inspected.info, "info").get("pid") or 0)
+        if stop_signal is None or not pid or not kill_member(pid, container_id, stop_signal):
+            return False
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(grace_seconds):
+                await self._exit_code(container_id)
+        return True
+
+    @override
+    async def remove_container(self, container_id: str) -> None:
+        with _ignore_not_found():
+            path = Path((await self._status(container_id)).log_path)
+            request = pb.RemoveContainerRequest(container_id=container_id)
+            await self._client.end(self._client.runtime.RemoveContainer, request, seconds=_START_TIMEOUT)
+            # The runtime leaves its log.
+            if path.is_absolute():
+                await asyncio.to_thread(log_rotation.remove, path)
+        self._status_cache.pop(container_id, None)
+
+    @override
+    async def update_container(self, container_id: str, limits: ContainerResources) -> None:
+        request = pb.UpdateContainerResourcesRequest(
+            container_id=container_id, linux=cri_config.update_resources(limits)
+        )
+        with _with_reason("ResizeContainerError"):
+            await self._client.call(self._client.runtime.UpdateContainerResources, request, seconds=REQUEST_TIMEOUT)
+        # systemd resets it whenever it writes a group's limits.
+        await self._set_oom_group(container_id)
+
+    @override
+    async def image(self, reference: str) -> Image | None:
+        message = await self._image(normalize(reference))
+        return convert.image(message) if message is not None else None
+
+    @override
+    async def image_directory(self) -> Path:
+        response = await self._client.call(
+            self._client.images.ImageFsInfo, pb.ImageFsInfoRequest(), seconds=REQUEST_TIMEOUT
+        )
+        if not response.image_filesystems:
+            raise ContainerRuntimeError("the runtime does not report where it keeps images")
+        return Path(response.image_filesystems[0].fs_id.mountpoint)
+
+    @override
+    async def layer_bytes(self) -> Mapping[str, int]:
+        """The runtime counts every few seconds."""
+        return {item.attributes.id: item.writable_layer.used_bytes.value for item in await self._stats()}
+
+    @override
+    async def images(self) -> Sequence[Image]:
+        """All images except the pause image, which must not be garbage collected."""
+        response = await self._client.call(
+            self._client.images.ListImages, pb.ListImagesRequest(), seconds=REQUEST_TIMEOUT
+        )
+        settings = await self._cached_settings()
+        own = normalize(settings.sandbox_image) if settings.sandbox_image else ""
+        return [convert.image(item) for item in response.images if not item.pinned and own not in item.repo_tags]
+
+    @override
+    async def pull_image(self, reference: str, auth: Mapping[str, str] | None = None) -> Image:
+        """The runtime itself gives up on a pull that makes no progress."""
+        name = normalize(reference)
+        request = pb.PullImageRequest(image=pb.ImageSpec(image=name))
+        if auth:
+            request.auth.username, request.auth.password = auth.get("username", ""), auth.get("password", "")
+            request.auth.identity_token = auth.get("identitytoken", "")
+        with _with_reason("ErrImagePull", gone=False):
+            await self._client.call(self._client.images.PullImage, request, seconds=None)
+        image = await self.image(name)
+        if image is None:
+            raise ContainerRuntimeError(f"{reference} is missing after a successful pull", reason="ErrImagePull")
+        return image
+
+    @override
+    async def remove_image(self, image_id: str) -> None:
+        # The runtime would remove it under a container that runs.
+        user = next((c for c in await self.containers() if c.image_id == image_id), None)
+        if user is not None:
+            text = f"the container {user.name} of {user.pod.namespace}/{user.pod.name} uses {image_id}"
+            raise ContainerRuntimeError(text, reason="ImageInUse")
+        request = pb.RemoveImageRequest(image=pb.ImageSpec(image=image_id))
+        with _ignore_not_found():
+            await self._client.call(self._client.images.RemoveImage, request, seconds=_START_TIMEOUT)
+
+    async def rename_image(self, current: str, new: str) -> None:
+        """See `ImageRenamer`. The CRI has no call for it, and learns of the new name a moment later."""
+        if self._name != "containerd":
+            raise ContainerRuntimeError(f"this needs Docker or containerd; this node runs {self._name}")
+        image = await self.image(current)
+        if image is None:
+            raise ContainerRuntimeError(f"the image {current} is not on this node", reason="ErrImagePull")
+        digests = [name for name in image.digests if name.startswith(f"{current.rpartition(':')[0]}@")]
+        await ctr.rename_image(self._socket, current, new, digests)
+        for _ in range(int(REQUEST_TIMEOUT / _RENAME_INTERVAL)):
+            if (renamed := await self.image(new)) is not None and renamed.id == image.id:
+                return
+            await asyncio.sleep(_RENAME_INTERVAL)
+        raise ContainerRuntimeError(f"containerd does not show the new name {new}", reason="ErrImagePull")
+
+    @override
+    async def export_image(self, reference: str, directory: Path) -> None:
+        if self._name != "containerd":
+            raise ContainerRuntimeError(f"image volumes need Docker or containerd; this node runs {self._name}")
+        image = await self.image(reference)
+        if image is None:
+            raise ContainerRuntimeError(f"the image {reference} is not on this node", reason="ErrImagePull")
+        await ctr.export_image(self._socket, image.id, directory)
+
+    @override
+    async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
+        """The runtime kills a command that takes too long."""
+        seconds = max(1, cri_config.whole_seconds(timeout))
+        request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=seconds)
+        try:
+            response = await self._client.call(
+                self._client.runtime.ExecSync, request, seconds=seconds + REQUEST_TIMEOUT
+            )
+        except ContainerRuntimeError as failure:
+            if "timeout" in str(failure) or "timed out" in str(failure):
+                text = f"the command has not ended after {timeout:g} s"
+                raise ContainerRuntimeError(text, reason="Timeout") from failure
+            if failure.unavailable or failure.gone:
+                raise
+            await self._running(container_id)
+            if "exec failed" in str(failure):
+                missing = "no such file" in str(failure) or "not found" in str(failure)
+                return ExecResult(_NOT_FOUND if missing else _CANNOT_RUN, str(failure).encode())
+            raise
+        return ExecResult(response.exit_code, (response.stdout + response.stderr)[:_MAX_EXEC_OUTPUT_BYTES])
+
+    @override
+    async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
+        await self._running(container_id)
+        request = pb.ExecRequest(
+            container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty
+        )
+        response = await self._client.call(self._client.runtime.Exec, request, seconds=REQUEST_TIMEOUT)
+        return await streams.connect(response.url, tty=tty, stdin=stdin)
+
+    @override
+    async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
+        inspected = await self._running(container_id)
+        request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
+        response = await self._client.call(self._client.runtime.Attach, request, seconds=REQUEST_TIMEOUT)
+        return await streams.connect(
+            response.url,
+            tty=tty,
+            stdin=stdin,
+            main_process=lambda: self._exit_code(container_id),
+            half_closes=cri_config.STDIN_ONCE in inspected.labels and not tty,
+        )
+
+    @override
+    async def logs(self, container_id: str, options: LogOptions) -> AsyncIterator[bytes]:
+        path = Path((await self._status(container_id)).log_path)
+
+        async def ended() -> None:
+            with _ignore_not_found():
+                await self._exit_code(container_id)
+
+        async for data in reader.read(path, reader.cri, options, ended):
+            yield data
+
+    @override
+    async def usage(self) -> Sequence[ContainerUsage]:
+        running = [(c, await self._pid(c.id)) for c in await self.containers() if c.state is ContainerState.RUNNING]
+        self._pids = {container.id: pid for container, pid in running}
+        usages = await asyncio.to_thread(containers.from_kernel, running)
+        if len(usages) < len(running):
+            # Containers in virtual machines, for example: only the runtime knows.
+            stats_by_id = {item.attributes.id: item for item in await self._stats()}
+            traffic = await asyncio.to_thread(_pod_traffic, await self.sandboxes())
+            for container, _ in running:
+                if container.id not in usages and (used := stats_by_id.get(container.id)) is not None:
+                    both = used.cpu.usage_core_nano_seconds.value, used.memory.working_set_bytes.value
+                    usages[container.id] = replace(
+                        containers.usage_of(container, 0, *both), traffic=traffic.get(container.pod)
+                    )
+        return list(usages.values())
+
+    async def _pid(self, container_id: str) -> int:
+        """The main process of a running container; 0 when the runtime does not say."""
+        if container_id in self._pids:
+            return self._pids[container_id]
+        request = pb.ContainerStatusRequest(container_id=container_id, verbose=True)
+        inspected = pb.ContainerStatusResponse()
+        with _ignore_not_found():
+            inspected = await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)
+        return int(convert.document(inspected.info, "info").get("pid") or 0)
+
+    @override
+    async def close(self) -> None:
+        self._oom_kills.close()
+        if self._rotating is not None:
+            self._rotating.cancel()
+            await asyncio.wait({self._rotating})
+        await self._client.close()
+
+    # What the runtime is like.
+
+    async def _read_settings(self) -> setup.CriSettings:
+        response = await self._client.call(
+            self._client.runtime.Status, pb.StatusRequest(verbose=True), seconds=REQUEST_TIMEOUT
+        )
+        settings = setup.settings_of(convert.document(response.info, "config"), self._name)
+        return replace(
+            settings,
+            recursive_read_only=convert.recursive_read_only(response),
+            user_namespaces=convert.user_namespaces(response),
+        )
+
+    async def _cached_settings(self) -> setup.CriSettings:
+        if self._settings is None:
+            self._settings = await self._read_settings()
+        return self._settings
+
+    async def _cgroup_of(self, pod: PodIdentity, shared: frozenset[str]) -> str:
+        """The parent of the control groups of a pod's containers."""
+        systemd = (await self._cached_settings()).systemd_cgroups
+        parent = self._config.cgroup_parent or pod_cgroups.default_parent(systemd=systemd)
+        return pod_cgroups.name_of(parent, pod.uid) if POD_CGROUP in shared else parent
+
+    async def _wait_for_network(self) -> None:
+        deadline = self._clock.monotonic() + _NETWORK_TIMEOUT
+        while True:
+            response = await self._client.call(self._client.runtime.Status, pb.StatusRequest(), seconds=REQUEST_TIMEOUT)
+            problem = convert.unmet_condition(response)
+            if problem is None:
+                return
+            if self._clock.monotonic() > deadline:
+                text = f"the container runtime is not ready: {problem.type}: {problem.message or problem.reason}"
+                raise ContainerRuntimeError(text, reason="RuntimeBroken")
+            await asyncio.sleep(0.1)
+
+    async def _ensure_pause(self) -> None:
+        name = (await self._cached_settings()).sandbox_image
+        # CRI-O gets its own; our image cannot be put into its store by a call.
+        if name and self._name == "containerd" and await self._image(name) is None:
+            await setup.import_pause(self._socket, name)
+
+    # Sandboxes and containers.
+
+    async def _run_sandbox(self, request: pb.RunPodSandboxRequest) -> pb.RunPodSandboxResponse:
+        try:
+            return await self._client.call(self._client.runtime.RunPodSandbox, request, seconds=_START_TIMEOUT)
+        except ContainerRuntimeError as failure:
+            image = convert.missing_sandbox_image(str(failure))
+            if not image:
+                raise _explained(failure) from failure
+        # containerd 2 names its sandbox image only when it cannot pull it.
+        self._settings = replace(await self._cached_settings(), sandbox_image=image)
+        await self._ensure_pause()
+        return await self._client.call(self._client.runtime.RunPodSandbox, request, seconds=_START_TIMEOUT)
+
+    async def _list_sandboxes(self, uid: str = "") -> Sequence[pb.PodSandbox]:
+        list_filter = pb.PodSandboxFilter(label_selector=cri_config.labels_filter(KIND_SANDBOX, uid))
+        request = pb.ListPodSandboxRequest(filter=list_filter)
+        return (await self._client.call(self._client.runtime.ListPodSandbox, request, seconds=REQUEST_TIMEOUT)).items
+
+    async def _list_containers(self, uid: str = "") -> Sequence[pb.Container]:
+        list_filter = pb.ContainerFilter(label_selector=cri_config.labels_filter(KIND_CONTAINER, uid))
+        request = pb.ListContainersRequest(filter=list_filter)
+        return (
+            await self._client.call(self._client.runtime.ListContainers, request, seconds=REQUEST_TIMEOUT)
+        ).containers
+
+    async def _sandbox(self, listed: pb.PodSandbox) -> Sandbox | None:
+        shared = self._shares[listed.id] = convert.shares_of(listed.labels)
+        if listed.state == pb.SANDBOX_READY and listed.id not in self._networks:
+            request = pb.PodSandboxStatusRequest(pod_sandbox_id=listed.id, verbose=True)
+            try:
+                inspected = await self._client.call(
+                    self._client.runtime.PodSandboxStatus, request, seconds=REQUEST_TIMEOUT
+                )
+            except ContainerRuntimeError as failure:
+                if failure.gone:
+                    return None
+                raise
+            own = HOST_NETWORK not in shared
+            self._networks[listed.id] = convert.network(inspected) if own else None
+        return convert.sandbox(listed, self._networks.get(listed.id))
+
+    async def _shared(self, sandbox_id: str) -> frozenset[str]:
+        if sandbox_id not in self._shares:
+            request = pb.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id)
+            inspected = await self._client.call(self._client.runtime.PodSandboxStatus, request, seconds=REQUEST_TIMEOUT)
+            self._shares[sandbox_id] = convert.shares_of(inspected.status.labels)
+        return self._shares[sandbox_id]
+
+    async def _container(self, listed: pb.Container) -> Container | None:
+        status = self._status_cache.get(listed.id)
+        if status is None or status.state != listed.state:
+            try:
+                status = await self._status(listed.id)
+            except ContainerRuntimeError as failure:
+                if failure.gone:
+                    return None
+                raise
+            if self._settled(status):
+                self._status_cache[listed.id] = status
+        return convert.container(status, listed.pod_sandbox_id, await self._image_id(status))
+
+    def _settled(self, status: pb.ContainerStatus) -> bool:
+        """Whether nothing changes any more while the container stays in this state."""
+        if status.state != pb.CONTAINER_EXITED:
+            return status.state == pb.CONTAINER_RUNNING
+        finished = convert.timestamp(status.finished_at)
+        return status.exit_code != _KILLED or finished is None or self._clock.now() - finished > _SETTLE_TIME
+
+    async def _status(self, container_id: str) -> pb.ContainerStatus:
+        request = pb.ContainerStatusRequest(container_id=container_id)
+        return (await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)).status
+
+    async def _running(self, container_id: str) -> pb.ContainerStatus:
+        """The status of a container that runs."""
+        inspected = await self._status(container_id)
+        if inspected.state != pb.CONTAINER_RUNNING:
+            raise ContainerRuntimeError("the container is not running", reason="NotRunning")
+        return inspected
+
+    async def _exit_code(self, container_id: str) -> int:
+        delay = 0.01
+        while (status := await self._status(container_id)).state == pb.CONTAINER_RUNNING:
+            await asyncio.sleep(delay)
+            delay = min(2 * delay, 0.5)
+        return status.exit_code
+
+    async def _image(self, reference: str) -> pb.Image | None:
+        request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference))
+        try:
+            response = await self._client.call(self._client.images.ImageStatus, request, seconds=REQUEST_TIMEOUT)
+        except ContainerRuntimeError as failure:
+            if failure.gone:
+                return None
+            raise
+        return response.image if response.HasField("image") else None
+
+    async def _image_id(self, status: pb.ContainerStatus) -> str:
+        """The id of what runs; older runtimes name it by digest, which means the same image for ever."""
+        reference = status.image_id or status.image_ref
+        if reference.startswith("sha256:") or not reference:
+            return reference
+        if reference not in self._image_ids:
+            image = await self._image(reference)
+            self._image_ids[reference] = image.id if image is not None else reference
+        return self._image_ids[reference]
+
+    async def _stats(self) -> Sequence[pb.ContainerStats]:
+        list_filter = pb.ContainerStatsFilter(label_selector=cri_config.labels_filter(KIND_CONTAINER))
+        request = pb.ListContainerStatsRequest(filter=list_filter)
+        return (
+            await self._client.call(self._client.runtime.ListContainerStats, request, seconds=REQUEST_TIMEOUT)
+        ).stats
+
+    # What happens.
+
+    async def _states(self) -> dict[str, tuple[int, RuntimeEvent]]:
+        """State and pod of everything, by id."""
+        sandboxes, containers = await asyncio.gather(self._list_sandboxes(), self._list_containers())
+        states = {item.id: (item.state + 10, RuntimeEvent(convert.pod_of(item.metadata))) for item in sandboxes}
+        return states | {item.id: (item.state, RuntimeEvent(convert.pod_of_labels(item.labels))) for item in containers}
+
+    async def _follow(self, woken: asyncio.Event) -> None:
+        """Trigger a new list whenever the runtime sends an event."""
+        while True:
+            self._has_event_stream = True
+            # If the runtime is gone, the next list says so. CRI-O ends the stream at once unless events are enabled.
+            with contextlib.suppress(ContainerRuntimeError):
+                try:
+                    async for _ in self._client.follow(self._client.runtime.GetContainerEvents, pb.GetEventsRequest()):
+                        woken.set()
+                except UnimplementedError:
+                    async for _ in self._client.follow(self._client.containerd.Subscribe, _TASK_DELETE_EVENTS):
+                        woken.set()
+            self._has_event_stream = False
+            woken.set()
+            await asyncio.sleep(_RELIST_INTERVAL)
+
+    async def _rotate(self) -> None:
+        """Rotate the logs; the runtime never does."""
+        while True:
+            await asyncio.sleep(_LOG_ROTATION_INTERVAL)
+            try:
+                for container in await asyncio.to_thread(_rotated, await self.containers(), self._clock.now()):
+                    request = pb.ReopenContainerLogRequest(container_id=container.id)
+                    await self._client.call(self._client.runtime.ReopenContainerLog, request, seconds=REQUEST_TIMEOUT)
+            except (ContainerRuntimeError, OSError) as error:
+                log.info("logs were not looked through: %s", error)
+
+
+def _rotated(containers: Sequence[Container], now: datetime) -> list[Container]:
+    """Rotate the logs that have grown; returns the containers that need a new file, also after a failed attempt."""
+    running = (c for c in containers if c.state is ContainerState.RUNNING)
+    return [c for c in running if c.log_path and (log_rotation.rotate(c.log_path, now) or not c.log_path.exists())]
+
+
+def _pod_traffic(sandboxes: Sequence[Sandbox]) -> dict[PodIdentity, network.Counters]:
+    """What went over each pod's interface. A pod may have had a sandbox before, whose network is gone."""
+    traffic = ((item.pod, network.inside(item.network_namespace)) for item in sandboxes)
+    return {pod: counters for pod, counters in traffic if counters is not None}
+
+
+@contextlib.contextmanager
+def _with_reason(reason: str, *, gone: bool | None = None) -> Iterator[None]:
+    """Attach the reason for the pod's status to a runtime error."""
+    try:
+        yield
+    except ContainerRuntimeError as failure:
+        if failure.unavailable or failure.reason != "RuntimeError":
+            raise
+        raise ContainerRuntimeError(
+            str(failure), reason=reason, gone=failure.gone if gone is None else gone
+        ) from failure
+
+
+@contextlib.contextmanager
+def _ignore_not_found() -> Iterator[None]:
+    try:
+        yield
+    except ContainerRuntimeError as failure:
+        if not failure.gone:
+            raise
+
+
+def _explained(failure: ContainerRuntimeError) -> ContainerRuntimeError:
+    """Runc says only that its child has gone, when it may not set a score below zero."""
+    if "final child's PID from pipe" not in str(failure):
+        return failure
+    text = (
+        f"{failure}. The runtime seems to lack CAP_SYS_RESOURCE, without which no oom_score_adj below zero can be set: "
+        "give it that, or set restrict_oom_score_adj = true in containerd's configuration of the CRI plugin"
+    )
+    return ContainerRuntimeError(text, reason=failure.reason)

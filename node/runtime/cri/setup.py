@@ -1,0 +1,128 @@
+"""What a CRI runtime needs before it makes sandboxes: a CNI configuration, and an image with a program that waits.
+
+A runtime cannot create a sandbox without a CNI plugin. If the host has one configured, it wires the pods. Otherwise the
+agent does, as with Docker, and installs a no-op plugin. That is a shell script, because it runs twice per pod.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from kybern import atomic_file
+from kybern.image_archive import image_archive
+from node.runtime import pause
+from node.runtime.cri import ctr
+from node.runtime.interface import ContainerRuntimeError
+from node.runtime.references import normalize
+from node.runtime.stats.cgroups import CGROUPS
+
+log = logging.getLogger(__name__)
+
+PLUGIN = "kybern"
+# Runtimes take the first file by name.
+CONFIGURATION = "00-kybern.conflist"
+_VERSION = "0.4.0"
+_CONFIGURATIONS = (".conf", ".conflist", ".json")
+# What our plugin says, because a runtime refuses a network without an address.
+NO_ADDRESS = "169.254.0.1"
+_SCRIPT = f"""\
+#!/bin/sh
+# Kybern's node agent wires pods itself, when their sandbox is there.
+case "$CNI_COMMAND" in
+ADD)
+  echo '{{"cniVersion":"{_VERSION}","interfaces":[{{"name":"'"$CNI_IFNAME"'","sandbox":"'"$CNI_NETNS"'"}}],\
+"ips":[{{"version":"4","interface":0,"address":"{NO_ADDRESS}/32"}}]}}' ;;
+VERSION) echo '{{"cniVersion":"{_VERSION}","supportedVersions":["0.3.0","0.3.1","{_VERSION}"]}}' ;;
+esac
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class CriSettings:
+    """The configuration that a runtime reports. CRI-O reports little, and has these defaults."""
+
+    sandbox_image: str
+    cni_configurations: Path = Path("/etc/cni/net.d")
+    cni_plugins: tuple[Path, ...] = (Path("/opt/cni/bin"),)
+    systemd_cgroups: bool = False
+    # Whether what is mounted below a read-only mount can be read-only too.
+    recursive_read_only: bool = False
+    # The handlers that can give a pod a user namespace.
+    user_namespaces: frozenset[str] = frozenset()
+    # Whether it resolves CDI devices itself.
+    cdi: bool = False
+
+
+def cgroup_version() -> int:
+    """Which control groups this host has, and so its runtime."""
+    return 2 if (CGROUPS / "cgroup.controllers").exists() else 1
+
+
+def settings_of(config: Mapping[str, Any], runtime: str) -> CriSettings:
+    """Read the document `config` of a verbose Status."""
+    cni = config.get("cni") or {}
+    folders: Sequence[str] = cni.get("binDirs") or [cni.get("binDir") or "/opt/cni/bin"]
+    runtimes = (config.get("containerd") or {}).get("runtimes") or {}
+    default = runtimes.get((config.get("containerd") or {}).get("defaultRuntimeName") or "runc") or {}
+    systemd_cgroup = (default.get("options") or {}).get("SystemdCgroup")
+    return CriSettings(
+        # containerd 2 does not say.
+        sandbox_image=config.get("sandboxImage") or "",
+        cni_configurations=Path(cni.get("confDir") or "/etc/cni/net.d"),
+        cni_plugins=tuple(Path(folder) for folder in folders),
+        # CRI-O's default is systemd.
+        systemd_cgroups=bool(systemd_cgroup) if systemd_cgroup is not None else runtime != "containerd",
+        cdi=bool(config.get("enableCDI", runtime != "containerd")),
+    )
+
+
+def prepare_network(settings: CriSettings) -> Path | None:
+    """Leave the pods' network to the CNI configuration of the host and return its file; without one, write ours.
+
+    Raises:
+        ContainerRuntimeError: when ours cannot be written.
+    """
+    try:
+        if host_config := _configured(settings.cni_configurations):
+            # From before there was another: runtimes take the first, and ours would hide it.
+            (settings.cni_configurations / CONFIGURATION).unlink(missing_ok=True)
+            return host_config
+        folder = settings.cni_plugins[0]
+        _write(folder / PLUGIN, _SCRIPT, 0o755)
+        if not any((plugin_dir / "loopback").exists() for plugin_dir in settings.cni_plugins):
+            _write(folder / "loopback", _SCRIPT, 0o755)
+        document = {"cniVersion": _VERSION, "name": PLUGIN, "plugins": [{"type": PLUGIN}]}
+        _write(settings.cni_configurations / CONFIGURATION, json.dumps(document, indent=2) + "\n", 0o644)
+    except OSError as error:
+        text = f"the runtime's network configuration cannot be written: {error}"
+        raise ContainerRuntimeError(text, reason="RuntimeUnsuitable") from error
+    return None
+
+
+def _configured(folder: Path) -> Path | None:
+    """The configuration that the runtime would use if ours did not exist."""
+    files = folder.iterdir() if folder.is_dir() else ()
+    return min((p for p in files if p.suffix in _CONFIGURATIONS and p.name != CONFIGURATION), default=None)
+
+
+def _write(path: Path, text: str, mode: int) -> None:
+    if path.exists() and path.read_text(errors="replace") == text:
+        return
+    # Whole or not at all: the runtime looks at the folder while we write.
+    atomic_file.write(path, text.encode(), mode=mode)
+
+
+async def import_pause(socket: Path, reference: str) -> None:
+    """Give containerd our pause image, under the name by which its configuration asks for one.
+
+    Raises:
+        ContainerRuntimeError: when its tool `ctr` is missing or fails.
+    """
+    archive = image_archive([normalize(reference)], pause.image_tar(), {"Entrypoint": [pause.PAUSE_COMMAND]})
+    await ctr.import_image(socket, archive)
+    log.info("made the sandboxes' image %s", reference)

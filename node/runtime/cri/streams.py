@@ -1,0 +1,205 @@
+"""Processes in containers of a CRI runtime: the runtime serves their streams over SPDY, at a URL that it tells.
+
+One stream each for standard input, output and error, the terminal's size, and how it ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
+from urllib.parse import urlsplit
+
+from typing_extensions import override
+
+from kybern.spdy.frames import SpdyError
+from kybern.spdy.session import Session, Stream
+from kybern.tasks import spawn
+from node.runtime.cri.client import unavailable_error
+from node.runtime.docker.http import EngineHttp, EngineResponse
+from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
+
+# The fourth version tells exit codes; all runtimes that speak version 1 of the CRI have it.
+_PROTOCOL = "v4.channel.k8s.io"
+_CHUNK_SIZE = 64 * 1024
+# What a process wrote that waits for its reader.
+_MAX_QUEUED_CHUNKS = 16
+
+
+class _Connection:
+    """An upgraded connection, as a SPDY session wants it."""
+
+    def __init__(self, response: EngineResponse) -> None:
+        self._answer = response
+
+    async def read(self) -> bytes:
+        try:
+            return await self._answer.reader.read(_CHUNK_SIZE)
+        except OSError:
+            return b""
+
+    async def write(self, data: bytes) -> None:
+        try:
+            self._answer.writer.write(data)
+            await self._answer.writer.drain()
+        except OSError as error:
+            raise ConnectionResetError(str(error)) from error
+
+
+async def connect(
+    url: str,
+    *,
+    tty: bool,
+    stdin: bool,
+    main_process: Callable[[], Awaitable[int]] | None = None,
+    half_closes: bool = True,
+) -> CriProcess:
+    """The process behind a URL of Exec or Attach. `main_process` waits for the exit code where the streams tell none.
+
+    `half_closes` as in `node.runtime.docker.streams.EngineProcess`: containerd does the same as Docker.
+
+    Raises:
+        ContainerRuntimeError: when the runtime does not serve the streams.
+    """
+    parts = urlsplit(url)
+    if parts.scheme != "http":
+        raise ContainerRuntimeError(
+            f"the runtime serves streams at {url!r}; TLS is not supported, so turn off enable_tls_streaming"
+        )
+    http = EngineHttp(f"tcp://{parts.hostname}:{parts.port or 80}")
+    headers = {"Connection": "Upgrade", "Upgrade": "SPDY/3.1", "X-Stream-Protocol-Version": _PROTOCOL}
+    response = await http.open("POST", parts.path, headers=headers)
+    if response.status != 101:
+        response.close()
+        raise ContainerRuntimeError(f"the runtime does not serve streams: HTTP {response.status}")
+    process = CriProcess(response, main_process, half_closes=half_closes)
+    try:
+        await process.begin(tty=tty, stdin=stdin)
+    except ConnectionError as error:
+        await process.close()
+        raise unavailable_error(f"closed the connection: {error}") from error
+    return process
+
+
+class CriProcess(ProcessStream):
+    """`ProcessStream` over SPDY."""
+
+    def __init__(
+        self, response: EngineResponse, main_process: Callable[[], Awaitable[int]] | None, *, half_closes: bool = True
+    ) -> None:
+        self._answer = response
+        self._half_closes = half_closes
+        self._detached = False
+        self._session = Session(_Connection(response))
+        self._main_process = main_process
+        self._running: asyncio.Task[None] | None = None
+        self._streams: dict[str, Stream] = {}
+        self._outcome: asyncio.Task[bytes] | None = None
+
+    async def begin(self, *, tty: bool, stdin: bool) -> None:
+        """Open the streams."""
+        self._running = spawn(self._run(), name="cri-streams")
+        # The runtime waits for exactly these, before it starts anything.
+        stream_types = {"error": True, "stdin": stdin, "stdout": True, "stderr": not tty, "resize": tty}
+        for kind in (name for name, enabled in stream_types.items() if enabled):
+            self._streams[kind] = await self._session.open({"streamType": kind})
+        self._outcome = asyncio.create_task(_read_all(self._streams["error"]), name="cri-outcome")
+
+    async def _run(self) -> None:
+        # What is no SPDY ends the streams like a lost connection.
+        with contextlib.suppress(SpdyError, ConnectionError):
+            await self._session.run()
+
+    @override
+    async def output(self) -> AsyncIterator[Output]:
+        written: asyncio.Queue[Output | None] = asyncio.Queue(_MAX_QUEUED_CHUNKS)
+
+        async def copy(stream: Stream, stderr: bool) -> None:
+            while (data := await stream.read()) is not None:
+                await written.put(Output(data, stderr))
+            await written.put(None)
+
+        streams = [(self._streams[name], name == "stderr") for name in ("stdout", "stderr") if name in self._streams]
+        copying = [spawn(copy(*source), name="cri-output") for source in streams]
+        left = len(copying)
+        try:
+            while left:
+                output = await written.get()
+                if output is None:
+                    left -= 1
+                else:
+                    yield output
+        finally:
+            for task in copying:
+                task.cancel()
+            await asyncio.wait(copying)
+
+    @override
+    async def write(self, data: bytes) -> None:
+        """Input after the process has exited is dropped."""
+        if stream := self._streams.get("stdin"):
+            with contextlib.suppress(ConnectionError):
+                await stream.write(data)
+
+    @override
+    async def close_stdin(self) -> None:
+        stream = self._streams.get("stdin")
+        if stream is not None:
+            self._detached = not self._half_closes
+            with contextlib.suppress(ConnectionError):
+                await stream.close()
+
+    @override
+    async def resize(self, width: int, height: int) -> None:
+        if stream := self._streams.get("resize"):
+            with contextlib.suppress(ConnectionError):
+                await stream.write(json.dumps({"Width": width, "Height": height}).encode())
+
+    @override
+    async def exit_code(self) -> int:
+        if self._detached:
+            return 0
+        if self._main_process is not None:
+            return await self._main_process()
+        if self._outcome is None:
+            raise unavailable_error("was never asked")
+        payload = await asyncio.shield(self._outcome)
+        if not payload:
+            raise unavailable_error("closed the connection before the command had ended")
+        return exit_code(payload)
+
+    @override
+    async def close(self) -> None:
+        self._answer.close()
+        tasks = [task for task in (self._running, self._outcome) if task is not None]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+
+async def _read_all(stream: Stream) -> bytes:
+    data = bytearray()
+    while (chunk := await stream.read()) is not None:
+        data += chunk
+    return bytes(data)
+
+
+def exit_code(payload: bytes) -> int:
+    """The exit code in the Status that ends a command.
+
+    Raises:
+        ContainerRuntimeError: when the command could not be run at all.
+    """
+    try:
+        status: dict[str, Any] = json.loads(payload)
+    except ValueError:
+        raise ContainerRuntimeError(f"unexpected exit status from the runtime: {payload[:200]!r}") from None
+    if status.get("status") == "Success":
+        return 0
+    for cause in (status.get("details") or {}).get("causes") or ():
+        if cause.get("reason") == "ExitCode":
+            return int(cause["message"])
+    raise ContainerRuntimeError(str(status.get("message") or "the command could not be run"))

@@ -1,0 +1,1 @@
+"""The backend for the Docker Engine: Kubernetes' dockershim (cri-dockerd)."""

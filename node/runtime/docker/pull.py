@@ -1,0 +1,62 @@
+"""Pulls an image through a Docker engine. A pull succeeds only if the registry accepts the credentials."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import re
+from collections.abc import Mapping
+
+from node.runtime.docker.http import EngineError, EngineHttp, EngineResponse
+from node.runtime.docker.streams import json_lines
+from node.runtime.interface import ContainerRuntimeError
+from node.runtime.references import parse
+
+# A pull says something all the time while it makes progress.
+_PROGRESS_TIMEOUT = 120.0
+# The engine passes some of a registry's refusals on as its own internal errors.
+_DENIED = re.compile(r"no basic auth|unauthorized|authentication required|denied|forbidden", re.IGNORECASE)
+
+
+async def pull(http: EngineHttp, api: str, reference: str, auth: Mapping[str, str] | None, *, present: bool) -> None:
+    """`api` is the prefix of the engine's paths; `present` says whether it has the image of a digest already.
+
+    Raises:
+        ContainerRuntimeError: when the registry or the engine refuses, or the engine does not answer.
+    """
+    parsed = parse(reference)
+    headers = {}
+    if auth:
+        credentials = {"serveraddress": parsed.domain, **auth}
+        headers["X-Registry-Auth"] = base64.urlsafe_b64encode(json.dumps(credentials).encode()).decode()
+    if parsed.digest:
+        # The engine pulls a digest that it knows from its own cache, whatever the credentials. This asks the registry.
+        path = f"{api}/distribution/{parsed.repository}@{parsed.digest}/json"
+        try:
+            (await http.open("GET", path, None, headers=headers, answer_seconds=_PROGRESS_TIMEOUT)).close()
+        except EngineError as error:
+            # Without the image the pull has to ask too, and it tries more ways, such as each mirror.
+            if present or error.status in (401, 403) or _DENIED.search(str(error)):
+                raise
+    query = {"fromImage": parsed.repository, "tag": parsed.digest or parsed.tag}
+    response = await http.open("POST", f"{api}/images/create", query, headers=headers, answer_seconds=_PROGRESS_TIMEOUT)
+    try:
+        await _watch_pull(response, reference)
+    finally:
+        response.close()
+
+
+async def _watch_pull(response: EngineResponse, reference: str) -> None:
+    lines = json_lines(response)
+    while True:
+        try:
+            async with asyncio.timeout(_PROGRESS_TIMEOUT):
+                line = await anext(lines, None)
+        except TimeoutError as error:
+            text = f"pulling {reference}: no progress for {_PROGRESS_TIMEOUT:g} s"
+            raise ContainerRuntimeError(text, reason="ErrImagePull") from error
+        if line is None:
+            return
+        if problem := (line.get("errorDetail") or {}).get("message") or line.get("error"):
+            raise ContainerRuntimeError(f"pulling {reference}: {problem}", reason="ErrImagePull")

@@ -1,0 +1,1 @@
+"""Mounts, and walks of directory trees that containers write: Kubernetes' `mount-utils` and `pkg/volume/util/fs`."""

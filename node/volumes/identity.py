@@ -1,0 +1,181 @@
+"""The identity of a provisioned volume's directory, which tells it from an empty one or another in its place.
+
+The directory itself holds only the pods' files. Its identity is in an extended attribute that containers cannot see,
+and in a marker file next to it. The marker serves where the attribute cannot: on file systems without extended
+attributes, and after all volumes were copied with a tool that drops them. `decide` is pure; the rest blocks.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import secrets
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from kybern import atomic_file
+from node.volumes.fs import tree
+
+_ATTRIBUTE = "trusted.kybern.volume"
+_NO_ATTRIBUTES = (errno.ENOTSUP, errno.EPERM)
+# Stands in for the identity of a volume that was used before it had one.
+UNKNOWN = "unknown"
+
+
+class _Marker(msgspec.Struct):
+    identity: str
+    # The directory's inode number, if it has no attribute. Weaker: a new directory may get the same number.
+    directory_inode: int | None
+    # The marker's own. If that has changed, the marker is a copy, and so is the directory next to it.
+    marker_inode: int
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryState:
+    """What is at a volume's path."""
+
+    exists: bool
+    # The directory's identity, if it was made or adopted for this path.
+    identity: str = ""
+    # The name that it had, if it is the directory of another volume.
+    other: str = ""
+    # The identity in the marker, whatever has become of the directory.
+    marked: str = ""
+    # Whether `write` would change nothing.
+    complete: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DataLoss:
+    """A volume's data is not at its path. `identity` is the value that accepts this loss, and no later one."""
+
+    identity: str
+    reason: str
+
+
+def decide(disk: DirectoryState, *, recorded: str, accepted: str, used: bool, fresh: str) -> str | DataLoss:
+    """The identity that the directory has or gets, or why it must not be used.
+
+    `recorded` and `accepted` are the volume's annotations. `used` says whether a volume without a record may have
+    held data. `fresh` is a new identity.
+    """
+    expected = recorded if recorded not in ("", UNKNOWN) else disk.identity or disk.marked
+    if expected and disk.identity == expected:
+        return expected
+    if disk.other:
+        reason = f"is the directory of another volume, {disk.other}"
+    elif disk.exists and expected:
+        reason = "is not the directory that held its data"
+    elif not disk.exists and (expected or recorded or used):
+        reason = "does not exist"
+    else:
+        return fresh
+    if accepted != (expected or UNKNOWN):
+        return DataLoss(expected or UNKNOWN, reason)
+    # Derived, so that acting twice on one acceptance gives the same.
+    return hashlib.sha256(expected.encode()).hexdigest()[:16] if expected else fresh
+
+
+def read(path: Path) -> DirectoryState:
+    """Look at a volume's path.
+
+    Raises:
+        OSError: when the disk fails.
+    """
+    marker, copied = _read_marker(path)
+    marked = marker.identity if marker is not None else ""
+    if not path.is_dir():
+        return DirectoryState(exists=False, marked=marked)
+    if label := _read_attribute(path):
+        name, _, identity = label.rpartition("/")
+        if name != path.name:
+            return DirectoryState(exists=True, other=name, marked=marked)
+        return DirectoryState(exists=True, identity=identity, marked=marked, complete=marked == identity and not copied)
+    if marker is None:
+        return DirectoryState(exists=True)
+    same = not tree.is_empty(path) if copied else marker.directory_inode == path.stat().st_ino
+    return DirectoryState(exists=True, identity=marked if same else "", marked=marked, complete=same and not copied)
+
+
+def write(path: Path, identity: str) -> None:
+    """Give a directory its identity, durably. A missing one is created, for whatever user its pods run as.
+
+    Raises:
+        OSError: when the disk refuses.
+    """
+    if not path.is_dir():
+        # The parent keeps the host's users out.
+        atomic_file.make_directories(path.parent, mode=0o700)
+        path.mkdir()
+        path.chmod(0o777)
+    inode = None
+    try:
+        os.setxattr(path, _ATTRIBUTE, os.fsencode(f"{path.name}/{identity}"))
+    except OSError as error:
+        if error.errno not in _NO_ATTRIBUTES:
+            raise
+        inode = path.stat().st_ino
+    atomic_file.sync_directory(path)
+    with atomic_file.replacing(marker_of(path)) as file:
+        file.write(msgspec.json.encode(_Marker(identity, inode, os.fstat(file.fileno()).st_ino)))
+
+
+def marker_of(path: Path) -> Path:
+    """The marker file of a directory, whose name begins with the unique name of its volume."""
+    return path.with_name(f".{path.name[:200]}.identity")
+
+
+def looks_unmounted(path: Path) -> bool:
+    """Whether the nearest existing directory above a path is empty, as the mount point of an absent disk is."""
+    return tree.is_empty(next(parent for parent in path.parents if parent.is_dir()))
+
+
+class _LastSeen(msgspec.Struct):
+    claim_uid: str
+    inode: int
+    mount_point: bool
+    identity: str
+
+
+def check_static(path: Path, record: Path, claim_uid: str, accepted: str) -> DataLoss | None:
+    """Notice an empty directory in the place of a `local` volume's, such as the mount point of its absent disk.
+
+    Such a volume is not ours to write to, so what its claim saw last is kept in `record`, a file of the node.
+
+    Raises:
+        OSError: when the path is missing or a disk fails.
+    """
+    real = path.resolve()
+    now = _LastSeen(claim_uid, real.stat().st_ino, tree.is_mount_point(real), secrets.token_hex(8))
+    with suppress(FileNotFoundError, msgspec.DecodeError):
+        last = msgspec.json.decode(record.read_bytes(), type=_LastSeen)
+        if last.claim_uid == claim_uid:
+            if (last.inode, last.mount_point) == (now.inode, now.mount_point):
+                return None
+            if not now.mount_point and tree.is_empty(real) and accepted != last.identity:
+                return DataLoss(last.identity, "is empty and not the directory that held its data")
+    atomic_file.write(record, msgspec.json.encode(now))
+    return None
+
+
+def _read_attribute(path: Path) -> str:
+    try:
+        return os.fsdecode(os.getxattr(path, _ATTRIBUTE))
+    except OSError as error:
+        if error.errno in (errno.ENODATA, *_NO_ATTRIBUTES):
+            return ""
+        raise
+
+
+def _read_marker(path: Path) -> tuple[_Marker | None, bool]:
+    """The marker, and whether it is a copy."""
+    try:
+        with marker_of(path).open("rb") as file:
+            marker = msgspec.json.decode(file.read(4096), type=_Marker)
+            return marker, marker.marker_inode != os.fstat(file.fileno()).st_ino
+    except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
+        return None, False

@@ -1,0 +1,1 @@
+"""ConfigMap, Secret, downwardAPI and projected volumes: Kubernetes' `pkg/volume/projected` and AtomicWriter."""

@@ -1,0 +1,1 @@
+"""Elections, log replication, proposals and read indexes. etcd's counterpart: etcd-io/raft."""

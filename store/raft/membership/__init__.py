@@ -1,0 +1,1 @@
+"""Member IDs, membership changes and the cluster version. etcd's counterpart: etcdserver/api/membership."""

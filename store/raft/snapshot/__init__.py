@@ -1,0 +1,1 @@
+"""Takes, stores and transfers snapshots. etcd's counterpart: etcdserver/api/snap."""

@@ -1,0 +1,1 @@
+"""The TLS connections between members. etcd's counterpart: etcdserver/api/rafthttp."""

@@ -1,0 +1,1 @@
+"""The comparison of control planes, with scripted pod statuses in place of node agents."""

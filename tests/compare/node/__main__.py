@@ -1,0 +1,72 @@
+"""Plays pods on Kybern's agent and on the real kubelet, and reports where they differ. Needs root."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import random
+import shutil
+import sys
+from pathlib import Path
+
+import msgspec
+
+from kybern.errors import UserError
+from lab.errors import LabError
+from tests.compare import control_planes, runner, scenario
+from tests.compare.node.generators import AREAS, generate
+from tests.compare.node.nodes import MAX_PODS, Node, two_nodes
+from tests.compare.node.pods import PRIORITY_CLASSES
+from tests.compare.node.sides import NodeSide
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.compare.node", description=__doc__)
+    add = parser.add_argument
+    add("files", nargs="*", type=Path, help="hand-written scenarios to play instead of generated ones")
+    add("--kubernetes", type=Path, metavar="FOLDER", help="of the programs (default: install them from conda-forge)")
+    add("--count", type=int, default=200, help="generated scenarios (default: %(default)s)")
+    add("--seed", type=int, default=random.randrange(10**9), help="the first seed (default: a fresh one)")
+    add("--area", action="append", choices=list(AREAS), help="only these areas")
+    add("--width", type=int, default=200, help=f"scenarios at once, at most {MAX_PODS} (default: %(default)s)")
+    add("--retries", type=int, default=2, help="for scenarios that differ (default: %(default)s)")
+    add("--shrink", type=int, default=3, metavar="ROUNDS", help="default: %(default)s")
+    add("--results", type=Path, metavar="FILE", help="write both sides' observations there, and their logs beside it")
+    return parser.parse_args()
+
+
+async def compare(options: argparse.Namespace, kybern: Node, kubelet: Node) -> bool:
+    scenarios = [one for path in options.files for one in scenario.read(path)]
+    if not scenarios:
+        print(f"seeds {options.seed} to {options.seed + options.count - 1}", flush=True)
+        scenarios = [generate(options.seed + number, options.area) for number in range(options.count)]
+    lab = kybern.lab
+    master = control_planes.ControlPlane(lab.etc("m1").parent, f"https://{lab.subnet.host('m1')}:6443")
+    async with master.session() as session:
+        for name, value in PRIORITY_CLASSES.items():
+            body = {"metadata": {"name": name}, "value": value}
+            async with session.post("/apis/scheduling.k8s.io/v1/priorityclasses", json=body, raise_for_status=True):
+                pass
+        ours, theirs = (NodeSide(node, session, lab.folder / "pods", options.width) for node in (kybern, kubelet))
+        outcomes = await runner.compare(scenarios, ours, theirs, options.retries)
+        if options.results:
+            options.results.write_bytes(msgspec.json.encode(outcomes))
+        return runner.report(outcomes, await runner.shrink(outcomes, ours, theirs, options.shrink))
+
+
+def main() -> int:
+    options = parse()
+    try:
+        with two_nodes(control_planes.programs(options.kubernetes) / "kubelet") as nodes:
+            agree = asyncio.run(compare(options, *nodes))
+            for node in nodes if options.results else ():
+                logs = node.lab.log(node.name, "any").parent
+                shutil.copytree(logs, options.results.with_suffix(f".{node.name}"), dirs_exist_ok=True)
+            return 0 if agree else 1
+    except (UserError, LabError) as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 2
+
+
+if __name__ == "__main__":
+    sys.exit(main())

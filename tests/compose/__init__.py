@@ -1,0 +1,1 @@
+"""Compares the Compose loader and converter with `docker compose config`: `python -m tests.compose FOLDER`."""

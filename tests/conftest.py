@@ -1,0 +1,24 @@
+"""What holds for every test."""
+
+import gc
+import random
+
+import pytest
+
+from tests.task_guard import crashes, pytest_configure, pytest_runtest_teardown
+
+__all__ = ["crashes", "pytest_configure", "pytest_runtest_teardown"]
+
+
+@pytest.fixture(autouse=True)
+def repeatable_jitter(request):
+    """A test on virtual time gets the same delays in every run, whatever ran before it."""
+    random.seed(request.node.nodeid)
+
+
+@pytest.fixture
+def frozen_heap():
+    """As in a daemon (`tune_gc`): a full collection of what all other tests hold would count as a stall."""
+    gc.freeze()
+    yield
+    gc.unfreeze()

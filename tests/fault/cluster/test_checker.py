@@ -1,0 +1,115 @@
+"""The checker passes a good history and finds each kind of violation."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.fault.cluster.checker import Kind, check
+from tests.fault.cluster.history import BARE, DATABASE, JOB, MEMBER, WEB, History, Reboot, Run, parse_run
+
+DB = Run(DATABASE, "database-0", "db", "n1", 0, 1001, acknowledged=["a", "b"])
+LEADER = Run(MEMBER, "member-0", "member", "n1", 0, 1001)
+ALONE = Run(BARE, "bare-n2", "bare", "n2", 0, 1001)
+SITE = Run(WEB, "web-1", "web", "n2", 0, 1001)
+WORK = Run(JOB, "job-0/0", "job", "n2", 100, 110, done=True)
+GOOD = History(
+    runs=[DB, LEADER, ALONE, SITE, WORK],
+    observed=1000,
+    replicas={DATABASE: 1, MEMBER: 1, BARE: 1, WEB: 1},
+    jobs={"job-0": 1},
+    job_results={"job-0": "Complete"},
+    ready=frozenset({"db", "member", "bare", "web", "new"}),
+    rows={"database-0": frozenset({"a", "b", "never acknowledged"})},
+)
+
+
+def swapped(old: Run, *new: Run) -> History:
+    return replace(GOOD, runs=[*(run for run in GOOD.runs if run != old), *new])
+
+
+def kinds(history: History) -> set[Kind]:
+    return {violation.kind for violation in check(history)}
+
+
+def test_a_good_history_has_no_violation() -> None:
+    assert check(GOOD) == []
+
+
+def test_a_lost_acknowledged_write_is_found_even_if_an_earlier_pod_made_it() -> None:
+    history = swapped(DB, replace(DB, last=50), replace(DB, pod_uid="new", start=60, acknowledged=["c"]))
+    history = replace(history, deleted=frozenset({"db"}))
+    assert kinds(replace(history, rows={"database-0": frozenset("abc")})) == set()
+    assert kinds(replace(history, rows={"database-0": frozenset("c")})) == {Kind.LOST_WRITE}
+
+
+def test_a_volume_that_cannot_be_read_does_not_pass() -> None:
+    assert kinds(replace(GOOD, rows={})) == {Kind.NOT_CONVERGED}
+
+
+@pytest.mark.parametrize(("start", "expected"), [(49.9, {Kind.DOUBLE_RUN}), (50.1, set())])
+def test_an_identity_that_runs_twice_at_once_is_found(start: float, expected: set[Kind]) -> None:
+    history = swapped(LEADER, replace(LEADER, last=50), replace(LEADER, pod_uid="new", node="n2", start=start))
+    assert kinds(replace(history, deleted=frozenset({"member"}))) == expected
+
+
+def test_a_job_index_that_runs_twice_at_once_is_found_but_two_indexes_may_overlap() -> None:
+    other = replace(WORK, pod_uid="new", node="n1", start=105, last=115)
+    assert kinds(swapped(WORK, WORK, other)) == {Kind.DOUBLE_RUN}
+    assert kinds(swapped(WORK, WORK, replace(other, identity="job-0/1"))) == set()
+
+
+def test_a_finished_job_may_run_again_only_after_a_power_cut_on_its_node() -> None:
+    history = swapped(WORK, WORK, replace(WORK, pod_uid="new", start=200, last=210))
+    assert kinds(history) == {Kind.REPEATED_JOB}
+    assert kinds(replace(history, reboots=[Reboot("n2", 110, 111)])) == set()
+
+
+@pytest.mark.parametrize(
+    ("history", "expected"),
+    [
+        (replace(GOOD, job_results={"job-0": "Failed"}), Kind.WRONG_JOB_RESULT),
+        (replace(GOOD, jobs={"job-0": 2}), Kind.WRONG_JOB_RESULT),
+        (replace(GOOD, job_results={}), Kind.NOT_REPLACED),
+    ],
+)
+def test_a_job_must_complete_with_all_its_indexes_done(history: History, expected: Kind) -> None:
+    assert kinds(history) == {expected}
+
+
+@pytest.mark.parametrize(
+    ("reboot", "terminated", "expected"),
+    [
+        (Reboot("n1", 50.2, 51), False, set()),
+        (Reboot("n1", 50.2, 51), True, {Kind.NEEDLESS_KILL}),
+        (Reboot("n2", 50.2, 51), False, {Kind.NEEDLESS_KILL}),
+        (Reboot("n1", 20, 21), False, {Kind.NEEDLESS_KILL}),
+        (Reboot("n1", 90, 91), False, {Kind.NEEDLESS_KILL}),
+    ],
+)
+def test_only_a_power_cut_may_end_a_stateful_pod(reboot: Reboot, terminated: bool, expected: set[Kind]) -> None:
+    history = swapped(LEADER, replace(LEADER, last=50, terminated=terminated), replace(LEADER, start=100))
+    assert kinds(replace(history, reboots=[reboot])) == expected
+
+
+def test_a_stateless_pod_may_be_killed_if_it_is_replaced() -> None:
+    killed = replace(SITE, last=50, terminated=True)
+    assert kinds(swapped(SITE, killed, replace(SITE, identity="web-2", pod_uid="new", start=40))) == set()
+    assert kinds(swapped(SITE, killed)) == {Kind.NOT_REPLACED}
+
+
+def test_an_evicted_bare_pod_is_not_waited_for() -> None:
+    violations = check(swapped(ALONE, replace(ALONE, last=50, terminated=True)))
+    assert {(v.kind, v.transient) for v in violations} == {(Kind.NEEDLESS_KILL, False), (Kind.NOT_REPLACED, False)}
+
+
+def test_a_container_whose_pod_is_gone_and_a_replica_too_many_are_found() -> None:
+    assert kinds(replace(GOOD, ready=GOOD.ready - {"web"})) == {Kind.NOT_CONVERGED}
+    assert kinds(swapped(SITE, SITE, replace(SITE, identity="web-2", pod_uid="new"))) == {Kind.NOT_CONVERGED}
+
+
+def test_records_are_read_up_to_the_last_whole_line() -> None:
+    text = "1.50 start database database-0 db n1\n2.00 ack a\n2.50 term\n3.50 beat\n4.00 ack hal"
+    assert parse_run(text) == Run(DATABASE, "database-0", "db", "n1", 1.5, 3.5, terminated=True, acknowledged=["a"])
+    assert parse_run("1.50 sta") is None

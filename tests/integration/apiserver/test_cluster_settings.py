@@ -1,0 +1,132 @@
+"""The stored settings: who may write them, and how daemons follow them."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from kybern.api import errors, resources
+from kybern.api.errors import StatusError
+from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES
+from kybern.client.fake import FakeClient
+from kybern.client.settings import SettingsFollower, restart_on_change
+from kybern.config import settings
+from kybern.config.live import LiveSettings
+from kybern.config.models import Cluster
+from master.apiserver.local_client import LocalClient
+from master.interface import User
+from tests.waiting import eventually_async
+
+NODE = User("system:node:n1", ("system:nodes", "system:authenticated"))
+
+
+def stored(text, key=settings.KEY):
+    return {"metadata": {"name": settings.NAME, "namespace": settings.NAMESPACE}, "data": {key: text}}
+
+
+@contextlib.asynccontextmanager
+async def running(coroutine):
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(coroutine)
+        yield
+        task.cancel()
+
+
+async def test_every_client_is_checked(api):
+    await api.bootstrap()
+    for document, message in (
+        (stored("service_cidr: 10.96.0.0/12"), "service_cidr cannot be changed"),
+        (stored("event_ttl: 5", "settings.yml"), "'settings.yml' would be ignored"),
+    ):
+        with pytest.raises(StatusError, match=message) as refusal:
+            await api.create(resources.CONFIG_MAPS, document, settings.NAMESPACE)
+        assert refusal.value.code == 422
+
+
+async def test_the_right_to_write_config_maps_is_not_enough(api):
+    await api.bootstrap()
+    binding = {
+        "metadata": {"name": "add-on"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "add-on"},
+        "subjects": [{"kind": "User", "name": "add-on"}],
+    }
+    rules = [{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["*"]}]
+    await api.create(CLUSTER_ROLES, {"metadata": {"name": "add-on"}, "rules": rules})
+    await api.create(CLUSTER_ROLE_BINDINGS, binding)
+    add_on = api.as_user(User("add-on", ("system:authenticated",)))
+    await add_on.create(resources.CONFIG_MAPS, {"metadata": {"name": "own"}}, settings.NAMESPACE)
+    with pytest.raises(StatusError, match='resource "settings"'):
+        await add_on.create(resources.CONFIG_MAPS, stored("event_ttl: 5"), settings.NAMESPACE)
+    await api.create(resources.CONFIG_MAPS, stored("event_ttl: 5"), settings.NAMESPACE)
+    with pytest.raises(StatusError, match='resource "settings"'):
+        await add_on.delete(resources.CONFIG_MAPS, settings.NAME, settings.NAMESPACE)
+
+
+async def test_a_node_follows_and_starts_from_its_copy(api, tmp_path):
+    await api.bootstrap()
+    await api.create(resources.CONFIG_MAPS, stored("vxlan_port: 4790"), settings.NAMESPACE)
+    live, copy = LiveSettings(Cluster()), tmp_path / "settings.yaml"
+    follower = SettingsFollower(LocalClient(api.handlers, NODE), Cluster(), live, copy)
+    await follower.start(settings.NODE_RESTART)
+    started = live.current
+    assert started.vxlan_port == 4790
+    async with running(follower.run()):
+        await api.update(resources.CONFIG_MAPS, stored("vxlan_port: 4791\nevent_ttl: 5"), settings.NAMESPACE)
+        changed = await live.changed(started)
+        await eventually_async(lambda: "4791" in copy.read_text())
+    assert (changed.vxlan_port, changed.event_ttl) == (4790, 5)
+
+    restarted, unreachable = LiveSettings(Cluster()), FakeClient()
+    unreachable.fail_next("get", errors.unavailable("no master answers"))
+    await SettingsFollower(unreachable, Cluster(), restarted, copy).start(settings.NODE_RESTART)
+    assert (restarted.current.vxlan_port, restarted.current.event_ttl) == (4791, 5)
+
+
+@pytest.mark.parametrize(("text", "transport"), [("pod_transport: wireguard", "wireguard"), ("[", "vxlan")])
+async def test_a_node_that_was_off_during_a_change_starts_with_it(tmp_path, text, transport):
+    client, live, copy = FakeClient(), LiveSettings(Cluster()), tmp_path / "settings.yaml"
+    copy.write_text("pod_transport: vxlan")
+    client.put(resources.CONFIG_MAPS, stored(text))
+    await SettingsFollower(client, Cluster(), live, copy).start(settings.NODE_RESTART)
+    assert live.current.pod_transport == transport
+    assert transport in copy.read_text()
+
+
+@pytest.mark.parametrize(
+    ("text", "ttl"),
+    [
+        ("event_ttl: 5\nfrom_a_later_version: 1", 5),
+        ("event_ttl: 5\nacme: {from_a_later_version: 1}", 5),
+        ("event_ttl: 5\nregistries: {docker.io: {from_a_later_version: 1}}", 5),
+        ("event_ttl: [", 60),
+    ],
+)
+async def test_what_a_daemon_cannot_use_costs_no_other_setting(text, ttl):
+    client, live = FakeClient(), LiveSettings(Cluster(event_ttl=60))
+    client.put(resources.CONFIG_MAPS, stored(text))
+    follower = SettingsFollower(client, Cluster(), live)
+    async with running(follower.run()):
+        await follower.synced.wait()
+    assert live.current.event_ttl == ttl
+
+
+async def test_the_api_server_uses_a_new_node_port_range_at_once(api):
+    api.server.settings.set(Cluster(node_port_first=8000, node_port_last=8000))
+    service = {"metadata": {"name": "web"}, "spec": {"type": "NodePort", "ports": [{"port": 80}]}}
+    assert (await api.create(resources.SERVICES, service))["spec"]["ports"][0]["nodePort"] == 8000
+
+
+async def test_a_component_is_restarted_only_for_its_settings():
+    live, starts = LiveSettings(Cluster()), asyncio.Queue[Cluster]()
+
+    async def component(cluster):
+        starts.put_nowait(cluster)
+        await asyncio.Event().wait()
+
+    async with running(restart_on_change(live, ["leader_lease"], component)):
+        await starts.get()
+        live.set(Cluster(event_ttl=5))
+        for _ in range(10):
+            await asyncio.sleep(0)
+        live.set(Cluster(event_ttl=5, leader_lease=9))
+        assert (await starts.get()).leader_lease == 9

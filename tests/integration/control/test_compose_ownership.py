@@ -1,0 +1,99 @@
+"""What `kybern apply --compose` and `kybern delete --compose` change and delete, on a real API server."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.errors import StatusError
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.resources import Resource
+from kybern.client.kubeconfig import read_access
+from kybern.client.objects import ObjectsClient
+from kybern.compose import naming
+from kybern.compose.apply import Applier, ApplyOptions, delete_project
+from kybern.compose.converting import convert
+from kybern.compose.project import Asked, load
+from kybern.compose.service.pod_builder import ConvertOptions
+from kybern.errors import UserError
+from tests.integration.control.served import ServedWorld, serving
+from tests.integration.rest.serving import serve
+
+CLAIMS = PERSISTENT_VOLUME_CLAIMS
+CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+
+
+@dataclass
+class Shop:
+    world: ServedWorld
+    client: ObjectsClient
+    folder: Path
+
+    async def apply(self, service: str, rest: str = "", *, folders_on: str = "") -> None:
+        file = self.folder / "compose.yaml"
+        file.write_text(f"services: {{db: {{image: a, stop_grace_period: 1s, {service}}}}}\n{rest}")
+        converted = convert(load(Asked([file], name="shop")), ConvertOptions(folders_on=folders_on))
+        await Applier(converted, ApplyOptions(), lambda _: None)(self.client)
+
+    async def delete(self) -> None:
+        await delete_project(self.client, "shop", "shop", volumes=True, report=lambda _: None)
+
+    def has(self, resource: Resource, name: str) -> bool:
+        document = self.world.client.read(resource, name, "shop" if resource.namespaced else "")
+        return document is not None and "deletionTimestamp" not in document["metadata"]
+
+
+@pytest.fixture
+async def shop(tmp_path: Path) -> AsyncIterator[Shop]:
+    async with (
+        serving(1) as world,
+        world.reign("m1"),
+        serve(world.server.handlers, world.server.authenticator, tmp_path) as served,
+        ObjectsClient(read_access([served.kubeconfig()])) as client,
+    ):
+        yield Shop(world, client, tmp_path)
+
+
+async def test_delete_keeps_what_apply_did_not_create(shop: Shop) -> None:
+    await shop.apply("ports: ['81:80']")
+    await shop.world.client.create(CLAIMS, {"metadata": {"name": "data"}, "spec": CLAIM}, "shop")
+    copy = {"metadata": {"name": "backup", "labels": {naming.PROJECT: "shop"}}, "spec": CLAIM}
+    await shop.world.client.create(CLAIMS, copy, "shop")
+    await shop.world.client.create(resources.SECRETS, {"metadata": {"name": "db-environment"}}, "shop")
+    with pytest.raises(UserError, match="secret/db-environment exists"):
+        await shop.apply("environment: {PASSWORD: x}")
+    await shop.apply("volumes: ['data:/data']", "volumes: {data: }")
+    # Without --prune: the old workload would run beside the new one, and the port would stay open.
+    assert not shop.has(resources.DEPLOYMENTS, "db")
+    assert not shop.has(resources.SERVICES, "db-published")
+    await shop.delete()
+    assert not shop.has(STATEFUL_SETS, "db")
+    assert [shop.has(CLAIMS, "data"), shop.has(CLAIMS, "backup"), shop.has(resources.NAMESPACES, "shop")] == [True] * 3
+
+
+@pytest.mark.parametrize("existing", [False, True])
+async def test_namespace_is_deleted_only_if_apply_created_it(shop: Shop, existing: bool) -> None:
+    if existing:
+        await shop.world.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})
+    await shop.apply("ports: ['81:80'], volumes: ['data:/data']", "volumes: {data: }")
+    with pytest.raises(StatusError):
+        await shop.apply("volumes: ['data:/data'], dns: [nonsense]", "volumes: {data: }")
+    assert shop.has(STATEFUL_SETS, "db")
+    await shop.delete()
+    assert shop.has(resources.NAMESPACES, "shop") == existing
+
+
+async def test_service_stays_with_its_host_folders(shop: Shop) -> None:
+    await shop.apply("volumes: ['/srv/db:/data:ro']", folders_on="n1")
+    await shop.apply("volumes: ['/srv/db:/data']", folders_on="n1")
+    deployment = shop.world.client.read(resources.DEPLOYMENTS, "db", "shop")
+    assert deployment is not None
+    assert deployment["spec"]["strategy"] == {"type": "Recreate"}
+    for node in ("", "n2"):
+        with pytest.raises(UserError, match="db has its host folders on n1"):
+            await shop.apply("volumes: ['/srv/db:/data']", folders_on=node)

@@ -1,0 +1,48 @@
+"""What the kernel enforces and reports, with whichever cgroup version and driver this machine has (tests/vm)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from kybern.api import resources
+from node.runtime.cri.setup import cgroup_version
+from node.runtime.stats import cadvisor
+from tests.lab.agent.conftest import WAIT, Node, shell
+
+MIB = 2**20
+
+
+def sized(memory: str, cpu: str) -> dict[str, Any]:
+    return shell(
+        WAIT, resources={"requests": {"memory": "32Mi", "cpu": "10m"}, "limits": {"memory": memory, "cpu": cpu}}
+    )
+
+
+async def test_limits_resize_statistics_and_oom_kill(node: Node) -> None:
+    runtime = node.start()
+    node.pod("p", sized("48Mi", "900m"), restartPolicy="Never")
+    await node.running("p")
+    (usage,) = await runtime.usage()
+    assert usage.cpu_nanoseconds > 0
+    assert 0 < usage.memory_working_set_bytes < 48 * MIB
+
+    def limits() -> tuple[float, float]:
+        values = cadvisor.container_values(usage.pid)
+        return values["container_spec_memory_limit_bytes"], values["container_spec_cpu_quota"]
+
+    assert limits() == (48 * MIB, 90_000)
+    assert Path(f"/proc/{usage.pid}/oom_score_adj").read_text() != "1000\n"  # noqa: ASYNC240 - procfs does not block
+    await node.client.patch(resources.PODS, "p", {"spec": {"containers": [sized("40Mi", "1500m")]}}, "default")
+    await node.until(lambda: node.status("p")["containerStatuses"][0]["resources"]["limits"]["memory"] == "40Mi")
+    assert limits() == (40 * MIB, 150_000)
+
+    await node.says("p", "(sleep 1; dd if=/dev/zero of=/dev/null bs=100M count=1) >/dev/null 2>&1 &")
+    if cgroup_version() == 2:
+        # The kernel kills the main process with it.
+        await node.until(lambda: node.status("p")["phase"] == "Failed")
+        ended = node.status("p")["containerStatuses"][0]["state"]["terminated"]
+        assert (ended["reason"], ended["exitCode"]) == ("OOMKilled", 137)
+    else:
+        await node.until(lambda: cadvisor.container_values(usage.pid)["container_oom_events_total"] == 1)
+        assert node.status("p")["phase"] == "Running"

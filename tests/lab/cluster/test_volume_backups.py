@@ -1,0 +1,123 @@
+"""The manual's volume backups and virtual address, on the lab's cluster."""
+
+import shutil
+import signal
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from lab.cluster import faults
+from master.virtual_address.keeper import is_certified
+from tests.lab.cluster.test_settings import on_host, shell
+from tests.manual import session, typed
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+
+DATABASE = """
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  selector: {matchLabels: {app: backed-up}}
+  template:
+    metadata:
+      labels: {app: backed-up}
+      annotations:
+        backup.kybern.io/pre-hook: test ! -e /fail && echo flushed > /data/hook
+        backup.kybern.io/post-hook: echo ran >> /post-hook
+        backup.kybern.io/pause: "true"
+        backup.kybern.io/timeout: 5m
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers:
+      - name: db
+        image: kybern/busybox:1
+        command: [sh, -c, 'while sleep 0.1; do echo >> /data/log; done']
+        volumeMounts: [{name: data, mountPath: /data}]
+  volumeClaimTemplates:
+  - metadata: {name: data}
+    spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+"""
+
+
+@pytest.fixture
+def destination(cluster):
+    # The lab's hosts share the folder for temporary files.
+    folder = tempfile.mkdtemp()
+    yield folder
+    cluster.repair()
+    cluster.try_kubectl("taint", "node", "n2", "node.kubernetes.io/out-of-service-")
+    shell(cluster, "kybern config unset volume_backup")
+    cluster.kubectl("delete", "statefulset/db", "pvc/data-db-0", "pvc/copy", "--ignore-not-found")
+    shutil.rmtree(folder)
+
+
+def in_database(cluster, script):
+    return cluster.kubectl("exec", "db-0", "--", "sh", "-c", script)
+
+
+def runs_on(cluster, node):
+    cluster.until(lambda: cluster.placed("app=backed-up") == {node: 1} and in_database(cluster, "ls /data"), node)
+
+
+def test_a_claim_is_backed_up_moved_and_restored_after_its_node_is_lost(cluster, destination):
+    cluster.kubectl("apply", "-f", "-", stdin=DATABASE)
+    cluster.until(lambda: in_database(cluster, "echo rows > /data/rows; ls /data"), "the database runs")
+    commands = [c.replace("/mnt/backup", destination) for c in session("docs/backup.md", "Volume backups")]
+    configured, _, listed, password = (shell(cluster, command).stdout for command in commands)
+    assert "Keep a copy" in configured
+    assert ("data-db-0" in listed, len(password)) == (True, 43)
+
+    in_database(cluster, "touch /fail; echo later > /data/rows")
+    assert "the pre-hook in container db" in shell(cluster, commands[1], check=False).stderr
+    assert in_database(cluster, "cat /post-hook").count("ran") >= 2
+    assert "Add --overwrite" in shell(cluster, "kybern volume restore data-db-0", check=False).stderr
+    stranger = cluster.try_kubectl("get", "--as=stranger", "--raw", "/kybern/v1/volumebackups?namespace=default")
+    assert "Forbidden" in stranger.stderr
+    for command in session("docs/backup.md", "Restore and move"):
+        shell(cluster, command)
+    runs_on(cluster, "n2")
+    assert in_database(cluster, "cat /data/rows /data/hook; echo unsaved > /data/rows") == "rows\nflushed\n"
+
+    cluster.command("cut", "n2")
+    restore = typed("kybern volume restore data-db-0 --fence n2")
+    cluster.until(lambda: restore in shell(cluster, "kybern why sts/db").stdout, "why suggests the restore")
+    shell(cluster, restore)
+    runs_on(cluster, "n1")
+    cluster.repair()
+    assert in_database(cluster, "cat /data/rows") == "rows\n"
+    left = Path(cluster.lab.folder, "volumes/n2").glob("*_data-db-0*/rows")
+    assert [file.read_text() for file in left] == ["unsaved\n"]
+
+
+def test_the_virtual_address_is_certified_and_leaves_a_master_that_hangs(cluster):
+    address = cluster.lab.subnet.host("m1").rpartition(".")[0] + ".230"
+    pki = cluster.lab.etc("m1") / "pki"
+    curl = f"curl --fail --silent --noproxy '*' --max-time 5 --cacert {pki}/ca.crt https://{address}:6443/readyz"
+
+    def holders():
+        return [m for m in cluster.lab.file.masters if f"{address}/32" in on_host(cluster, m, "ip address").stdout]
+
+    def served_by_one(besides=""):
+        found[:] = holders()
+        return len(found) == 1 and found != [besides] and on_host(cluster, "n1", curl).stdout == "ok"
+
+    def all_certified():
+        return all(is_certified(cluster.lab.etc(m) / "pki/master.crt", address) for m in cluster.lab.file.masters)
+
+    found: list[str] = []
+    try:
+        shell(cluster, typed("kybern config set virtual_address=192.168.1.10", **{"192.168.1.10": address}))
+        # Only m1 has the CA's key: once it hangs, the others get no certificate.
+        cluster.until(all_certified, "every master has a certificate for the address")
+        cluster.until(served_by_one, "one master serves at the address, with a certificate for it")
+        hung = found[0]
+        faults.kill(cluster.lab, hung, "master", signal.SIGSTOP)
+        cluster.until(lambda: served_by_one(besides=hung), "another master serves there")
+    finally:
+        cluster.repair()
+        shell(cluster, "kybern config unset virtual_address")
+    cluster.until(lambda: not holders(), "no master has the address")
+    kubeconfig = cluster.lab.etc("m1") / "admin.kubeconfig"
+    cluster.until(lambda: address not in kubeconfig.read_text(), "the kubeconfig does not name it")

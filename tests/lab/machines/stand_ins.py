@@ -1,0 +1,86 @@
+"""Stand-ins for the images `postgres` and `busybox`, made of this machine's programs: hosts reach no registry."""
+
+from __future__ import annotations
+
+import io
+import re
+import shutil
+import subprocess
+import tarfile
+from pathlib import Path
+
+from kybern.image_archive import image_archive
+
+# What the official image does for a database that is set up by its environment.
+_ENTRYPOINT = """\
+#!/bin/sh
+set -e
+[ "$1" = postgres ] || exec "$@"
+mkdir -p "$PGDATA" && chown -R postgres "$PGDATA" && chmod 700 "$PGDATA"
+if [ ! -s "$PGDATA/PG_VERSION" ]; then
+  echo "$POSTGRES_PASSWORD" >/tmp/password
+  /usr/bin/setpriv --reuid=999 --regid=999 --clear-groups initdb --no-sync --pwfile=/tmp/password
+  echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
+fi
+exec /usr/bin/setpriv --reuid=999 --regid=999 --clear-groups postgres -c listen_addresses='*'
+"""
+_USERS = "root:x:0:0::/:/bin/sh\npostgres:x:999:999::/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"
+
+
+def write_archives(folder: Path) -> list[Path]:
+    """Write both images, for `docker load`."""
+    busybox = shutil.which("busybox") or "busybox"
+    home = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parents[1]
+    archives = {
+        "busybox.tar": image_archive(["docker.io/library/busybox:musl"], _layer({"bin/busybox": busybox}), {}),
+        "postgres.tar": image_archive(
+            ["docker.io/library/postgres:17"],
+            _postgres_layer(home, busybox),
+            {
+                "Entrypoint": ["/entrypoint"],
+                "Cmd": ["postgres"],
+                "Env": [f"PATH={home}/bin:/usr/local/bin:/usr/bin:/bin"],
+            },
+        ),
+    }
+    for name, data in archives.items():
+        (folder / name).write_bytes(data)
+    return [folder / name for name in archives]
+
+
+def _postgres_layer(home: Path, busybox: str) -> bytes:
+    programs = [*(home / "bin" / name for name in ("postgres", "initdb", "psql")), Path("/usr/bin/setpriv")]
+    programs += [home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")]
+    listed = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=True).stdout
+    paths = [
+        *programs,
+        *re.findall(r"(/\S+) \(0x", listed),
+        f"/usr/share/postgresql/{home.name}",
+        "/usr/share/zoneinfo/UTC",
+    ]
+    files = {str(path).lstrip("/"): str(path) for path in paths} | {"bin/busybox": busybox}
+    texts = {"entrypoint": _ENTRYPOINT, "etc/passwd": _USERS}
+    return _layer(files, texts, ("sh", "head", "mkdir", "chown", "chmod"))
+
+
+def _layer(files: dict[str, str], texts: dict[str, str] | None = None, applets: tuple[str, ...] = ()) -> bytes:
+    out = io.BytesIO()
+    with tarfile.open(fileobj=out, mode="w", dereference=True) as layer:
+
+        def add(name: str, kind: bytes, mode: int, data: bytes = b"", link: str = "") -> None:
+            entry = tarfile.TarInfo(name)
+            entry.type, entry.mode, entry.size, entry.linkname = kind, mode, len(data), link
+            layer.addfile(entry, io.BytesIO(data))
+
+        names = [*files, *(texts or ()), "var/run/postgresql"]
+        for parent in sorted({str(parent) for name in names for parent in Path(name).parents[:-1]}):
+            add(parent, tarfile.DIRTYPE, 0o755)
+        for name in ("tmp", "var/run/postgresql"):
+            add(name, tarfile.DIRTYPE, 0o1777)
+        for name, source in files.items():
+            layer.add(source, name, filter=lambda entry: None if "/man/" in entry.name else entry)
+        for name, text in (texts or {}).items():
+            add(name, tarfile.REGTYPE, 0o755, text.encode())
+        for applet in applets:
+            add(f"bin/{applet}", tarfile.SYMTYPE, 0o777, link="busybox")
+    return out.getvalue()

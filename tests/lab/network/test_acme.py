@@ -1,0 +1,209 @@
+"""The ACME controller with pebble and a real HAProxy, in a network namespace that has only loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import os
+import ssl
+import subprocess
+from collections.abc import AsyncIterator, Iterator
+from datetime import datetime, timedelta
+from pathlib import Path
+
+import msgspec
+import pytest
+from aiohttp import web
+
+from kybern.api import resources
+from kybern.api.types import acme
+from kybern.api.types.ingresses import PORT_LABELS, SERVING
+from kybern.client.controller import ControllerContext
+from kybern.client.informer import Informers
+from kybern.clock import SystemClock
+from kybern.config.live import LiveSettings
+from kybern.config.models import Acme, Cluster
+from kybern.struct import replace
+from master.controllers.network.acme import keys, protocol
+from master.controllers.network.acme.controller import AcmeController
+from master.controllers.network.acme.schedule import DEFAULT_RETRY_AFTER, AcmeError
+from tests.integration.node.ingress_proxy import Proxy, proxy_in, until
+from tests.pebble import Pebble, pebble_in
+from tests.ports import free_port
+from tests.unit.master.cluster import node
+
+pytestmark = pytest.mark.lab
+
+_CLONE_NEWNET = 0x40000000
+
+
+@pytest.fixture
+def isolated(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """This thread, and the threads and processes that it starts, have a network namespace of their own."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    monkeypatch.setenv("no_proxy", "*")
+    with Path("/proc/thread-self/ns/net").open("rb") as own:
+        assert libc.unshare(_CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+        try:
+            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+            yield
+        finally:
+            assert libc.setns(own.fileno(), _CLONE_NEWNET) == 0
+
+
+@pytest.fixture
+async def proxy(isolated: None, tmp_path: Path) -> AsyncIterator[Proxy]:
+    async with proxy_in(tmp_path / "proxy") as running:
+        document = node("n1", SystemClock().now(), labels={SERVING: "true", PORT_LABELS["HTTP"]: str(running.ports[0])})
+        document["status"]["addresses"] = [{"type": "InternalIP", "address": "127.0.0.1"}]
+        running.client.put(resources.NODES, document)
+        running.client.put(resources.NAMESPACES, {"metadata": {"name": "kube-system"}})
+        yield running
+
+
+@pytest.fixture
+def refused_nonces() -> int:
+    return 5
+
+
+@pytest.fixture
+def pebble(proxy: Proxy, tmp_path: Path, refused_nonces: int) -> Iterator[Pebble]:
+    address, port = "127.0.0.1", proxy.ports[0]
+    with pebble_in(tmp_path, (), address, address, http_port=port, refused_nonces=refused_nonces) as running:
+        yield running
+
+
+class LaterClock(SystemClock):
+    def __init__(self, **ahead: float) -> None:
+        super().__init__()
+        self._ahead = timedelta(**ahead)
+
+    def now(self) -> datetime:
+        return super().now() + self._ahead
+
+
+@contextlib.asynccontextmanager
+async def leading(proxy: Proxy, settings: Acme, **ahead: float) -> AsyncIterator[LiveSettings]:
+    live, informers = LiveSettings(Cluster(acme=settings)), Informers(proxy.client)
+    controller = AcmeController(ControllerContext(proxy.client, informers, clock=LaterClock(**ahead), live=live))
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(run()) for run in (informers.run, controller.run)]
+        yield live
+        for task in tasks:
+            task.cancel()
+
+
+async def verified(proxy: Proxy, pebble: Pebble, host: str) -> str:
+    """The serial number of the host's certificate; empty unless pebble has issued it."""
+    context = ssl.create_default_context(cafile=pebble.root)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    try:
+        _, writer = await asyncio.open_connection("127.0.0.1", proxy.ports[1], ssl=context, server_hostname=host)
+    except OSError:
+        return ""
+    serial = writer.get_extra_info("peercert")["serialNumber"]
+    writer.transport.abort()
+    return str(serial)
+
+
+async def new_serial(proxy: Proxy, pebble: Pebble, host: str, old: str = "") -> str:
+    seen = ""
+
+    async def changed() -> bool:
+        nonlocal seen
+        seen = await verified(proxy, pebble, host)
+        return seen not in ("", old)
+
+    await until(changed)
+    return seen
+
+
+async def reported(proxy: Proxy, name: str, text: str) -> None:
+    async def recorded() -> bool:
+        events = (e for e in proxy.client.all(resources.EVENTS) if e["involvedObject"]["name"] == name)
+        return any(e["reason"] == "CertificateNotIssued" and text in e["message"] for e in events)
+
+    await until(recorded)
+
+
+def table(proxy: Proxy) -> acme.AcmeTable:
+    stored = proxy.client.read(resources.CONFIG_MAPS, acme.TABLE.name, acme.TABLE.namespace)
+    assert stored is not None
+    return msgspec.json.decode(stored["data"][acme.ENTRY], type=acme.AcmeTable)
+
+
+async def test_hosts_get_certificates_which_are_renewed_and_users_secrets_stay(proxy: Proxy, pebble: Pebble) -> None:
+    closed = {"nginx.ingress.kubernetes.io/whitelist-source-range": "192.0.2.0/24"}
+    proxy.certificate("a", "own", "own.example")
+    own = proxy.client.all(resources.SECRETS)
+    proxy.ingress("a/plain", "plain.example/", annotations=closed)
+    proxy.ingress("a/named", "named.example/", tls=[{"hosts": ["named.example"], "secretName": "absent"}])
+    proxy.ingress("a/own", "own.example/", tls=[{"hosts": ["own.example"], "secretName": "own"}])
+    proxy.ingress("a/solver", f"named.example{acme.CHALLENGE_PATH}theirs")
+    proxy.ingress("b/blocked", "blocked.example/")
+    proxy.table(
+        {"listeners": [{"port": proxy.ports[1], "hostname": "gate.example", "secure": True, "gateway": ["b", "g"]}]}
+    )
+    hosts = ("plain.example", "named.example", "gate.example")
+    async with proxy.agent():
+        async with leading(proxy, pebble.settings):
+            serials = [await new_serial(proxy, pebble, host) for host in hosts]
+            await reported(proxy, "blocked", "rejectedIdentifier")
+        assert await proxy.shown("own.example") == "a"
+        challenges = [
+            f"{host}.example{acme.CHALLENGE_PATH}{token}" for host, token in (("own", "x"), ("named", "theirs"))
+        ]
+        assert await proxy.answers(*challenges, "plain.example/") == ["a", "a", "403"]
+        # Two thirds of the lifetime are over. The address is another, the account the same.
+        async with leading(proxy, replace(pebble.settings, email="other@example.org"), hours=17):
+            await new_serial(proxy, pebble, hosts[0], serials[0])
+    assert [s for s in proxy.client.all(resources.SECRETS) if s["metadata"]["namespace"] != "kube-system"] == own
+    assert set(table(proxy).hosts) == {*hosts, "blocked.example"}
+
+
+# It counts orders, and one is placed again if two nonces in a row are refused while its authorization is fetched.
+@pytest.mark.parametrize("refused_nonces", [0])
+async def test_failures_are_reported_and_their_backoff_survives_the_leader(proxy: Proxy, pebble: Pebble) -> None:
+    proxy.ingress("a/shop", "shop.example/")
+    pebble.resolve("192.0.2.1")
+    async with proxy.agent():
+        async with leading(proxy, replace(pebble.settings, ca="")) as live:
+            await reported(proxy, "shop", "not trusted (see acme.ca)")
+            live.set(Cluster(acme=pebble.settings))
+            await reported(proxy, "shop", "must lead to port 80")
+        pebble.resolve("127.0.0.1")
+        proxy.ingress("a/next", "next.example/")
+        async with leading(proxy, pebble.settings, hours=-1):
+            await new_serial(proxy, pebble, "next.example")
+        assert (pebble.orders(), table(proxy).orders["shop.example"].failures) == (2, 1)
+        async with leading(proxy, pebble.settings, minutes=3):
+            await new_serial(proxy, pebble, "shop.example")
+            await proxy.event("shop", "Served")
+
+
+@pytest.mark.parametrize(
+    ("status", "headers", "body", "text", "wait"),
+    [
+        (429, {"Retry-After": "7200"}, '{"type": "urn:ietf:params:acme:error:rateLimited"}', "rateLimited", 7200),
+        (429, {}, "slow down", "HTTP 429", DEFAULT_RETRY_AFTER),
+        (503, {"Retry-After": "600"}, "", "HTTP 503", 600),
+        (200, {}, "[]", "not understood", 0),
+    ],
+)
+async def test_retry_after_is_read_from_any_refusal(
+    isolated: None, status: int, headers: dict[str, str], body: str, text: str, wait: float
+) -> None:
+    async def refuse(_: web.BaseRequest) -> web.Response:
+        return web.Response(status=status, headers=headers, text=body)
+
+    runner, port = web.ServerRunner(web.Server(refuse)), free_port()
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, "127.0.0.1", port).start()
+        with pytest.raises(AcmeError, match=text) as refusal:
+            async with protocol.open_account(Acme("a@example.org", f"http://127.0.0.1:{port}/"), keys.new_key()):
+                pass
+    finally:
+        await runner.cleanup()
+    assert refusal.value.retry_after == pytest.approx(wait, abs=60)

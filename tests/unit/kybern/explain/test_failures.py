@@ -1,0 +1,130 @@
+"""Classic failures, from objects that a real cluster had: each is named with its cause and the next step."""
+
+from __future__ import annotations
+
+import pytest
+
+from kybern.api.resources import EVENTS, PODS, SERVICES
+from tests.lab.cluster.failures import FAILURES, Expected
+from tests.unit.kybern.explain.clusters import Cluster, recorded
+
+LOGS = {
+    "crash": ["connecting to the database", "fatal: DATABASE_URL is not set"],
+    "init": ["cannot reach db"],
+    "job": ["no such table: users"],
+}
+
+
+@pytest.mark.parametrize("expected", FAILURES, ids=lambda e: e.object)
+async def test_a_failure_is_named(expected: Expected) -> None:
+    cluster = recorded()
+    cluster.logs.update(LOGS)
+    kind, _, name = expected.object.partition("/")
+    explanation = await cluster.why(kind, name, expected.namespace)
+    assert explanation.state == "Broken"
+    assert explanation.finding is not None
+    assert explanation.finding.reason == expected.reason
+    assert expected.cause in explanation.finding.cause
+    assert expected.next in explanation.finding.next.command
+    assert explanation.unseen == ()
+
+
+async def test_healthy_object_is_reported_healthy() -> None:
+    cluster = recorded()
+    for kind, name in (("deployments.apps", "web"), ("svc", "web"), ("no", "n1")):
+        explanation = await cluster.why(kind, name, "failing")
+        assert (explanation.state, explanation.finding) == ("Fine", None)
+        assert "is healthy" in explanation.summary
+
+
+@pytest.mark.parametrize(
+    ("default", "step"), [("true", "it gets the default, local"), ("false", "Make a class the default")]
+)
+async def test_pvc_without_storage_class_mentions_the_default_class(default: str, step: str) -> None:
+    cluster = Cluster()
+    about = {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": default}}
+    cluster.add({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": about})
+    claim = {"name": "files", "namespace": "default", "uid": "1"}
+    spec = {"storageClassName": ""}
+    cluster.add({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": claim, "spec": spec})
+    explanation = await cluster.why("pvc", "files")
+    assert explanation.finding is not None
+    assert explanation.finding.reason == "NoStorageClass"
+    assert step in explanation.finding.next.text
+
+
+async def test_forbidden_reads_are_reported() -> None:
+    cluster = recorded()
+    cluster.hidden = {"pods/log", "nodes"}
+    explanation = await cluster.why("deploy", "crash", "failing")
+    assert explanation.finding is not None
+    assert explanation.finding.reason == "Crashes"
+    assert "exit code 3" in explanation.finding.cause
+    assert any("the log of container c in pod crash-" in what and "may not" in what for what in explanation.unseen)
+    # Without the nodes there are still the scheduler's own words.
+    placed = await cluster.why("deploy", "apart", "failing")
+    assert placed.finding is not None
+    assert placed.finding.reason == "AntiAffinity"
+
+
+async def test_static_pod_events_are_found() -> None:
+    cluster = recorded()
+    (pod,) = (p for p in cluster.all(PODS) if p["metadata"]["name"].startswith("readiness-"))
+    uid, name = pod["metadata"]["uid"], pod["metadata"]["name"]
+    before = await cluster.why("pod", name, "failing")
+    assert before.finding is not None
+    assert "GET /healthy" in before.finding.cause
+    mark = {"kubernetes.io/config.mirror": "0123"}
+    cluster.add({**pod, "metadata": {**pod["metadata"], "annotations": mark}})
+    for event in cluster.all(EVENTS):
+        if event["involvedObject"].get("uid") == uid:
+            cluster.add({**event, "involvedObject": {**event["involvedObject"], "uid": "0123"}})
+    assert (await cluster.why("pod", name, "failing")).finding == before.finding
+
+
+async def test_a_port_that_the_load_balancer_does_not_serve_is_named() -> None:
+    cluster = recorded()
+    service = cluster.read(SERVICES, "web", "failing")
+    assert service is not None
+    port_condition = {
+        "type": "LoadBalancerPortsError",
+        "status": "True",
+        "message": "port 22 is the nodes' own: choose another one",
+    }
+    status = {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}, "conditions": [port_condition]}
+    cluster.add({**service, "spec": {**service["spec"], "type": "LoadBalancer"}, "status": status})
+    why = await cluster.why("svc", "web", "failing")
+    assert why.finding is not None
+    assert (why.state, why.finding.reason) == ("Broken", "PortNotServed")
+    assert "port 22 is the nodes' own" in why.finding.cause
+
+
+async def finding_for(spec, status):
+    cluster = Cluster()
+    node = {"allocatable": {"memory": "4Gi"}, "conditions": [{"type": "Ready", "status": "True"}]}
+    cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "uid": "n"}, "status": node})
+    about = {"name": "p", "namespace": "default", "uid": "p"}
+    cluster.add({"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": spec, "status": status})
+    return (await cluster.why("pod", "p")).finding
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"initContainers": [{"name": "i", "restartPolicy": "Always", "resources": {"requests": {"memory": "2Gi"}}}]},
+        {"initContainers": [{"name": "i", "resources": {"requests": {"memory": "5Gi"}}}]},
+        {"overhead": {"memory": "2Gi"}},
+        {"resources": {"requests": {"memory": "5Gi"}}},
+    ],
+)
+async def test_requests_are_counted_as_the_scheduler_counts_them(more) -> None:
+    spec = {"containers": [{"name": "c", "resources": {"requests": {"memory": "3Gi"}}}], **more}
+    refused = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "1 Insufficient memory"}
+    assert "asks for 5 GiB of memory" in (await finding_for(spec, {"phase": "Pending", "conditions": [refused]})).cause
+
+
+async def test_an_image_name_stays_one_word_of_the_suggested_command() -> None:
+    waiting = {"name": "c", "state": {"waiting": {"reason": "RegistryUnavailable"}}}
+    spec = {"nodeName": "n", "containers": [{"name": "c", "image": "app; date"}]}
+    finding = await finding_for(spec, {"phase": "Pending", "containerStatuses": [waiting]})
+    assert finding.next.command == "docker pull 'app; date'"

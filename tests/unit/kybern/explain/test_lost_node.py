@@ -1,0 +1,23 @@
+"""Why a pod on a lost node is not replaced, and how to fence the node."""
+
+from tests.unit.kybern.explain.clusters import Cluster
+
+
+async def test_a_waiting_pod_gets_the_reason_and_the_command_that_fences_its_node():
+    cluster = Cluster()
+    taints = [{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]
+    status = {"conditions": [{"type": "Ready", "status": "Unknown"}]}
+    cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n9"}, "spec": {"taints": taints},
+                 "status": status})  # fmt: skip
+    owner = {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "0", "controller": True}
+    metadata = {"name": "db-0", "namespace": "default", "uid": "1", "ownerReferences": [owner]}
+    cluster.add({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"nodeName": "n9"}})
+    cluster.add({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e", "namespace": "default"},
+                 "involvedObject": {"uid": "1"}, "reason": "WaitingForNode",
+                 "message": "Waits up to 300 s for node n9, because it belongs to a StatefulSet"})  # fmt: skip
+    finding = (await cluster.why("pod", "db-0")).finding
+    assert finding is not None
+    assert finding.reason == "NodeLost"
+    assert "It waits up to 300 s for node n9, because it belongs to a StatefulSet." in finding.cause
+    assert "only when the node is back or fenced" in finding.cause
+    assert "taint node n9 node.kubernetes.io/out-of-service" in finding.next.command

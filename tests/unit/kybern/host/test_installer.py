@@ -1,0 +1,137 @@
+"""What `kybern install` finds to do, and to complain about."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kybern.bootstrap.bundles import encode_config
+from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, node_config
+from kybern.config import validation
+from kybern.config.models import Cluster
+from kybern.host import installer, package_data
+from kybern.host.installer import HostFacts, InstallPaths, missing_packages, plan, preflight_checks
+
+READY = HostFacts(
+    programs=frozenset({"dockerd", "iptables-restore", "conntrack", "busybox", "ip", "nft", "haproxy", "restic"})
+)
+
+
+def test_a_host_that_has_all_needs_commands_and_units() -> None:
+    settled = replace(READY, docker_settings={"live-restore": True})
+    assert missing_packages(settled, node=True) == []
+    assert preflight_checks(settled, node=True) == []
+    texts = [step.text for step in plan(settled, InstallPaths(), Path(), node=True)]
+    assert len(texts) == 2
+    assert "commands" in texts[0]
+    assert "units" in texts[1]
+
+
+def test_a_node_gets_what_its_pods_need() -> None:
+    bare = HostFacts(apparmor=True, networkd=True)
+    packages = [
+        "docker.io",
+        "iptables",
+        "conntrack",
+        "busybox-static",
+        "iproute2",
+        "nftables",
+        "haproxy",
+        "restic",
+        "apparmor",
+    ]
+    assert missing_packages(bare, node=True) == packages
+    assert missing_packages(bare, node=False) == []
+    texts = " ".join(step.text for step in plan(bare, InstallPaths(), Path(), node=True))
+    for part in ("docker.io", "live-restore", "systemd-networkd"):
+        assert part in texts
+        assert part not in " ".join(step.text for step in plan(bare, InstallPaths(), Path(), node=False))
+
+
+def test_a_node_on_another_runtime_needs_no_docker() -> None:
+    bare = HostFacts(runtime="containerd", docker_settings=None)
+    assert missing_packages(bare, node=True)[0] == "containerd"
+    assert missing_packages(replace(bare, runtime="cri"), node=True)[0] == "iptables"
+    assert preflight_checks(bare, node=True) == []
+    assert "ocker" not in " ".join(step.text for step in plan(bare, InstallPaths(), Path(), node=True))
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "runtime"),
+    [("", "docker"), ("unix:///run/containerd/containerd.sock", "containerd"), ("unix:///run/crio/crio.sock", "cri")],
+)
+def test_the_runtime_of_a_node_is_read_from_its_settings(endpoint: str, runtime: str) -> None:
+    file = ClusterFile("https://192.168.1.11:6443", {"m1": "192.168.1.11"}, Cluster())
+    layout, options = Layout(Path("/etc/kybern"), Path("/var/lib/kybern")), NodeOptions(cri=endpoint)
+    written = encode_config(node_config(file, "n1", "192.168.1.101", layout, options)).decode()
+    assert installer.configured_runtime(written) == runtime
+
+
+def test_name_length_limits_match_validation() -> None:
+    assert installer.MAX_NODE_NAME_LENGTH == validation.MAX_NODE_NAME_LENGTH
+    assert installer.MAX_MASTER_NAME_LENGTH == validation.MAX_MASTER_NAME_LENGTH
+
+
+@pytest.mark.parametrize(
+    ("host", "says", "fatal"),
+    [
+        (replace(READY, name="localhost"), "'localhost'", False),
+        (replace(READY, name="web_1"), "'web_1'", False),
+        (replace(READY, name="n" * 53), "host name", False),
+        (
+            replace(READY, runtime="containerd", cri_disabled=True, programs=READY.programs | {"containerd"}),
+            "CRI",
+            False,
+        ),
+        (replace(READY, root=False), "root", True),
+        (replace(READY, taken_ports=[6443]), "6443 (Kubernetes API)", False),
+        (replace(READY, apt=False, programs=frozenset()), "docker.io", True),
+        (replace(READY, controllers=frozenset({"cpu", "pids"})), "memory", True),
+        (replace(READY, clock_in_step=False), "clock", False),
+        (
+            replace(
+                READY, kernel_lacks=installer.missing_kernel_options("CONFIG_BRIDGE=m\n# CONFIG_VETH is not set\n")
+            ),
+            "CONFIG_VETH, CONFIG_NF_CONNTRACK",
+            False,
+        ),
+        (replace(READY, ufw=True), "ufw", False),
+        (replace(READY, python_prerelease=True), "pre-release", False),
+        (replace(READY, memory_accounted=False), "kubectl top pods", False),
+        (HostFacts(docker_snap=True), "snap", True),
+        (replace(READY, swap=True), "swap", False),
+        (replace(READY, memory=512 << 20), "512 MiB", False),
+        (replace(READY, docker_settings=None), "daemon.json", False),
+    ],
+)
+def test_preflight_problems_come_with_a_remedy(host: HostFacts, says: str, fatal: bool) -> None:
+    (problem,) = preflight_checks(host, node=True)
+    assert says in problem.text
+    assert problem.remedy
+    assert problem.fatal is fatal
+
+
+def test_a_member_of_a_cluster_has_its_own_ports() -> None:
+    assert preflight_checks(replace(READY, taken_ports=[2379, 6443], member=True), node=True) == []
+
+
+@pytest.mark.parametrize(
+    ("settings", "disabled"),
+    [
+        ('disabled_plugins = ["cri"]', True),
+        ("version = 2\ndisabled_plugins = [\n  'io.containerd.grpc.v1.cri',\n]", True),
+        ('#disabled_plugins = ["cri"]', False),
+        ('disabled_plugins = []\n[plugins."io.containerd.grpc.v1.cri"]', False),
+    ],
+)
+def test_a_disabled_cri_plugin_is_noticed(settings: str, disabled: bool) -> None:
+    assert installer.cri_disabled(settings) is disabled
+
+
+def test_a_sandboxed_daemon_sees_an_installation_in_a_home_folder() -> None:
+    unit = (package_data.units() / "kybern-store.service").read_text()
+    assert installer.unit_for(unit, Path("/opt/kybern"), Path("/usr")) == unit
+    lines = installer.unit_for(unit, Path("/tmp/venv"), Path("/root/python")).splitlines()
+    assert {"ProtectHome=tmpfs", "BindReadOnlyPaths=/root/python /tmp/venv"} <= set(lines)

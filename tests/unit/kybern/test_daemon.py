@@ -1,0 +1,81 @@
+"""What every daemon does before its own work."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+
+import pytest
+
+from kybern import daemon
+from kybern.clock import run_virtual
+
+_DAEMON = """
+import resource
+from kybern import daemon
+
+async def main(process):
+    print(resource.getrlimit(resource.RLIMIT_NOFILE))
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (100, 300))
+raise SystemExit(daemon.run("test", main, log_level="info", log_format="text"))
+"""
+
+
+_FIRST_OF_GRPC = """
+import importlib, os, sys
+
+class Watch:
+    def find_spec(self, name, path=None, target=None):
+        if name == "grpc":
+            print(os.environ.get("GRPC_VERBOSITY"))
+
+sys.meta_path.insert(0, Watch())
+importlib.import_module(sys.argv[1])
+"""
+
+
+@pytest.mark.parametrize("module", ["store.main", "master.main", "node.main"])
+def test_grpc_is_quiet_when_a_daemon_loads_it(module: str) -> None:
+    environment = {name: value for name, value in os.environ.items() if name != "GRPC_VERBOSITY"}
+    command = [sys.executable, "-c", _FIRST_OF_GRPC, module]
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+    assert result.stdout == "ERROR\n"
+
+
+def test_a_daemon_raises_its_nofile_limit() -> None:
+    result = subprocess.run([sys.executable, "-c", _DAEMON], capture_output=True, text=True, check=True)
+    assert result.stdout == "(300, 300)\n"
+
+
+def test_a_waiting_daemon_notifies_systemd(monkeypatch: pytest.MonkeyPatch) -> None:
+    notifications: list[str] = []
+    monkeypatch.setattr(daemon, "notify", notifications.append)
+
+    async def start(seconds: float) -> None:
+        async with daemon.Daemon("test").waiting("the store at 192.168.1.11:2379"):
+            await asyncio.sleep(seconds)
+
+    run_virtual(start(1))
+    assert notifications == []
+    run_virtual(start(3600))
+    assert notifications == ["READY=1\nSTATUS=waits for the store at 192.168.1.11:2379"]
+
+
+def test_survivors_of_a_long_collection_are_not_walked_again_until_a_thaw():
+    # In a process of its own, because it changes the collector for good.
+    script = """
+import gc, weakref
+from kybern import daemon
+daemon._LONG_COLLECTION = -1
+daemon.tune_gc()
+class Cycle: pass
+cycle = Cycle(); cycle.me = cycle; alive = weakref.ref(cycle)
+gc.collect(); del cycle; gc.collect()
+assert alive() is not None
+daemon.thaw_gc(); gc.collect()
+assert alive() is None
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)

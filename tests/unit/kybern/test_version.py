@@ -1,0 +1,68 @@
+"""The version tells commits apart, and every command and daemon shows it."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kybern.bootstrap.cluster_status import ClusterStatus, DaemonRow, version_skew
+from kybern.cli.commands.status import table
+from kybern.version import build_of, from_git_version, git_version, version
+
+
+@pytest.fixture
+def sources(tmp_path):
+    (tmp_path / "kybern").mkdir()
+    (tmp_path / "kybern/module.py").write_text("a = 1")
+    return tmp_path
+
+
+def test_a_checkout_is_named_by_its_commit(sources):
+    def git(*words):
+        command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *words]
+        return subprocess.run(command, cwd=sources, check=True, capture_output=True, text=True).stdout
+
+    git("init")
+    git("add", ".")
+    git("commit", "--message=first")
+    commit = git("rev-parse", "HEAD")[:10]
+    assert build_of(sources) == f"g{commit}"
+    (sources / "kybern/module.py").write_text("a = 2")
+    assert build_of(sources) == f"g{commit}.dirty"
+
+
+def test_sources_without_git_are_named_by_their_digest(sources):
+    before = build_of(sources)
+    (sources / "kybern/module.py").write_text("a = 2")
+    assert before.startswith("src.")
+    assert build_of(sources) != before
+
+
+@pytest.mark.parametrize(
+    ("reported", "expected"),
+    [
+        ("v1.37.0+kybern.0.2.0.g1a2b3c4d5e.dirty", "0.2.0+g1a2b3c4d5e.dirty"),
+        ("v1.37.0+kybern0.1.0", "0.1.0"),
+        ("v1.37.0+kybern.0.1.0", "0.1.0"),
+        ("v1.34.3", "v1.34.3"),
+    ],
+)
+def test_from_git_version(reported, expected):
+    assert from_git_version(reported) == expected
+    assert from_git_version(git_version("1.37.0")) == version()
+
+
+@pytest.mark.parametrize("command", ["kybern", "kybern-store", "kybern-master", "kybern-node", "kybern-lab"])
+def test_every_command_prints_its_version(command):
+    output = subprocess.check_output([Path(sys.executable).parent / command, "--version"], text=True)
+    assert output == f"{command} {version()}\n"
+
+
+def test_status_shows_a_half_upgraded_cluster():
+    rows = [
+        DaemonRow("node", name, "", "Serving", version=v) for name, v in (("a", "0.1.0"), ("b", "0.2.0"), ("c", ""))
+    ]
+    assert "1 on 0.1.0, 1 on 0.2.0" in version_skew(ClusterStatus("kybern", rows, []))
+    assert "0.2.0" in table(ClusterStatus("kybern", rows, []))
+    assert version_skew(ClusterStatus("kybern", rows[1:], [])) == ""

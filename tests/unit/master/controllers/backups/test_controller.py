@@ -1,0 +1,252 @@
+"""Backups, restores and moves as the controller does them, on virtual time."""
+
+import asyncio
+import copy
+import functools
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.helpers import volume_backups
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.validation import storage
+from kybern.clock import run_virtual
+from kybern.config.models import Cluster, VolumeBackup
+from tests.unit.master.cluster import NAMESPACE
+from tests.unit.master.controllers.backups.rig import CLAIM, Rig, Step
+from tests.unit.master.controllers.storage.test_persistent_volumes import claim, user
+
+
+def with_database(test):
+    @functools.wraps(test)
+    def run(**parameters):
+        async def scenario():
+            async with Rig().database() as rig:
+                await test(**parameters | {"rig": rig})
+
+        run_virtual(scenario())
+
+    return run
+
+
+@pytest.fixture
+def rig():
+    """Replaced by `with_database`: the rig needs the virtual loop."""
+
+
+def untouched(rig, before):
+    volume = rig.volume()
+    assert (volume["spec"], volume["metadata"]["annotations"]) == (before["spec"], before["metadata"]["annotations"])
+    return rig.directories() == 1
+
+
+@with_database
+async def test_a_lost_node_is_restored_elsewhere_only_once_it_is_fenced(rig):
+    assert (await rig.run("backup")).phase == "Succeeded"
+    lost, before = rig.node(), rig.volume()
+    rig.write("later rows")
+    await rig.lose(lost)
+    assert f"add --fence {lost}" in (await rig.run("restore", overwrite=True)).message
+    assert untouched(rig, before)
+    await rig.fence(lost)
+    assert (await rig.run("restore")).phase == "Succeeded"
+    assert rig.node() != lost
+    assert rig.data() == "rows"
+    await rig.runs_on(rig.node())
+    rig.agents.down.clear()
+    await asyncio.sleep(100)
+    assert list(rig.disks[lost].values()) == [("first", "later rows")]
+
+
+@with_database
+async def test_restore_overwrites_only_when_asked(rig):
+    await rig.run("backup")
+    rig.write("later rows")
+    pod = rig.pods()[0]["metadata"]["uid"]
+    assert "Add --overwrite" in (await rig.run("restore")).message
+    assert (rig.data(), rig.pods()[0]["metadata"]["uid"]) == ("later rows", pod)
+    node = rig.node()
+    assert (await rig.run("restore", overwrite=True)).phase == "Succeeded"
+    await rig.runs_on(node)
+    assert (rig.data(), rig.directories()) == ("rows", 1)
+    assert rig.pods()[0]["metadata"]["uid"] != pod
+
+
+@with_database
+async def test_restore_keeps_data_that_came_back_while_it_ran(rig):
+    await rig.run("backup")
+    node, path = rig.node(), rig.path()
+    del rig.disks[node][path]
+    rig.slow[Step.RESTORE] = 30
+    await rig.submit("restore")
+    await asyncio.sleep(10)
+    rig.disks[node][path] = ("first", "mounted again")
+    assert "Add --overwrite" in (await rig.result()).message
+    assert (rig.data(), rig.directories()) == ("mounted again", 1)
+
+
+@with_database
+async def test_move_stops_the_pod_before_it_reads_and_removes_the_old_directory(rig):
+    target = rig.other_node()
+    rig.slow[Step.BACK_UP] = 20
+    await rig.submit("move", node=target)
+    await rig.until(lambda: bool(rig.steps(Step.BACK_UP)))
+    await asyncio.sleep(10)
+    assert not any(pod["spec"].get("nodeName") for pod in rig.client.all(resources.PODS))
+    assert (await rig.result()).phase == "Succeeded"
+    await rig.runs_on(target)
+    assert (rig.data(), rig.directories()) == ("rows", 1)
+    assert not {VOLUME_HOLD, volume_backups.TRANSFER} & rig.volume()["metadata"]["annotations"].keys()
+
+
+@pytest.mark.parametrize("step", [Step.LIST, Step.BACK_UP, Step.RESTORE])
+@with_database
+async def test_a_failed_move_leaves_the_claim_where_it_was(rig, step):
+    before, node = rig.volume(), rig.node()
+    rig.failing[step] = "the disk is full"
+    assert "the disk is full" in (await rig.run("move", node=rig.other_node())).message
+    assert untouched(rig, before)
+    await rig.runs_on(node)
+
+
+@with_database
+async def test_a_cancelled_move_leaves_the_claim_where_it_was(rig):
+    before, node = rig.volume(), rig.node()
+    rig.slow[Step.RESTORE] = 3600
+    await rig.submit("move", node=rig.other_node())
+    await rig.until(lambda: bool(rig.steps(Step.RESTORE)))
+    await rig.annotate(volume_backups.REQUEST, None)
+    await rig.runs_on(node)
+    assert untouched(rig, before)
+
+
+@pytest.mark.parametrize("action", ["move", "restore"])
+@pytest.mark.parametrize("after", [0.3, 0.8, 1.5, 2.5, 3.3, 4.5])
+@with_database
+async def test_a_new_leader_finishes_a_transfer_and_leaves_one_directory(rig, action, after):
+    await rig.run("backup")
+    target = rig.other_node()
+    rig.slow = {Step.RESTORE: 0.5, Step.REMOVE: 2}
+    await rig.submit(action, node=target, overwrite=True)
+    await asyncio.sleep(after)
+    await rig.new_leader()
+    assert (await rig.result()).phase == "Succeeded"
+    await rig.runs_on(target)
+    await asyncio.sleep(5)
+    assert (rig.data(), rig.directories()) == ("rows", 1)
+
+
+@with_database
+async def test_only_the_prepared_directory_may_replace_a_volumes_path_and_affinity(rig):
+    rig.slow = {Step.RESTORE: 10, Step.REMOVE: 10}
+    idle = rig.volume()
+    await rig.submit("move", node=rig.other_node())
+    await rig.until(lambda: bool(rig.steps(Step.RESTORE)))
+    prepared = rig.volume()
+    await rig.result()
+    switched = rig.volume()
+    elsewhere = copy.deepcopy(switched)
+    elsewhere["spec"]["hostPath"]["path"] = "/etc"
+    for old, new, refusals in ((prepared, switched, 0), (idle, switched, 2), (prepared, elsewhere, 2)):
+        causes: list = []
+        storage.volume_update(new, old, causes)
+        assert len(causes) == refusals
+
+
+@with_database
+async def test_a_pod_without_a_controller_is_not_deleted(rig):
+    await rig.client.create(resources.PODS, user("bare", rig.node(), CLAIM), NAMESPACE)
+    assert "pod bare uses the claim" in (await rig.run("move", node=rig.other_node())).message
+    assert len(rig.pods()) == 2
+
+
+@with_database
+async def test_a_move_to_a_node_that_the_pod_cannot_run_on_is_refused(rig):
+    target = rig.other_node()
+    await rig.client.patch(resources.NODES, target, {"spec": {"taints": [{"key": "gpu", "effect": "NoSchedule"}]}})
+    assert "has a taint that pod db-0 does not tolerate" in (await rig.run("move", node=target)).message
+    assert "there is no node n9" in (await rig.run("move", node="n9")).message
+
+
+@with_database
+async def test_a_new_claim_gets_a_backup_of_its_own_namespace_only(rig):
+    await rig.run("backup")
+    for namespace in (NAMESPACE, "kube-system"):
+        document = claim("copy", storageClassName="local")
+        document["metadata"]["namespace"] = namespace
+        await rig.client.create(PERSISTENT_VOLUME_CLAIMS, document, namespace)
+    assert (await rig.run("restore", "copy", source=CLAIM)).phase == "Succeeded"
+    assert rig.data("copy") == "rows"
+    assert "has no backup" in (await rig.run("restore", "copy", "kube-system", source=CLAIM)).message
+
+
+@with_database
+async def test_a_claim_that_names_anothers_volume_gets_nothing_of_it(rig):
+    document = claim("thief", volumeName=rig.volume()["metadata"]["name"])
+    document["metadata"]["namespace"] = "kube-system"
+    await rig.client.create(PERSISTENT_VOLUME_CLAIMS, document, "kube-system")
+    for action in ("backup", "restore", "move"):
+        assert (await rig.run(action, "thief", "kube-system", node="n1")).message == "claim thief has no volume"
+
+
+@with_database
+async def test_a_request_that_was_copied_from_another_claim_does_nothing(rig):
+    assert (await rig.run("restore", overwrite=True, claim_uid="other")).phase == "Failed"
+    await rig.annotate(volume_backups.REQUEST, "{")
+    assert (await rig.result()).phase == "Failed"
+    assert rig.asked == []
+
+
+@with_database
+async def test_a_directory_that_other_nodes_do_not_see_fails_the_backup(rig):
+    rig.shared = False
+    assert "would be lost with the node" in (await rig.run("backup")).message
+    assert rig.last_backup().succeeded is None
+    assert rig.steps(Step.BACK_UP) == []
+
+
+@with_database
+async def test_a_repository_that_is_gone_is_not_replaced_unasked(rig):
+    await rig.run("backup")
+    rig.repositories.clear()
+    assert "which had backups; is it mounted" in (await rig.run("backup")).message
+    assert rig.repositories == {}
+    assert (await rig.run("backup", init=True)).phase == "Succeeded"
+
+
+@with_database
+async def test_a_bucket_is_never_opened_without_credentials(rig):
+    rig.settings.set(Cluster(volume_backup=VolumeBackup("s3:https://s3.example.org/b", schedule="never")))
+    assert "create secret generic volume-backup-credentials" in (await rig.run("backup")).message
+    assert rig.asked == []
+
+
+@with_database
+async def test_the_schedule_backs_up_retries_and_keeps_the_last_success(rig):
+    rig.agents.renew = 4
+    rig.failing[Step.BACK_UP] = "the pre-hook failed"
+    await rig.annotate(volume_backups.SCHEDULE, "@every 1m")
+    await rig.until(lambda: rig.last_backup() is not None)
+    assert "the pre-hook failed" in rig.last_backup().error
+    assert rig.steps(Step.FORGET) == []
+    rig.failing.clear()
+    await asyncio.sleep(150)
+    assert len(rig.steps(Step.BACK_UP)) == 3
+    good = rig.last_backup()
+    forget = rig.steps(Step.FORGET)[-1]
+    assert (list(forget.tags), forget.keep["daily"]) == ([f"uid={rig.claim()['metadata']['uid']}"], 7)
+    rig.disks.clear()
+    await asyncio.sleep(60)
+    last = rig.last_backup()
+    assert (last.id, last.succeeded, good.error) == (good.id, good.succeeded, "")
+    assert "data is missing" in last.error
+
+
+@with_database
+async def test_the_password_is_made_once_and_before_any_backup(rig):
+    await asyncio.sleep(1)
+    secret = rig.client.read(resources.SECRETS, volume_backups.PASSWORD_SECRET, "kube-system")
+    await rig.new_leader()
+    await rig.run("backup")
+    assert rig.client.read(resources.SECRETS, volume_backups.PASSWORD_SECRET, "kube-system") == secret
+    assert len(rig.steps(Step.BACK_UP)[0].repository.password) > 40

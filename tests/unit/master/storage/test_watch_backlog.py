@@ -1,0 +1,43 @@
+"""A watcher's backlog is bounded in bytes."""
+
+from __future__ import annotations
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.errors import StatusError
+from kybern.client.interface import EventType
+from master.storage.cache import watcher
+from master.storage.cache.resource import ResourceCache
+from tests.unit.master.storage.test_watch_cache import PODS, entry, put
+
+
+def stalled(changes: int) -> watcher.Watcher:
+    """A watcher that has not read so many changes of an object of 1 MiB."""
+    cache = ResourceCache(resources.PODS)
+    watching = cache.watch(PODS, 0, 0)
+    for revision in range(1, changes + 1):
+        put(cache, entry("a", revision, large="x" * (1 << 20)))
+    return watching
+
+
+async def test_backlog_above_the_byte_limit_ends_the_watch_with_410() -> None:
+    with pytest.raises(StatusError, match="more than 32 MiB are pending") as ended:
+        await stalled(34).next()
+    assert ended.value.code == 410
+
+
+async def test_backlog_is_read_in_small_batches_and_the_bookmark_comes_last() -> None:
+    watching = stalled(5)
+    watching.bookmark(5)
+    batches = [await watching.next() for _ in range(5)]
+    assert [[event.revision for event in batch] for batch in batches] == [[1], [2], [3], [4], [5, 5]]
+    assert batches[-1][-1].type is EventType.BOOKMARK
+
+
+async def test_client_that_stops_reading_loses_its_backlog() -> None:
+    watching = stalled(3)
+    for _ in range(watcher.MAX_UNREAD_BOOKMARKS + 1):
+        watching.bookmark(3)
+    with pytest.raises(StatusError, match="stopped reading"):
+        await watching.next()

@@ -1,0 +1,62 @@
+"""restic's environment and errors, and where a container is frozen."""
+
+from pathlib import Path
+
+import pytest
+
+from kybern.pb.v1 import node_agent_pb2 as pb
+from node.backup import directories, hooks, restic
+
+
+def test_restic_gets_explicit_credentials_for_a_bucket_and_nothing_of_the_agents():
+    repository = pb.BackupRepository(location="s3:https://s3.example.org/b", environment={"AWS_ACCESS_KEY_ID": "a"})
+    inherited = {"AWS_SECRET_ACCESS_KEY": "the host's", "NOTIFY_SOCKET": "/run/x", "PATH": "/bin"}
+    with pytest.raises(restic.BackupError, match="AWS_SECRET_ACCESS_KEY"):
+        restic.environment(repository, Path("/c"), inherited)
+    repository.environment.update({"AWS_SECRET_ACCESS_KEY": "b", "LD_PRELOAD": "x"})
+    variables = restic.environment(repository, Path("/c"), inherited)
+    assert variables["AWS_SECRET_ACCESS_KEY"] == "b"
+    assert not {"LD_PRELOAD", "NOTIFY_SOCKET"} & variables.keys()
+
+
+@pytest.mark.parametrize(
+    ("reason", "absent"),
+    [
+        ("stat /b/config: no such file or directory", True),
+        ("Stat: The specified key does not exist.", True),
+        ("Stat: The specified bucket does not exist", True),
+        ("Stat: Access Denied.", False),
+        ("stat /b/config: stale NFS file handle", False),
+    ],
+)
+def test_only_a_destination_that_answers_counts_as_having_no_repository(reason, absent):
+    error = restic.failure(f"Fatal: unable to open config file: {reason}\nIs there a repository at the location?\n")
+    assert isinstance(error, restic.NoRepositoryError) == absent
+
+
+@pytest.mark.parametrize(
+    ("membership", "control"),
+    [
+        ("0::/kybern.slice/docker-abc.scope/init\n", "/cg/kybern.slice/docker-abc.scope/cgroup.freeze"),
+        ("5:freezer:/k/abc\n0::/k/abc\n", "/cg/freezer/k/abc/freezer.state"),
+        ("6:freezer:/\n0::/k/abc\n", "/cg/k/abc/cgroup.freeze"),
+        ("0::/system.slice/kybern-node.service\n", None),
+    ],
+)
+def test_the_freezer_is_the_containers_own(membership, control):
+    freezer = hooks.freezer_of(membership, "abc", Path("/cg"))
+    assert (freezer and str(freezer.control)) == control
+
+
+def test_a_link_in_a_snapshot_does_not_make_a_host_directory_a_volume(tmp_path):
+    (tmp_path / "host/data").mkdir(parents=True)
+    (directories.begin_restore(tmp_path / "new", 0) / "volumes").symlink_to(tmp_path / "host")
+    with pytest.raises(restic.BackupError, match="does not hold"):
+        directories.finish_restore(tmp_path / "new", "/volumes/data", "id")
+    directories.remove(tmp_path / "new", "id")
+    assert [path.name for path in sorted(tmp_path.rglob("*"))] == ["host", "data"]
+
+
+def test_a_restore_that_does_not_fit_is_refused(tmp_path):
+    with pytest.raises(restic.BackupError, match="has room for"):
+        directories.begin_restore(tmp_path / "new", 1 << 60)

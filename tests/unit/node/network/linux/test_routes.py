@@ -1,0 +1,87 @@
+"""Which routes follow from the nodes, and what interfaces say about their pods."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any
+
+import msgspec
+import pytest
+
+from kybern.api.types import Node, decode
+from node.network.linux.links import PORT_PREFIX, alias_of, parse_alias, port_name
+from node.network.linux.routes import Reachability
+from node.network.overlay.peers import Peer, peers_of
+from node.network.overlay.transport import split
+
+
+def node(name: str, pods: str = "", address: str = "") -> Node:
+    document: dict[str, Any] = {"metadata": {"name": name}, "spec": {}, "status": {}}
+    if pods:
+        document["spec"]["podCIDR"] = pods
+    if address:
+        document["status"]["addresses"] = [
+            {"type": "Hostname", "address": name},
+            {"type": "InternalIP", "address": address},
+        ]
+    return decode(msgspec.json.encode(document), Node)
+
+
+def plan(*nodes: Node) -> dict[str, str]:
+    return {str(peer.pods): str(peer.address) for peer in peers_of(nodes, "n1")}
+
+
+def test_pod_cidrs_are_routed_via_their_nodes() -> None:
+    assert plan(
+        node("n1", "10.244.1.0/24", "192.168.7.11"),
+        node("n2", "10.244.2.0/24", "192.168.7.12"),
+        node("n3", "10.244.3.0/24", "192.168.7.13"),
+    ) == {"10.244.2.0/24": "192.168.7.12", "10.244.3.0/24": "192.168.7.13"}
+
+
+def test_nodes_that_are_not_complete_have_no_route_yet() -> None:
+    assert not plan(
+        node("a"), node("b", "10.244.2.0/24"), node("c", "", "192.168.7.13"), node("d", "nonsense", "192.168.7.14")
+    )
+    assert not plan(node("v6", "10.244.2.0/24", "fd00::2"))
+
+
+def test_duplicate_pod_cidr_is_not_misrouted() -> None:
+    assert not plan(node("n2", "10.244.2.0/24", "192.168.7.12"), node("n3", "10.244.2.0/24", "192.168.7.13"))
+
+
+@pytest.mark.parametrize(
+    ("transport", "direct", "tunnelled", "lost"),
+    [
+        ("auto", "n2", "n3", "n4"),
+        ("vxlan", "", "n2 n3", "n4"),
+        ("wireguard", "", "n2 n3", "n4"),
+        ("direct", "n2", "", "n3 n4"),
+    ],
+)
+def test_transport_is_chosen_per_peer(transport: str, direct: str, tunnelled: str, lost: str) -> None:
+    ways: list[int | Reachability] = [7, Reachability.ROUTED, Reachability.NONE]
+    peers = [
+        Peer(f"n{n}", IPv4Network(f"10.244.{n}.0/24"), IPv4Address(f"192.168.7.1{n}")) for n in range(2, 2 + len(ways))
+    ]
+    routes_by_transport = split(transport, dict(zip(peers, ways, strict=True)))
+    by_range: dict[object, str] = {peer.pods: peer.name for peer in peers}
+    assert " ".join(by_range[route.destination] for route in routes_by_transport.direct) == direct
+    assert all((route.interface, route.gateway) == (7, peers[0].address) for route in routes_by_transport.direct)
+    assert " ".join(peer.name for peer in routes_by_transport.tunnelled) == tunnelled
+    assert " ".join(peer.name for peer in routes_by_transport.lost) == lost
+
+
+def test_interface_alias_encodes_sandbox_and_address() -> None:
+    sandbox, address = "a" * 64, IPv4Address("10.244.1.5")
+    assert parse_alias(alias_of(sandbox, address)) == (sandbox, address)
+    # The kernel keeps 255 characters.
+    assert len(alias_of(sandbox, IPv4Address("255.255.255.255"))) < 256
+    assert port_name(sandbox).startswith(PORT_PREFIX)
+    assert len(port_name(sandbox)) == 15
+    assert port_name("a") != port_name("b")
+
+
+@pytest.mark.parametrize("alias", ["", "eth0", "kybern", "kybern:10.244.1.5", "kybern:10.244.1.5:", "kybern:x:y"])
+def test_other_aliases_are_not_ours(alias: str) -> None:
+    assert parse_alias(alias) is None

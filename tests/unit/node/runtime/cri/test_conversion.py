@@ -1,0 +1,197 @@
+"""Between the agent's words and the CRI's."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from kybern.pb.cri import runtime_pb2 as pb
+from node.runtime.cri import config as cri_config
+from node.runtime.cri import convert, setup
+from node.runtime.cri.client import CriClient
+from node.runtime.cri.streams import exit_code
+from node.runtime.interface import (
+    ContainerConfig,
+    ContainerResources,
+    ContainerRuntimeError,
+    ContainerSecurityContext,
+    ContainerState,
+    Mount,
+    PodIdentity,
+    SandboxConfig,
+)
+
+POD = PodIdentity("shop", "web", "uid-1")
+LOGS = Path("/var/log/pods")
+
+
+def listed(config: pb.PodSandboxConfig) -> pb.PodSandbox:
+    return pb.PodSandbox(id="s1", metadata=config.metadata, labels=config.labels, created_at=1_000_000_000)
+
+
+def test_sandbox_round_trip() -> None:
+    config = SandboxConfig(POD, attempt=2, hostname="web", share_process_namespace=True, sysctls={"a.b": "1"})
+    cri_sandbox = cri_config.sandbox_config(config, "/kybern", LOGS)
+    assert cri_sandbox.log_directory == "/var/log/pods/shop_web_uid-1"
+    assert (cri_sandbox.hostname, dict(cri_sandbox.linux.sysctls)) == ("web", {"a.b": "1"})
+    assert cri_sandbox.linux.security_context.namespace_options.pid == pb.POD
+    seen = convert.sandbox(listed(cri_sandbox), (Path("/proc/7/ns/net"), ""))
+    assert (seen.pod, seen.attempt, seen.ready) == (POD, 2, True)
+    assert seen.created_at == datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC)
+    # What containers are told later is what the sandbox was made with.
+    again = cri_config.existing_sandbox_config(seen, convert.shares_of(cri_sandbox.labels), "/kybern", LOGS)
+    assert again.linux.security_context.namespace_options == cri_sandbox.linux.security_context.namespace_options
+
+
+def test_host_namespaces() -> None:
+    config = SandboxConfig(POD, hostname="ignored", host_network=True, host_pid=True, host_ipc=True)
+    cri_sandbox = cri_config.sandbox_config(config, "", LOGS)
+    assert cri_sandbox.hostname == ""
+    assert cri_sandbox.linux.security_context.namespace_options == pb.NamespaceOption(
+        network=pb.NODE, pid=pb.NODE, ipc=pb.NODE
+    )
+
+
+def container(**fields: object) -> pb.ContainerConfig:
+    sandbox = convert.sandbox(listed(cri_config.sandbox_config(SandboxConfig(POD), "", LOGS)), None)
+    config = replace(ContainerConfig("main", "busybox"), **fields)  # type: ignore[arg-type]
+    return cri_config.container_config(sandbox, frozenset(), config)
+
+
+def test_container_round_trip() -> None:
+    cri_container = container(attempt=3, labels={"kybern.io/hash": "abc", "kybern.io/kind": "mine"}, env=[("A", "ä")])
+    assert cri_container.image.image == "docker.io/library/busybox:latest"
+    assert cri_container.log_path == "main/3.log"
+    assert cri_container.envs[0].value == "ä".encode()
+    status = pb.ContainerStatus(
+        id="c1",
+        metadata=cri_container.metadata,
+        labels=cri_container.labels,
+        state=pb.CONTAINER_EXITED,
+        started_at=5_000,
+        finished_at=4_000,
+        exit_code=137,
+        reason="OOMKilled",
+        log_path="/var/log/pods/x/main/3.log",
+    )
+    seen = convert.container(status, "s1", "sha256:1")
+    assert (seen.pod, seen.name, seen.attempt, seen.image) == (POD, "main", 3, "busybox")
+    assert (seen.state, seen.reason, seen.exit_code) == (ContainerState.EXITED, "OOMKilled", 137)
+    assert seen.labels == {"kybern.io/hash": "abc"}
+    assert seen.started_at == seen.finished_at
+
+
+@pytest.mark.parametrize(
+    ("code", "reason", "shown"),
+    [(0, "OOMKilled", "Completed"), (0, "", "Completed"), (2, "", "Error"), (128, "StartError", "StartError")],
+)
+def test_container_termination_reason(code: int, reason: str, shown: str) -> None:
+    status = pb.ContainerStatus(state=pb.CONTAINER_EXITED, exit_code=code, reason=reason)
+    assert convert.container(status, "", "").reason == shown
+
+
+def test_security_context() -> None:
+    rights = container(
+        security=ContainerSecurityContext(
+            user="1000:2000",
+            supplemental_groups=(3,),
+            allow_privilege_escalation=False,
+            add_capabilities=("CAP_NET_ADMIN",),
+            drop_capabilities=("all",),
+            seccomp="/profiles/a.json",
+            apparmor="unconfined",
+            selinux={"level": "s0"},
+        )
+    ).linux.security_context
+    assert (rights.run_as_user.value, rights.run_as_group.value) == (1000, 2000)
+    assert rights.no_new_privs
+    assert list(rights.capabilities.add_capabilities) == ["NET_ADMIN"]
+    assert list(rights.capabilities.drop_capabilities) == ["ALL"]
+    assert rights.seccomp.localhost_ref == "/profiles/a.json"
+    assert rights.apparmor.profile_type == pb.SecurityProfile.Unconfined
+    assert rights.selinux_options.level == "s0"
+    assert "/proc/kcore" in rights.masked_paths
+    all_of_them = container(security=ContainerSecurityContext(user="web", privileged=True)).linux.security_context
+    assert all_of_them.run_as_username == "web"
+    assert not all_of_them.HasField("run_as_user")
+    assert not all_of_them.HasField("seccomp")
+    assert not all_of_them.masked_paths
+
+
+def test_mounts_and_limits() -> None:
+    mounts = [Mount(Path("/a"), "/b", read_only=True, recursive=True), Mount(Path("/c"), "/d", propagation="rshared")]
+    cri_container = container(mounts=mounts, limits=ContainerResources(cpu_shares=5, cpu_period_us=7, memory_bytes=9))
+    assert cri_container.mounts[0].recursive_read_only
+    assert cri_container.mounts[1].propagation == pb.PROPAGATION_BIDIRECTIONAL
+    assert cri_container.linux.resources == pb.LinuxContainerResources(cpu_shares=5, memory_limit_in_bytes=9)
+    assert cri_config.update_resources(ContainerResources()).memory_limit_in_bytes == -1
+
+
+def test_network_namespaces_with_and_without_a_process() -> None:
+    assert convert.network_namespace({"info": json.dumps({"pid": 7})}) == Path("/proc/7/ns/net")
+    spec = {"linux": {"namespaces": [{"type": "ipc"}, {"type": "network", "path": "/run/netns/a"}]}}
+    assert convert.network_namespace({"info": json.dumps({"runtimeSpec": spec})}) == Path("/run/netns/a")
+    assert convert.network_namespace({"info": "no document"}) is None
+
+
+def test_settings_of_several_runtimes(tmp_path: Path) -> None:
+    containerd = {
+        "sandboxImage": "registry.k8s.io/pause:3.6",
+        "cni": {"binDir": str(tmp_path / "bin"), "confDir": str(tmp_path / "net.d")},
+        "containerd": {"defaultRuntimeName": "runc", "runtimes": {"runc": {"options": {"SystemdCgroup": True}}}},
+    }
+    settings = setup.settings_of(containerd, "containerd")
+    assert (settings.sandbox_image, settings.systemd_cgroups) == ("registry.k8s.io/pause:3.6", True)
+    assert setup.prepare_network(settings) is None
+    written = sorted(path.name for path in tmp_path.rglob("*") if path.is_file())
+    assert written == ["00-kybern.conflist", "kybern", "loopback"]
+    # Another one takes over, and ours does not hide it.
+    (tmp_path / "net.d/10-other.conflist").write_text("{}")
+    (tmp_path / "net.d/README").write_text("no configuration")
+    assert setup.prepare_network(settings) == tmp_path / "net.d/10-other.conflist"
+    assert not (tmp_path / "net.d/00-kybern.conflist").exists()
+    crio = setup.settings_of({"sandboxImage": "pause"}, "cri-o")
+    assert (crio.cni_configurations, crio.systemd_cgroups) == (Path("/etc/cni/net.d"), True)
+
+
+def test_recursive_mounts_are_for_runtimes_that_say_so() -> None:
+    able = pb.RuntimeHandlerFeatures(recursive_read_only_mounts=True)
+    other = pb.RuntimeHandler(name="other", features=able)
+    assert not convert.recursive_read_only(pb.StatusResponse(runtime_handlers=[other, pb.RuntimeHandler()]))
+    assert convert.recursive_read_only(pb.StatusResponse(runtime_handlers=[pb.RuntimeHandler(features=able)]))
+
+
+def test_exec_exit_codes() -> None:
+    assert exit_code(b'{"status":"Success"}') == 0
+    causes = {"status": "Failure", "details": {"causes": [{"reason": "ExitCode", "message": "9"}]}}
+    assert exit_code(json.dumps(causes).encode()) == 9
+    with pytest.raises(ContainerRuntimeError, match="no such file"):
+        exit_code(b'{"status":"Failure","message":"no such file"}')
+    with pytest.raises(ContainerRuntimeError, match="nonsense"):
+        exit_code(b"nonsense")
+
+
+@pytest.mark.parametrize("endpoint", ["tcp://127.0.0.1:1", "/run/containerd.sock", "unix://relative"])
+async def test_an_endpoint_that_is_no_socket(endpoint: str) -> None:
+    with pytest.raises(ContainerRuntimeError, match=r"runtime\.endpoint"):
+        CriClient(endpoint)
+
+
+async def test_missing_cri_socket(tmp_path: Path) -> None:
+    client = CriClient(f"unix://{tmp_path}/none")
+    with pytest.raises(ContainerRuntimeError, match="no such socket") as missing:
+        await client.call(client.runtime.Version, pb.VersionRequest(), seconds=5)
+    assert missing.value.unavailable
+    await client.close()
+
+
+def test_advice_of_a_runtime_does_not_make_it_unready() -> None:
+    answer = pb.StatusResponse()
+    answer.status.conditions.add(type="ContainerdHasNoDeprecationWarnings", status=False)
+    assert convert.unmet_condition(answer) is None
+    network = answer.status.conditions.add(type="NetworkReady", status=False)
+    assert convert.unmet_condition(answer) == network

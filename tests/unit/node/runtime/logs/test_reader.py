@@ -1,0 +1,142 @@
+"""Logs read from a runtime's files: long lines, ends of logs, rotation."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from node.runtime.interface import LogOptions
+from node.runtime.logs import reader
+from node.runtime.logs.reader import LogEntry, LogReader, cri, json_file, parts, utc
+
+AT = "2026-01-01T12:00:0{}.5Z"
+
+
+def entry(text: str, second: int = 0) -> str:
+    return json.dumps({"log": text, "stream": "stdout", "time": AT.format(second)}) + "\n"
+
+
+def shown(path: Path, **options: object) -> str:
+    async def collect() -> bytes:
+        pieces = reader.read(path, json_file, LogOptions(**options), asyncio.Event().wait)  # type: ignore[arg-type]
+        return b"".join([piece async for piece in pieces])
+
+    return asyncio.run(collect()).decode()
+
+
+@pytest.fixture
+def log(tmp_path: Path) -> Path:
+    """Three files: rotated twice."""
+    path = tmp_path / "c-json.log"
+    (tmp_path / "c-json.log.2").write_text(entry("a\n", 1) + entry("b" * 5, 2))
+    (tmp_path / "c-json.log.1").write_text(entry("b\n", 3) + entry("c\n", 4))
+    path.write_text(entry("d\n", 5) + entry("e", 6))
+    return path
+
+
+def test_long_line_has_one_timestamp(log: Path) -> None:
+    assert shown(log) == "a\nbbbbbb\nc\nd\ne"
+    times = [line.partition(" ")[0][-12:] for line in shown(log, timestamps=True).splitlines()]
+    assert times == [f"{second}.500000000Z" for second in (1, 2, 4, 5, 6)]
+
+
+@pytest.mark.parametrize(
+    ("lines", "text"),
+    [(0, ""), (1, "e"), (2, "d\ne"), (3, "c\nd\ne"), (4, "bbbbbb\nc\nd\ne"), (9, "a\nbbbbbb\nc\nd\ne")],
+)
+def test_tail_lines(log: Path, lines: int, text: str) -> None:
+    assert shown(log, tail_lines=lines) == text
+
+
+@pytest.mark.parametrize("size", [3, 50, 64, 1000])
+def test_tail_lines_across_blocks(log: Path, size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reader, "_CHUNK_SIZE", size)
+    assert shown(log, tail_lines=4) == "bbbbbb\nc\nd\ne"
+
+
+def test_since_and_limit(log: Path) -> None:
+    assert shown(log, since=datetime(2026, 1, 1, 12, 0, 4, tzinfo=UTC)) == "c\nd\ne"
+    assert shown(log, limit_bytes=3) == "a\nb"
+
+
+def test_a_reader_keeps_its_place_through_rotations(tmp_path: Path) -> None:
+    path = tmp_path / "c-json.log"
+
+    def rotate(text: str) -> None:
+        for number in (1, 0):
+            old = tmp_path / f"c-json.log.{number}" if number else path
+            if old.exists():
+                old.rename(tmp_path / f"c-json.log.{number + 1}")
+        path.write_text(entry(text))
+
+    reader = LogReader(path, json_file, LogOptions())
+    assert reader.read() is None
+    path.write_text(entry("1\n"))
+    assert reader.read() == b"1\n"
+    assert reader.read() is None
+    with path.open("a") as file:
+        file.write(entry("2\n")[:20])
+        file.flush()
+        assert reader.read() == b""
+        file.write(entry("2\n")[20:])
+    rotate("3\n")
+    rotate("4\n")
+    assert _all(reader.read) == b"2\n3\n4\n"
+    # So much came that the place itself is gone: it goes on with the oldest that is there.
+    for text in ("5\n", "6\n", "7\n", "8\n"):
+        rotate(text)
+    assert _all(reader.read) == b"6\n7\n8\n"
+    path.unlink()
+    assert reader.read() is None
+    reader.close()
+
+
+def _all(read: Callable[[], bytes | None]) -> bytes:
+    return b"".join(iter(read, None))
+
+
+def test_following_ends_with_the_container(log: Path) -> None:
+    async def steps() -> bytes:
+        ended = asyncio.Event()
+        seen = b""
+
+        async def end() -> None:
+            await ended.wait()
+
+        async for piece in reader.read(log, json_file, LogOptions(follow=True, tail_lines=1), end):
+            seen += piece
+            if not ended.is_set():
+                with log.open("a") as file:
+                    file.write(entry("nd\n"))
+                ended.set()
+        return seen
+
+    assert asyncio.run(steps()) == b"end\n"
+
+
+def test_one_stream_alone(tmp_path: Path) -> None:
+    path = tmp_path / "c-json.log"
+    wrong = entry("wrong\n").replace("stdout", "stderr")
+    path.write_text(entry("a\n") + wrong + entry("b\n") + wrong + entry("c\n"))
+    assert shown(path, stream="stderr") == "wrong\nwrong\n"
+    assert shown(path, stream="stdout", tail_lines=2) == "b\nc\n"
+
+
+def test_lines_of_a_cri_runtime() -> None:
+    assert cri(b"2026-01-01T12:00:00.1Z stdout F a b") == LogEntry("2026-01-01T12:00:00.100000000Z", b"a b\n")
+    assert cri(b"2026-01-01T12:00:00Z stderr P part") == LogEntry("2026-01-01T12:00:00.000000000Z", b"part", "stderr")
+    assert cri(b"damaged") is None
+    assert json_file(b"{damaged") is None
+    assert utc("2026-01-01T14:00:00.123456789+02:00") == "2026-01-01T12:00:00.123456789Z"
+
+
+def test_the_order_of_rotated_files(tmp_path: Path) -> None:
+    names = ["0.log", "0.log.20260102-000000", "0.log.20260101-000000"]
+    for name in (*names, "0.log.20251231-000000.gz", "0.log.tmp"):
+        (tmp_path / name).touch()
+    assert [p.name for p in parts(tmp_path / "0.log")] == names

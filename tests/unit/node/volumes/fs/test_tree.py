@@ -1,0 +1,63 @@
+"""Trees that containers write: deep, full of links and special files, and changing."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from node.volumes.fs import tree
+
+
+def nest(root: Path, depth: int) -> None:
+    """A chain of directories with a file in the last."""
+    descriptor = os.open(root, os.O_RDONLY)
+    for _ in range(depth):
+        os.mkdir("level", dir_fd=descriptor)
+        below = os.open("level", os.O_RDONLY, dir_fd=descriptor)
+        os.close(descriptor)
+        descriptor = below
+    os.close(os.open("file", os.O_CREAT | os.O_WRONLY, 0o600, dir_fd=descriptor))
+    os.close(descriptor)
+
+
+def test_a_tree_deeper_than_path_max_is_measured_and_removed(tmp_path: Path) -> None:
+    root = tmp_path / "volume"
+    root.mkdir()
+    nest(root, 1500)
+    try:
+        assert tree.usage(root)[1] == 1502
+    finally:
+        tree.remove(root)
+    assert not root.exists()
+
+
+def test_links_are_not_followed_and_fifos_not_opened(tmp_path: Path) -> None:
+    root, outside = tmp_path / "volume", tmp_path / "outside"
+    root.mkdir()
+    outside.mkdir()
+    (outside / "file").write_bytes(b"x" * 1_000_000)
+    (root / "link").symlink_to(outside)
+    os.mkfifo(root / "fifo")
+    (root / "one").write_bytes(b"x" * 100_000)
+    (root / "two").hardlink_to(root / "one")
+    size, inodes = tree.usage(root)
+    assert 100_000 <= size < 200_000
+    assert inodes == 4
+    with pytest.raises(NotADirectoryError):
+        tree.remove(root / "link")
+    tree.remove(root)
+    assert (outside / "file").exists()
+    assert tree.usage(root) == (0, 0)
+
+
+def test_a_directory_that_moves_during_the_walk_does_not_lead_out_of_the_tree(tmp_path: Path) -> None:
+    root = tmp_path / "volume"
+    root.mkdir()
+    nest(root, 40)
+    outside = {path.stat().st_ino for path in (tmp_path, *tmp_path.parents)}
+    for entry in tree.walk(root):
+        if entry.name == "file":
+            root.joinpath(*["level"] * 35).rename(root / "moved")
+        assert os.fstat(entry.parent).st_ino not in outside

@@ -1,0 +1,139 @@
+"""When CSI volumes are staged, published, refused and released. The driver's calls are recorded in memory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from kybern.api import resources
+from kybern.api.types import Pod
+from kybern.client.fake import FakeClient
+from kybern.clock import SystemClock
+from kybern.pb.csi import csi_pb2 as pb
+from node.agent.api_sources import ApiSources
+from node.volumes import csi
+from node.volumes.csi_drivers import Driver, DriverRegistry
+from node.volumes.interface import VolumeError, run_inline
+
+DISK = csi.CsiVolumeSpec("disks", "disk-1", "pv")
+
+
+def pod(name: str, **spec: Any) -> Pod:
+    return msgspec.convert({"metadata": {"name": name, "namespace": "default", "uid": name}, "spec": spec}, Pod)
+
+
+class Registry(DriverRegistry):
+    def get(self, name: str) -> Driver:
+        return Driver(name, "", "n1", 0, {}, frozenset({pb.NodeServiceCapability.RPC.STAGE_UNSTAGE_VOLUME}))
+
+
+class Volumes(csi.CsiVolumes):
+    """`objects` holds the CSIDriver and the VolumeAttachment by plural; the methods in `failing` fail."""
+
+    def __init__(self, root: Path) -> None:
+        self.client = FakeClient(SystemClock())
+        self.client.put(resources.NODES, {"metadata": {"name": "n1"}})
+        self.objects: dict[str, Any] = {"volumeattachments": {"status": {"attached": True}}}
+        self.calls: list[str] = []
+        self.requests: dict[str, Any] = {}
+        self.failing: set[str] = set()
+        registry = Registry(self.client, lambda: ("n1", "uid"), root, run_inline)
+        super().__init__(registry, ApiSources(self.client), self.read, run_inline, root, "n1")
+
+    async def read(self, plural: str, name: str, namespace: str) -> Any:
+        return self.objects.get(plural)
+
+    async def _call(self, driver: Driver, method: str, request: Any) -> None:
+        self.calls.append(method)
+        self.requests[method] = request
+        if method in self.failing:
+            raise VolumeError("the driver refuses")
+
+    def in_use(self) -> bool:
+        return bool((self.client.read(resources.NODES, "n1", "") or {}).get("status", {}).get("volumesInUse"))
+
+
+async def test_only_the_last_pod_unstages_a_shared_volume(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    for name in ("a", "b"):
+        await volumes.set_up(pod(name), DISK)
+    volumes.calls.clear()
+    await volumes.tear_down("a")
+    assert (volumes.calls, volumes.in_use()) == (["NodeUnpublishVolume"], True)
+    await volumes.tear_down("b")
+    assert (volumes.calls[1:], volumes.in_use()) == (["NodeUnpublishVolume", "NodeUnstageVolume"], False)
+
+
+@pytest.mark.parametrize("method", ["NodeUnpublishVolume", "NodeUnstageVolume"])
+async def test_a_failed_unmount_keeps_the_volume_in_use_until_a_retry_succeeds(tmp_path: Path, method: str) -> None:
+    volumes = Volumes(tmp_path)
+    await volumes.set_up(pod("a"), DISK)
+    volumes.failing = {method}
+    with pytest.raises(VolumeError, match="refuses"):
+        await volumes.tear_down("a")
+    await volumes.report_in_use()
+    assert volumes.in_use()
+    restarted = Volumes(tmp_path)
+    await restarted.tear_down("a")
+    assert restarted.calls == ["NodeUnpublishVolume", "NodeUnstageVolume"]
+
+
+async def test_a_volume_that_failed_to_stage_is_not_published_but_is_released(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    volumes.failing = {"NodeStageVolume"}
+    with pytest.raises(VolumeError, match="refuses"):
+        await volumes.set_up(pod("a"), DISK)
+    assert volumes.in_use()
+    await volumes.tear_down("a")
+    assert volumes.calls == ["NodeStageVolume", "NodeUnpublishVolume", "NodeUnstageVolume"]
+
+
+async def test_files_that_a_driver_leaves_at_the_target_are_not_deleted(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    target, _ = await volumes.set_up(pod("a"), DISK)
+    target.mkdir()
+    (target / "rows").write_text("data")
+    await volumes.tear_down("a")
+    assert (target / "rows").read_text() == "data"
+
+
+@pytest.mark.parametrize(
+    ("attachment", "volume", "message"),
+    [
+        (None, DISK, "not attached to this node yet"),
+        ({"status": {"attachError": {"message": "no slot"}}}, DISK, "no slot"),
+        ({"metadata": {"deletionTimestamp": "x"}, "status": {"attached": True}}, DISK, "being detached"),
+        (None, csi.CsiVolumeSpec("disks", "h", "v", ephemeral=True), "Ephemeral not supported"),
+        ({"status": {"attached": True}}, csi.CsiVolumeSpec("disks", "h", "v", stage_secret=("a", "b")), '"a/b" not'),
+    ],
+)
+async def test_refusals_reach_no_driver(tmp_path: Path, attachment: Any, volume: Any, message: str) -> None:
+    volumes = Volumes(tmp_path)
+    volumes.objects["volumeattachments"] = attachment
+    with pytest.raises(VolumeError, match=message):
+        await volumes.set_up(pod("a"), volume)
+    assert not volumes.calls
+
+
+async def test_a_read_only_block_volume_is_published_so_and_gets_no_fs_group(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    volumes.objects = {"csidrivers": {"spec": {"attachRequired": False, "fsGroupPolicy": "File"}}}
+    spec = {"csi": {"driver": "disks", "volumeHandle": "h", "readOnly": True}, "volumeMode": "Block"}
+    target, owned = await volumes.set_up(pod("a"), csi.of_persistent("pv", spec, read_only=False))
+    request = volumes.requests["NodePublishVolume"]
+    assert (request.readonly, request.volume_capability.HasField("block")) == (True, True)
+    assert (target.parts[-3:], owned, volumes.in_use()) == (("publish", "pv", "a"), False, False)
+
+
+async def test_inline_volumes_of_two_pods_differ_and_are_not_staged(tmp_path: Path) -> None:
+    volumes, handles = Volumes(tmp_path), set()
+    volumes.objects = {"csidrivers": {"spec": {"volumeLifecycleModes": ["Ephemeral"]}}}
+    for name in ("a", "b"):
+        owner = pod(name, volumes=[{"name": "v", "csi": {"driver": "disks"}}])
+        await volumes.set_up(owner, csi.of_pod(owner, owner.spec.volumes[0]))
+        handles.add(volumes.requests["NodePublishVolume"].volume_id)
+    await volumes.tear_down("a")
+    assert (len(handles), volumes.calls) == (2, ["NodePublishVolume", "NodePublishVolume", "NodeUnpublishVolume"])

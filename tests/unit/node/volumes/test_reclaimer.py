@@ -1,0 +1,71 @@
+"""Directories of deleted local volumes."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUMES, PROVISIONED_BY, PROVISIONER
+from tests.unit.node.agent.bench import NODE, Bench, scenario
+
+
+def volume(name: str, path: Path, policy: str = "Delete", node: str = NODE, **spec: Any) -> dict[str, Any]:
+    expression = {"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}
+    affinity = {"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}}
+    metadata = {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}, "finalizers": [LOCAL_FINALIZER]}
+    claim = {"namespace": "default", "name": "data", "uid": "c"}
+    pv_spec = {"hostPath": {"path": str(path)}, "nodeAffinity": affinity, "persistentVolumeReclaimPolicy": policy}
+    return {"metadata": metadata, "spec": {**pv_spec, "claimRef": claim, **spec}, "status": {"phase": "Released"}}
+
+
+@pytest.mark.parametrize(
+    ("change", "object_stays", "data_stays"),
+    [
+        ({}, False, False),
+        ({"policy": "Retain"}, False, True),
+        ({"node": "other"}, True, True),
+        # Somebody else's directory, written into a volume of ours.
+        ({"hostPath": {"path": "DATA/elsewhere"}}, False, True),
+    ],
+)
+def test_a_deleted_volume_takes_its_directory_along(
+    tmp_path: Path, change: dict[str, Any], object_stays: bool, data_stays: bool
+) -> None:
+    data = tmp_path / "pv_default_data"
+    data.mkdir()
+    (data / "file").write_text("precious")
+
+    async def steps(node: Bench) -> None:
+        await node.client.create(PERSISTENT_VOLUMES, volume("pv", data, **change))
+        node.start()
+        await asyncio.sleep(30)
+        assert data.exists()
+        await node.client.delete(PERSISTENT_VOLUMES, "pv")
+        await asyncio.sleep(30)
+        assert (node.client.read(PERSISTENT_VOLUMES, "pv", "") is not None) == object_stays
+        assert data.exists() == data_stays
+
+    scenario(tmp_path / "node", steps)
+
+
+def test_data_stays_while_a_pod_has_it_or_another_volume_names_it(tmp_path: Path) -> None:
+    data = tmp_path / "pv_default_data"
+    data.mkdir()
+
+    async def steps(node: Bench) -> None:
+        await node.client.create(PERSISTENT_VOLUMES, volume("pv", data))
+        node.start()
+        node.pod("user", volumes=[{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}])
+        await node.client.delete(PERSISTENT_VOLUMES, "pv")
+        await asyncio.sleep(30)
+        assert node.client.read(PERSISTENT_VOLUMES, "pv", "") is not None
+        await node.client.create(PERSISTENT_VOLUMES, volume("restored", data))
+        await node.client.delete(resources.PODS, "user", "default", grace_seconds=0)
+        await node.until(lambda: node.client.read(PERSISTENT_VOLUMES, "pv", "") is None)
+        assert data.exists()
+
+    scenario(tmp_path / "node", steps)

@@ -106,18 +106,24 @@ def test_every_failure_is_named_with_its_cause_and_the_next_step(failing: Cluste
 def test_the_steps_of_a_rollout_add_up(cluster: Cluster) -> None:
     service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "twenty"}}
     service["spec"] = {"selector": {"app": "twenty"}, "ports": [{"port": 80, "targetPort": 8080}]}  # type: ignore[assignment]
+    steps = {"container", "readiness", "endpoints", "routes and DNS"}
+
+    def has_all_steps() -> bool:
+        # `done` means that the pods are ready. Their events, endpoints and routes follow.
+        told = ask(cluster, "timeline", "deploy/twenty")
+        assert all(steps <= p["after"].keys() for p in told["pods"]), told
+        return bool(told["done"])
+
     try:
         cluster.kubectl("apply", "-f", "-", stdin=json.dumps(service))
         began = time.monotonic()
         cluster.kubectl("apply", "-f", "-", stdin=json.dumps(ROLLOUT))
-        cluster.until(lambda: ask(cluster, "timeline", "deploy/twenty")["done"], "20 pods serve")
+        cluster.until(has_all_steps, "20 pods serve")
         outside = time.monotonic() - began
         output = kybern(cluster, "timeline", "deploy/twenty")
         print(f"from outside {outside:.2f} s, told {output['seconds']:.2f} s: {output['steps']}")
         assert len(output["pods"]) == 20
-        assert all(
-            {"container", "readiness", "endpoints", "routes and DNS"} <= p["after"].keys() for p in output["pods"]
-        )
+        assert all(steps <= p["after"].keys() for p in output["pods"]), output
         assert sum(s["seconds"] for s in output["steps"]) == pytest.approx(output["seconds"], abs=0.02)
         # What is told lies within what was measured.
         assert 0 < output["seconds"] <= outside

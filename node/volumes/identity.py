@@ -162,6 +162,17 @@ def check_static(path: Path, record: Path, claim_uid: str, accepted: str) -> Dat
     return None
 
 
+def check_blank(record: Path, claim_uid: str, accepted: str) -> DataLoss | None:
+    """Notice a blank device in the place of one that `check_static` has seen mounted, as when disks swap names."""
+    with suppress(FileNotFoundError, msgspec.DecodeError):
+        last = msgspec.json.decode(record.read_bytes(), type=_LastSeen)
+        if last.claim_uid == claim_uid and accepted != last.identity:
+            return DataLoss(last.identity, "is blank and not the device that held its data")
+    # The new file system gets a new identity, so that the annotation accepts one loss only.
+    record.unlink(missing_ok=True)
+    return None
+
+
 def _read_attribute(path: Path) -> str:
     try:
         return os.fsdecode(os.getxattr(path, _ATTRIBUTE))

@@ -21,7 +21,7 @@ from kybern.api.types import Pod
 from kybern.api.types.pods import NfsSource, Volume
 from node.volumes import csi, host_path, identity
 from node.volumes.csi import CsiVolumes
-from node.volumes.fs import tree
+from node.volumes.fs import devices, tree
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, Mounter, VolumeError
 from node.volumes.placement import Placement, has_started
@@ -125,6 +125,8 @@ class PersistentVolumes:
         claim, persistent = (msgspec.convert(item, StorageObject) for item in (document, volume_document))
         if claim.deleting and CLAIM_PROTECTION not in claim.metadata.finalizers and not has_started(pod):
             raise VolumeError(f'persistentvolumeclaim "{name}" is being deleted')
+        if not has_started(pod):
+            check_volume_mode(pod, volume.name, spec.get("volumeMode") or "Filesystem")
         read_only = is_read_only(volume)
         provisioned = "hostPath" in spec and volume_document is not None and is_provisioned_here(volume_document)
         if self._placement is not None:
@@ -140,7 +142,7 @@ class PersistentVolumes:
             share = NfsSource(server=nfs["server"], path=nfs["path"], read_only=bool(nfs.get("readOnly")) or read_only)
             return await self._nfs(share, spec.get("mountOptions") or (), path)
         if "hostPath" in spec or "local" in spec:
-            return await self._set_up_host_path(pod, claim, persistent, read_only=read_only)
+            return await self._set_up_host_path(pod, claim, persistent, path, read_only=read_only)
         kind = next((name for name in spec if name in _KINDS), "of an unknown kind")
         raise VolumeError(f"persistent volumes of the kind {kind} are not supported on this node")
 
@@ -155,7 +157,7 @@ class PersistentVolumes:
         return MountedVolume(path, lambda: identity.read(path).identity == expected and host_path.responds(path))
 
     async def _set_up_host_path(
-        self, pod: Pod, claim: StorageObject, volume: StorageObject, *, read_only: bool
+        self, pod: Pod, claim: StorageObject, volume: StorageObject, path: Path, *, read_only: bool
     ) -> MountedVolume:
         """A path that somebody else made. Only a hostPath's type can ask for a missing one to be created."""
         source = Path(host_path_of(volume) or "/")
@@ -164,13 +166,35 @@ class PersistentVolumes:
             device = await self._prober.run(source, lambda: host_path.prepare(source, "BlockDevice").resolve())
             return MountedVolume(device, lambda: source.resolve() == device and device.is_block_device())
         local = "local" in volume.spec
-        kind = "Directory" if local else volume.spec["hostPath"].get("type", "")
-        await self._prober.run(source, lambda: host_path.prepare(source, kind))
+        if local and await self._prober.run(source, source.is_block_device):
+            await self._blocking(lambda: self._mount_device(claim, volume, path, read_only=read_only))
+            source = path
+        else:
+            kind = "Directory" if local else volume.spec["hostPath"].get("type", "")
+            await self._prober.run(source, lambda: host_path.prepare(source, kind))
         if local and self._placement is not None:
-            await self._placement.check_static(claim, volume)
+            await self._placement.check_static(claim, volume, source)
         if local and not read_only:
             await self._apply_fs_group(pod, source)
         return await self._watched(source)
+
+    def _mount_device(self, claim: StorageObject, volume: StorageObject, path: Path, *, read_only: bool) -> None:
+        """Mount the file system on a `local` volume's device, and make one if the device is blank. Blocks."""
+        path.mkdir(parents=True, exist_ok=True)
+        if tree.is_mount_point(path):
+            return
+        device, kind = Path(host_path_of(volume)), volume.spec["local"].get("fsType") or "ext4"
+        with devices.locked(device):
+            if devices.is_blank(device):
+                if read_only:
+                    raise VolumeError(f"cannot mount unformatted disk {device} read-only")
+                if self._placement is not None:
+                    self._placement.check_blank(claim, volume)
+                devices.make_file_system(device, kind)
+            elif not read_only:
+                devices.repair(device)
+            # Never `ro`: all mounts of a device must agree on that. A reader's containers get read-only bind mounts.
+            self._mounter.mount(str(device), path, kind, volume.spec.get("mountOptions") or ())
 
     async def _set_up_csi(self, pod: Pod, volume_spec: csi.CsiVolumeSpec) -> MountedVolume:
         path, owned = await self._csi.set_up(pod, volume_spec)
@@ -242,6 +266,15 @@ def bound_volume_spec(
             f"error processing PVC {name}: PV {volume_document['metadata']['name']} is bound to another claim"
         )
     return spec
+
+
+def check_volume_mode(pod: Pod, name: str, mode: str) -> None:
+    """Raise VolumeError if a container takes a device for a file system, or the reverse. Pure."""
+    for container in (*pod.spec.init_containers, *pod.spec.containers):
+        if mode == "Block" and any(mount.name == name for mount in container.volume_mounts):
+            raise VolumeError(f"volume {name} has volumeMode Block, but is specified in volumeMounts")
+        if mode != "Block" and any(device.name == name for device in container.volume_devices):
+            raise VolumeError(f"volume {name} has volumeMode {mode}, but is specified in volumeDevices")
 
 
 def is_provisioned_here(volume: Mapping[str, Any]) -> bool:

@@ -107,19 +107,32 @@ class Placement:
         """The node's paths behind the claims of pods that are not torn down yet."""
         return await self._blocking(lambda: {Path(use.path) for use in read_uses(self._pods) if use.path})
 
-    async def check_static(self, claim: StorageObject, volume: StorageObject) -> None:
-        """Check the existing directory of a `local` volume.
+    async def check_static(self, claim: StorageObject, volume: StorageObject, path: Path) -> None:
+        """Check the existing directory of a `local` volume, or the one where its device is mounted.
 
         Raises:
             VolumeError: when an empty one has taken its place; the message says how to accept that.
             OSError: when the disk fails.
         """
-        path, accepted = Path(host_path_of(volume)), volume.metadata.annotations.get(ACCEPT_DATA_LOSS, "")
-        record = self._static / hashlib.sha256(os.fsencode(path)).hexdigest()
+        record, accepted = self._record_of(volume), volume.metadata.annotations.get(ACCEPT_DATA_LOSS, "")
         async with self._lock(volume.uid):
             loss = await self.prober.run(path, lambda: identity.check_static(path, record, claim.uid, accepted))
         if loss is not None:
             raise self._missing(volume, loss, "an empty directory")
+
+    def check_blank(self, claim: StorageObject, volume: StorageObject) -> None:
+        """Before the blank device of a `local` volume is formatted. Blocks.
+
+        Raises:
+            VolumeError: when the claim had data there; the message says how to accept the loss.
+            OSError: when the disk fails.
+        """
+        accepted = volume.metadata.annotations.get(ACCEPT_DATA_LOSS, "")
+        if (loss := identity.check_blank(self._record_of(volume), claim.uid, accepted)) is not None:
+            raise self._missing(volume, loss, "a new file system")
+
+    def _record_of(self, volume: StorageObject) -> Path:
+        return self._static / hashlib.sha256(os.fsencode(Path(host_path_of(volume)))).hexdigest()
 
     def _missing(self, volume: StorageObject, loss: identity.DataLoss, instead: str) -> VolumeError:
         """`kybern why` parses this message."""

@@ -115,3 +115,16 @@ def test_fs_group_is_applied_recursively(tmp_path: Path) -> None:
     (root / "later").touch(mode=0o600)
     set_volume_ownership(root, group, always=False)
     assert stat.S_IMODE((root / "later").stat().st_mode) == 0o600
+
+
+@pytest.mark.parametrize(
+    ("mode", "field", "use"),
+    [("Block", "volumeMounts", {"mountPath": "/data"}), ("Filesystem", "volumeDevices", {"devicePath": "/dev/data"})],
+)
+def test_a_claim_is_refused_in_the_wrong_volume_mode(
+    tmp_path: Path, mode: str, field: str, use: dict[str, str]
+) -> None:
+    containers = [{"name": "main", "image": "i", field: [{"name": "data", **use}]}]
+    user = pod({"persistentVolumeClaim": {"claimName": "data"}}, containers=containers)
+    with pytest.raises(VolumeError, match=f"volume data has volumeMode {mode}, but is specified in {field}"):
+        Node(tmp_path, claim(), volumeMode=mode, local={"path": str(tmp_path)}).set_up(user)

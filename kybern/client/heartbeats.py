@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol, runtime_checkable
 
@@ -16,6 +15,7 @@ from kybern.pb.v1 import heartbeats_pb2 as pb
 from kybern.pb.v1 import heartbeats_pb2_grpc
 from kybern.rpc.errors import from_rpc
 from kybern.rpc.heartbeat_datagrams import Session
+from kybern.rpc.streams import send
 
 # In a large cluster, new streams and Lease writes from all nodes would keep an overloaded master overloaded. So there
 # a heartbeat is given up, with its stream, only after so many timeouts: if it waits for the leader, if it waits for
@@ -77,8 +77,7 @@ class GrpcStream:
         request = pb.HeartbeatRequest(datagram_sequence=self._datagrams.sequence if self._datagrams else 0)
         try:
             # If the call has ended, reading says why.
-            with contextlib.suppress(asyncio.InvalidStateError):
-                await self._call.write(request)
+            await send(self._call, request)
             response = await self._call.read()
         except grpc.aio.AioRpcError as error:
             raise from_rpc(error) from error

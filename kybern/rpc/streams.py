@@ -20,15 +20,20 @@ async def send(call: grpc.aio.StreamStreamCall[Request, Any], message: Request) 
     Only one task may write at a time. gRPC delivers the status after the last response, so a write that fails
     returns only once the responses have been read.
     """
-    # grpcio has no public hook. If a release drops this attribute, writes work as that release has them.
-    core = vars(call).get("_cython_call")
-    if core is not None and not isinstance(core, _KeepsStatus):
-        vars(call)["_cython_call"] = _KeepsStatus(core)
+    keep_status(call)
     try:
         await call.write(message)
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
         return False
     return not call.done()
+
+
+def keep_status(call: object) -> None:
+    """Protect a call's status from its failed writes. For calls that write from an iterator; `send` does it itself."""
+    # grpcio has no public hook. If a release drops this attribute, writes work as that release has them.
+    core = vars(call).get("_cython_call")
+    if core is not None and not isinstance(core, _KeepsStatus):
+        vars(call)["_cython_call"] = _KeepsStatus(core)
 
 
 class _KeepsStatus:

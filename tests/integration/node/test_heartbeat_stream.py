@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -39,6 +40,22 @@ async def test_a_heartbeat_is_accepted_only_within_a_term_and_only_from_a_node(t
             assert not await sender.send()
         assert heard == ["n1"] * 3
         assert sender.lease_interval == 10
+
+
+async def test_a_refusal_that_crosses_a_heartbeat_keeps_its_reason(tmp_path: Path) -> None:
+    certificates = Certificates(tmp_path)
+    async with (
+        api_server(MemoryStore()) as api,
+        serving(api, certificates) as server,
+        connected([server.address], certificates.issue("ann")) as user,
+    ):
+        # The master refuses without reading. The write comes before, with and after that.
+        for steps in range(100):
+            stream = (await user.heartbeat_streams())[server.address]()
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            with pytest.raises(StatusError, match="only a node"):
+                await stream.beat(60)
 
 
 async def test_an_old_master_accepts_no_heartbeat(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -19,12 +20,19 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.credentials import open_channel
 from kybern.rpc.errors import from_rpc
+from kybern.rpc.streams import keep_status
 from node.runtime.interface import ContainerConfig, PodIdentity, Runtime, Sandbox, SandboxConfig
 from node.serving.server import serving
 from node.serving.service import MASTERS
 from tests.ports import HOST, free_port
 
 POD = PodIdentity("shop", "web", "uid-1")
+
+
+def _keeping_status(method: Any, *requests: Any) -> Any:
+    call = method(*requests)
+    keep_status(call)
+    return call
 
 
 class Agent:
@@ -40,7 +48,11 @@ class Agent:
     def stub(self, identity: pki.Identity) -> node_agent_pb2_grpc.NodeAgentAsyncStub:
         channel = open_channel(self.address, self.files(identity, f"client-{len(self._channels)}"))
         self._channels.append(channel)
-        return node_agent_pb2_grpc.NodeAgentStub(channel)
+        stub: node_agent_pb2_grpc.NodeAgentAsyncStub = node_agent_pb2_grpc.NodeAgentStub(channel)
+        # The agent may refuse a stream while its first request is being written.
+        for method in ("Exec", "Attach", "PortForward"):
+            setattr(stub, method, functools.partial(_keeping_status, getattr(stub, method)))
+        return stub
 
     def files(self, identity: pki.Identity, name: str) -> Tls:
         pair = pki.issue(self._authority, identity, pki.utc_now(), hosts=["127.0.0.1"], server=True)

@@ -18,6 +18,7 @@ from kybern.pb.etcd import kv_pb2, watch_pb2
 from kybern.pb.v1 import store_pipe_pb2
 from kybern.rpc.credentials import open_channel
 from kybern.rpc.server import HANDSHAKE_TIMEOUT
+from kybern.rpc.streams import send
 from store.server.member import SERVICES
 from tests.integration.store.serving import Certificates, Endpoint
 
@@ -55,8 +56,8 @@ async def test_certificate_of_another_group_is_denied(ours: Endpoint, certificat
             ("/kybern.v1.StorePipe/Pipe", store_pipe_pb2.PipeRequest(client=1)),
         ):
             stream: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(method)(timeout=5)
+            await send(stream, request.SerializeToString())
             with pytest.raises(grpc.aio.AioRpcError) as caught:
-                await stream.write(request.SerializeToString())
                 await stream.read()
             assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
 
@@ -74,9 +75,10 @@ async def test_health_and_reflection_are_for_members_and_masters_too(
             await health.Watch(health_pb2.HealthCheckRequest(), timeout=5).read()
         assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
         stub: Any = reflection_pb2_grpc.ServerReflectionStub(cast(Any, channel))
-        request = reflection.ServerReflectionRequest(list_services="")
+        stream = stub.ServerReflectionInfo(timeout=5)
+        await send(stream, reflection.ServerReflectionRequest(list_services=""))
         with pytest.raises(grpc.aio.AioRpcError) as caught:
-            await stub.ServerReflectionInfo(iter([request]), timeout=5).read()
+            await stream.read()
         assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
 
 

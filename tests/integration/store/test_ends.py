@@ -14,6 +14,7 @@ import pytest
 from kybern.pb.etcd import watch_pb2
 from kybern.pb.v1 import store_pipe_pb2 as pb
 from kybern.rpc.credentials import channel_credentials
+from kybern.rpc.streams import send
 from tests.integration.store.serving import Endpoint
 
 
@@ -27,7 +28,7 @@ async def end_of(call: Any, requests: Sequence[bytes]) -> Any:
     """Send requests, close our side at once and read to the end; the status."""
     async with asyncio.timeout(10):
         for request in requests:
-            await call.write(request)
+            await send(call, request)
         await call.done_writing()
         with contextlib.suppress(grpc.aio.AioRpcError):
             while await call.read() is not grpc.aio.EOF:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 import time
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol, TypeVar
 
@@ -77,7 +77,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
     """An event loop that jumps to its next timer whenever nothing is ready to run.
 
     Deterministic as long as nothing but timers and other tasks wakes a task. Not for sockets or threads: the jump
-    does not wait for them.
+    does not wait for them. So work for an executor, as of `asyncio.to_thread`, runs in the loop's own thread.
     """
 
     def __init__(self) -> None:
@@ -87,6 +87,21 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         """Virtual seconds since the loop was made."""
         return self._jumping.now
+
+    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+        """Run `func` in the next iteration of the loop; it takes no virtual time."""
+        future: asyncio.Future[T] = self.create_future()
+
+        def run() -> None:
+            if future.cancelled():
+                return
+            try:
+                future.set_result(func(*args))
+            except Exception as error:
+                future.set_exception(error)
+
+        self.call_soon(run)
+        return future
 
 
 def run_virtual(main: Coroutine[Any, Any, T]) -> T:

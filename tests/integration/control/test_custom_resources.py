@@ -101,13 +101,7 @@ def test_custom_resources_are_defaulted_validated_and_scaled():
     run_virtual(scenario())
 
 
-def test_a_policy_is_type_checked_against_a_kind_that_is_defined_later(monkeypatch):
-    async def inline(function, *arguments):
-        return function(*arguments)
-
-    # Virtual time does not wait for threads.
-    monkeypatch.setattr("asyncio.to_thread", inline)
-
+def test_a_policy_is_type_checked_against_a_kind_that_is_defined_later():
     async def scenario() -> None:
         async with serving(nodes=0) as world, world.reign("m1"):
 

@@ -13,6 +13,7 @@ from kybern.api.resources import Resource
 from tests.integration.ui.cluster import Shown
 from tests.integration.ui.conftest import TIMEOUT_MS, Opened
 from tests.unit.master.cluster import deployment, image_patch
+from tests.waiting import eventually_async
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 expect.set_options(timeout=TIMEOUT_MS)
@@ -129,11 +130,12 @@ async def test_logs_and_a_terminal(browse: Opened, cluster: Shown) -> None:
     await expect(page.get_by_role("alert")).to_contain_text("previous terminated container not found")
     await page.get_by_role("link", name="Terminal").click()
     await expect(page.locator(".xterm-rows")).to_be_visible()
+    # The screen is drawn before its socket is open, and keys typed until then go nowhere.
+    await eventually_async(lambda: cluster.agent.sizes, "the terminal tells its size")
     # The agent's double says what it hears.
     await page.locator(".terminal.xterm").click()
     await page.keyboard.type("hello <b>you</b>")
     await expect(page.locator(".xterm-rows")).to_contain_text("hello <b>you</b>")
-    assert cluster.agent.sizes
 
 
 async def test_editing_keeps_strings_that_look_like_other_values(browse: Opened, cluster: Shown) -> None:
@@ -145,3 +147,19 @@ async def test_editing_keeps_strings_that_look_like_other_values(browse: Opened,
     await press(page, "Save")
     await expect(page.get_by_role("status").last).to_contain_text("is saved")
     assert read(cluster, resources.CONFIG_MAPS, "odd")["data"] == {**data, "edited": "after"}
+
+
+async def test_the_editor_keeps_what_is_typed_as_soon_as_it_appears(browse: Opened) -> None:
+    page = await (await browse()).open("/show/configmaps/default/settings")
+    await page.evaluate(
+        """void new MutationObserver((_, observer) => {
+            const area = document.querySelector("textarea");
+            if (!area) return;
+            observer.disconnect();
+            area.value += "# typed";
+            area.dispatchEvent(new Event("input"));
+        }).observe(document.body, { childList: true, subtree: true })"""
+    )
+    await page.get_by_role("link", name="YAML").click()
+    await expect(page.get_by_role("button", name="Save")).to_be_enabled()
+    assert (await page.get_by_label("YAML of settings").input_value()).endswith("# typed")

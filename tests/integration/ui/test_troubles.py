@@ -12,6 +12,7 @@ from kybern.api import resources
 from tests.integration.ui.cluster import Shown, token
 from tests.integration.ui.conftest import TIMEOUT_MS, Opened
 from tests.integration.ui.faults import FAULTS, NAMESPACE
+from tests.waiting import eventually_async
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 expect.set_options(timeout=TIMEOUT_MS)
@@ -72,10 +73,14 @@ async def test_a_lost_master_is_announced_and_the_page_catches_up(browse: Opened
 async def test_a_revoked_token_ends_the_session_of_an_idle_page(browse: Opened, cluster: Shown) -> None:
     window = await browse(await token(cluster.world, "leaver", "view"))
     window.refusals.add(401)
-    watching = asyncio.Event()
-    window.page.on("websocket", lambda it: "configmaps" in it.url and it.on("framereceived", lambda _: watching.set()))
+    watching: set[str] = set()
+    window.page.on("websocket", lambda it: it.on("framereceived", lambda _: watching.add(it.url)))
     page = await window.open("/list/configmaps?ns=kube-public")
-    await watching.wait()
+    # The list's and the namespace menu's: a watch that begins later is refused, and the browser logs an error.
+    await eventually_async(
+        lambda: all(any(f"/{plural}?" in url for url in watching) for plural in ("configmaps", "namespaces")),
+        "both watches are open",
+    )
     await cluster.world.client.delete(resources.SERVICE_ACCOUNTS, "leaver", "kube-system")
     await expect(page.get_by_text("Your session has ended")).to_be_visible()
 

@@ -1,5 +1,5 @@
 // An object as YAML: change it and save it; what the server refuses stands beside its line.
-import { html, useEffect, useRef, useState } from "../../vendor/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
 import { useAllowed } from "../access.js";
 import { call } from "../api.js";
 import { pathOf } from "../kinds.js";
@@ -17,7 +17,8 @@ export function Edit({ kind, object }) {
   const base = useRef(text);
   const changed = text !== base.current;
   // Untouched text follows the object; a touched one is the user's until he saves or takes the new one.
-  useEffect(() => {
+  // A plain effect runs a frame later, and would discard what has been typed by then.
+  useLayoutEffect(() => {
     if (!changed) restore();
   }, [resourceVersion]);
 

@@ -79,6 +79,9 @@ async def scenario(folder: Path, state: Path) -> None:
     def entries(name: str) -> dict[str, Any]:
         return client.read(resources.NODES, name) or {}
 
+    def events(reason: str) -> list[str]:
+        return [event["message"] for event in client.all(resources.EVENTS) if event["reason"] == reason]
+
     def ingress() -> Any:
         service = client.read(resources.SERVICES, "web", "default") or {}
         return (service.get("status", {}).get("loadBalancer") or {}).get("ingress")
@@ -95,8 +98,7 @@ async def scenario(folder: Path, state: Path) -> None:
         await until(lambda: read("routes") == {f"n{n}": [f"192.168.7.{n}", f"10.244.{n}.0/24"] for n in (1, 2)})
         # It failed at first, said so, and was asked again.
         await until(lambda: ingress() == [{"ip": "203.0.113.9", "ipMode": "Proxy"}])
-        events = {e["reason"]: e["message"] for e in client.all(resources.EVENTS)}
-        assert "no quota left" in events["SyncLoadBalancerFailed"]
+        await until(lambda: any("no quota left" in message for message in events("SyncLoadBalancerFailed")))
         await until(lambda: [b["nodes"] for b in read("balancers").values()] == [["test://n1"]])
         # A silent node whose machine is gone goes too, with its route.
         lose_machine(state, "n2")

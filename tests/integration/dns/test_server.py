@@ -221,8 +221,20 @@ async def test_spoofed_upstream_response_is_ignored(world: World) -> None:
     assert texts(await world.ask("www.example.org")) == ["192.0.2.1"]
 
 
+def shorten_timeout_of_silent_upstreams(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Those that answer keep the usual timeout: a busy machine would miss a short one."""
+    query_udp, usual = upstream_module._query_udp, upstream_module.UDP_TIMEOUT
+
+    async def query(server: upstream_module.Server, packet: bytes) -> bytes:
+        silent = any(upstream.silent for upstream in world.upstreams if upstream.port == server.port)
+        monkeypatch.setattr(upstream_module, "UDP_TIMEOUT", 0.05 if silent else usual)
+        return await query_udp(server, packet)
+
+    monkeypatch.setattr(upstream_module, "_query_udp", query)
+
+
 async def test_next_upstream_is_tried_on_timeout_or_failure(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(upstream_module, "UDP_TIMEOUT", 0.1)
+    shorten_timeout_of_silent_upstreams(world, monkeypatch)
     first, second = world.upstreams
     first.silent, second.address = True, "192.0.2.2"
     assert texts(await world.ask("a.example.org")) == ["192.0.2.2"]
@@ -236,7 +248,7 @@ async def test_next_upstream_is_tried_on_timeout_or_failure(world: World, monkey
 async def test_servfail_without_upstreams_does_not_affect_cluster_names(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upstream_module, "UDP_TIMEOUT", 0.05)
+    shorten_timeout_of_silent_upstreams(world, monkeypatch)
     for upstream in world.upstreams:
         upstream.silent = True
     waiting = asyncio.create_task(world.ask("www.example.org"))

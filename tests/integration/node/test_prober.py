@@ -19,6 +19,7 @@ from kybern.clock import SystemClock
 from node.agent.prober.prober import NetworkProber
 from node.agent.prober.worker import ProbeResult
 from node.runtime.fake.runtime import FakeRuntime
+from tests.ports import free_port
 
 
 @pytest.fixture
@@ -58,7 +59,8 @@ async def port() -> AsyncIterator[int]:
 
 
 async def ask(prober: NetworkProber, port: int, **action: Any) -> ProbeResult:
-    probe = msgspec.convert(action, Probe)
+    # The default of one second is too short for a busy machine.
+    probe = msgspec.convert({"timeoutSeconds": 30, **action}, Probe)
     spec = msgspec.convert({"name": "main", "ports": [{"name": "web", "containerPort": port}]}, ContainerSpec)
     return await prober.probe(probe, Pod(), spec, "none", "127.0.0.1")
 
@@ -84,7 +86,7 @@ async def test_http_probe(prober: NetworkProber, port: int, path: str, ok: bool)
 async def test_http_probe_failures_have_a_reason(prober: NetworkProber, port: int) -> None:
     bad = await ask(prober, port, httpGet={"path": "/bad", "port": port})
     assert bad.message == "HTTP probe failed with statuscode: 500"
-    slow = await ask(prober, port, httpGet={"path": "/slow", "port": port})
+    slow = await ask(prober, port, httpGet={"path": "/slow", "port": port}, timeoutSeconds=1)
     assert slow == ProbeResult(False, "no answer within 1 s")
     named = await ask(prober, port, httpGet={"port": "nonsense"})
     assert named == ProbeResult(False, "there is no port 'nonsense'")
@@ -130,14 +132,15 @@ async def test_http_probe_fails_on_a_non_http_response(prober: NetworkProber) ->
     assert 'malformed HTTP response "220 mail ready"' in answer.message
 
 
-async def test_tcp_probe(prober: NetworkProber, port: int, unused_tcp_port: int) -> None:
+async def test_tcp_probe(prober: NetworkProber, port: int) -> None:
+    unused_port = free_port()
     assert (await ask(prober, port, tcpSocket={"port": port})).ok
-    refused = await ask(prober, port, tcpSocket={"port": unused_tcp_port})
+    refused = await ask(prober, port, tcpSocket={"port": unused_port})
     assert not refused.ok
-    assert str(unused_tcp_port) in refused.message
+    assert str(unused_port) in refused.message
 
 
-async def test_grpc_probe(prober: NetworkProber, unused_tcp_port: int) -> None:
+async def test_grpc_probe(prober: NetworkProber) -> None:
     server = grpc.aio.server()
     servicer = health.aio.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(servicer, server)
@@ -150,7 +153,7 @@ async def test_grpc_probe(prober: NetworkProber, unused_tcp_port: int) -> None:
         assert "NOT_FOUND" in (await ask(prober, 0, grpc={"port": port, "service": "none"})).message
     finally:
         await server.stop(0)
-    assert not (await ask(prober, 0, grpc={"port": unused_tcp_port})).ok
+    assert not (await ask(prober, 0, grpc={"port": free_port()}, timeoutSeconds=1)).ok
 
 
 async def test_lifecycle_hooks(prober: NetworkProber, port: int) -> None:

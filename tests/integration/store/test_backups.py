@@ -19,6 +19,7 @@ from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.main import main
 from store.mvcc.outcomes import PutOutcome
 from store.ops.state import read_file
+from store.server.backups import Backups
 from tests.integration.store.serving import HOST, Certificates, our_store, store_config
 from tests.integration.store.test_http import get
 from tests.ports import free_port
@@ -52,12 +53,23 @@ async def until_taken(config: StoreConfig, certificates: Certificates, count: in
     return metrics
 
 
-async def test_scheduled_backups_and_retention(certificates: Certificates, tmp_path: Path) -> None:
+async def test_scheduled_backups_and_retention(
+    certificates: Certificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attempt, allowed = Backups.attempt, asyncio.Semaphore(0)
+
+    async def attempt_when_allowed(backups: Backups) -> bool:
+        await allowed.acquire()
+        return await attempt(backups)
+
+    # Otherwise one more backup could come between reading the metrics and listing the folder.
+    monkeypatch.setattr(Backups, "attempt", attempt_when_allowed)
     config = scheduled(store_config(certificates), tmp_path / "copies")
     began = time.time()
     async with our_store(config) as (member, _):
         for number in range(4):
             await member.core.propose(StoreCommand(put=put(b"k", b"%d" % number)), PutOutcome)
+            allowed.release()
             metrics = await until_taken(config, certificates, number + 1)
     kept = snapshots.list_backups(tmp_path / "copies")
     assert len(kept) == 2
@@ -102,7 +114,9 @@ async def test_backup_is_restored_into_a_scratch_store_and_compared(
     verify = ["backup", "verify", "--output", "json", "--dir", str(tmp_path)]
     async with our_store(config) as (member, _):
         await member.core.propose(StoreCommand(put=put(b"k", b"kept")), PutOutcome)
-        await until_taken(config, certificates, 1)
+        # The first backup begins with the member, and may be older than the write.
+        if (await until_taken(config, certificates, 1))["backup_last_revision"] < 2:
+            await until_taken(config, certificates, 2)
         # Elsewhere, since the schedule removes its own.
         copy = shutil.copy(snapshots.list_backups(tmp_path / "copies")[-1].file, tmp_path / "copy")
         assert await asyncio.to_thread(run, [*verify, str(copy)]) == 0

@@ -100,9 +100,11 @@ async def test_write_with_a_lost_response_is_applied_once(group: Group, client: 
 
 
 async def test_a_store_without_a_leader_is_unavailable_until_it_has_one(
-    group: Group, certificates: Certificates
+    group: Group, client: EtcdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    client = EtcdClient(group.endpoints, certificates.master(), timeout=1.0)
+    # Only the calls that must fail have a short timeout, and connecting is no part of it.
+    await client.revision()
+    monkeypatch.setattr(client, "_timeout", 1.0)
     for number in range(3):
         raft_of(group, number).cut = True
     with pytest.raises(StoreUnavailableError, match="no leader"):
@@ -115,8 +117,8 @@ async def test_a_store_without_a_leader_is_unavailable_until_it_has_one(
         await client.lease_keep_alive(1)
     for number in range(3):
         raft_of(group, number).cut = False
+    monkeypatch.undo()
     assert await claim(client, b"k/again")
-    await client.close()
 
 
 async def test_no_reachable_member_is_unavailable(certificates: Certificates) -> None:

@@ -19,6 +19,7 @@ from kybern.rpc.credentials import open_channel
 from tests.integration.store.daemons import Daemons
 from tests.integration.store.serving import Endpoint, etcdctl
 from tests.volumes import frozen, make_volume, remove_volume
+from tests.waiting import eventually_async
 
 HANGING = "s1"
 
@@ -66,7 +67,13 @@ async def test_clients_fail_over_from_a_member_with_a_hanging_disk(volume: Path,
         async with asyncio.timeout(60):
             await put(client, b"k/meanwhile")
             assert await seen.get() == b"k/meanwhile"
-        status = await MaintenanceStub(channel).Status(maintenance_pb2.StatusRequest())
+
+        async def status_with_errors() -> maintenance_pb2.StatusResponse | None:
+            status = await MaintenanceStub(channel).Status(maintenance_pb2.StatusRequest())
+            return status if status.errors else None
+
+        # The client also leaves a member that is slow to answer, so maybe before this one has noticed its disk.
+        status = await eventually_async(status_with_errors, "the member reports its disk")
         assert status.leader == 0
         assert f"{HANGING}: the disk does not answer" in status.errors
         with pytest.raises(grpc.aio.AioRpcError, match="no leader"):

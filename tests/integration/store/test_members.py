@@ -18,6 +18,7 @@ from tests.integration.store.daemons import Daemons
 from tests.integration.store.members import configure
 from tests.integration.store.serving import HOST, Certificates, Endpoint, Result, etcdctl
 from tests.ports import free_port
+from tests.waiting import eventually_async
 
 REMOVED = "was removed from the store's group"
 
@@ -47,6 +48,13 @@ class Growing(Daemons):
 
     async def members(self, through: str = "") -> Mapping[str, Mapping[str, Any]]:
         """The list of members by name; those that have none yet by their peer URL."""
+        through = through or next(name for name, process in self.processes.items() if process.returncode is None)
+
+        async def current() -> bool:
+            return (await self.ctl("get", "none", through=through)).code == 0
+
+        # A member lists what its own log has: it may lag, or end in a change that the next leader drops.
+        await eventually_async(current, f"{through} serves a linearizable read")
         listed = json.loads(await self.ok("member", "list", "-w", "json", through=through))["members"]
         return {member.get("name") or member["peerURLs"][0]: member for member in listed}
 
@@ -60,6 +68,12 @@ class Growing(Daemons):
         assert not (await self.members())[f"https://{self.peers[name]}"].get("clientURLs")
         await self.start(name)
         await self.until_ready(name)
+
+        async def named() -> bool:
+            return name in await self.members()
+
+        # Its name and client address are a change of their own.
+        await eventually_async(named, f"the list of members has {name}")
         return output
 
     async def until_votes(self, name: str) -> None:

@@ -156,13 +156,15 @@ async def test_backup_aborts_when_the_state_is_replaced(member: Member1, monkeyp
 
 
 async def test_backup_timeout_on_a_hung_folder(member: Member1, monkeypatch: pytest.MonkeyPatch) -> None:
-    hanging = threading.Event()
+    hanging, timeout, loop = threading.Event(), asyncio.timeout(None), asyncio.get_running_loop()
 
     def add(file: BinaryIO, seal: ChecksumTrailer, portion: bytes, sync: bool) -> None:
+        # The time is up in this step, however slow the disk was in those before it.
+        loop.call_soon_threadsafe(timeout.reschedule, 0)
         hanging.wait()
 
     monkeypatch.setattr(backups, "_add", add)
-    monkeypatch.setattr(backups, "_BACKUP_TIMEOUT", 0.05)
+    monkeypatch.setattr(asyncio, "timeout", {backups._BACKUP_TIMEOUT: timeout}.pop)
     assert not await member.backups.attempt()
     # Compactions take out what the copy would have needed.
     await member.write(b"a")

@@ -20,6 +20,7 @@ from store.raft.snapshot.manager import SnapshotManager, SnapshotOwner
 from store.raft.storage.disk_writer import DiskWriter
 from store.raft.storage.journal import Journal
 from tests.unit.store.raft.rig import HardenedRig, Time, append, elect, group
+from tests.waiting import eventually_async
 
 
 class _Machine:
@@ -94,11 +95,7 @@ class Follower:
     async def take(self, folder: Path, header: Header) -> None:
         """Take b's snapshot."""
         self.begin(folder, header)
-        for _ in range(500):
-            if self.replies and self.replies[-1].installed:
-                break
-            await asyncio.sleep(0.01)
-        assert self.replies[-1].installed
+        await eventually_async(lambda: self.replies and self.replies[-1].installed, "it is installed", interval=0.01)
         await self.snapshots.stop()
         await self.disk.stop()
 
@@ -219,10 +216,7 @@ async def test_nothing_is_written_after_a_log_that_is_not_gone(
     stopping = asyncio.create_task(follower.snapshots.stop()) if stops else None
     await asyncio.sleep(0.05)
     go_on.set()
-    for _ in range(500):
-        if stops or follower.owner.failed:
-            break
-        await asyncio.sleep(0.01)
+    await eventually_async(lambda: stops or follower.owner.failed, "the member fails", interval=0.01)
     await (stopping or follower.snapshots.stop())
     await follower.disk.stop()
     journal.close()

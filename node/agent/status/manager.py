@@ -42,6 +42,8 @@ class _Entry:
     written: dict[str, Any] | None = None
     # The revision of our last write; a later change of the status came from someone else.
     written_at: int = 0
+    # A write has begun and has not been confirmed, so the API may have another status than `written`.
+    in_doubt: bool = False
     delete: bool = False
 
     def update_pod(self, pod: Pod) -> None:
@@ -131,9 +133,11 @@ class StatusManager:
 
     async def _patch(self, entry: _Entry, status: dict[str, Any]) -> None:
         """The list of conditions is shared with others, so it is written only over the version that was read."""
+        cleared = _cleared(None if entry.in_doubt else entry.written)
+        entry.in_doubt = True
         if all(c.type in KUBELET_CONDITIONS for c in entry.pod.status.conditions):
             try:
-                await self._write(entry, status, entry.pod, [])
+                await self._write(entry, status, cleared, entry.pod, [])
             except StatusError as error:
                 if error.reason != Reason.CONFLICT:
                     raise
@@ -146,16 +150,18 @@ class StatusManager:
             return
         ours = {*KUBELET_CONDITIONS, *(c["type"] for c in status["conditions"])}
         conditions = msgspec.json.decode(document).get("status", {}).get("conditions", ())
-        await self._write(entry, status, pod, [c for c in conditions if c["type"] not in ours])
+        await self._write(entry, status, cleared, pod, [c for c in conditions if c["type"] not in ours])
 
-    async def _write(self, entry: _Entry, status: dict[str, Any], pod: Pod, foreign: list[dict[str, Any]]) -> None:
-        body = {**_cleared(entry.written), **status, "conditions": [*foreign, *status["conditions"]]}
+    async def _write(
+        self, entry: _Entry, status: dict[str, Any], cleared: dict[str, None], pod: Pod, foreign: list[dict[str, Any]]
+    ) -> None:
+        body = {**cleared, **status, "conditions": [*foreign, *status["conditions"]]}
         patch = {"metadata": {"uid": pod.uid, "resourceVersion": pod.metadata.resource_version}, "status": body}
         response = await self._client.patch(
             resources.PODS, pod.name, patch, pod.namespace, subresource="status", options=_OPTIONS
         )
         fresh = decode(response, Pod)
-        entry.written, entry.written_at = status, fresh.revision
+        entry.written, entry.written_at, entry.in_doubt = status, fresh.revision, False
         entry.update_pod(fresh)
 
     async def _delete(self, entry: _Entry) -> None:
@@ -199,7 +205,7 @@ def _is_being_created(status: dict[str, Any]) -> bool:
 def _must_write(entry: _Entry) -> bool:
     if entry.status is None:
         return False
-    if entry.status != entry.written:
+    if entry.in_doubt or entry.status != entry.written:
         return True
     if entry.pod.revision <= entry.written_at:
         return False

@@ -7,6 +7,7 @@ import asyncio
 import random
 import shutil
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -48,9 +49,18 @@ async def compare(options: argparse.Namespace, kybern: Node, kubelet: Node) -> b
             async with session.post("/apis/scheduling.k8s.io/v1/priorityclasses", json=body, raise_for_status=True):
                 pass
         ours, theirs = (NodeSide(node, session, lab.folder / "pods", options.width) for node in (kybern, kubelet))
-        outcomes = await runner.compare(scenarios, ours, theirs, options.retries)
-        if options.results:
-            options.results.write_bytes(msgspec.json.encode(outcomes))
+        tries: list[runner.Outcome] = []
+
+        def played(some: Sequence[runner.Outcome]) -> None:
+            # A run takes half an hour, and a retry that agrees can hide a race of our own.
+            tries.extend(some)
+            for one in (one for one in some if one.fault):
+                number, line = one.verdict.unexplained[0]
+                print(f"try {one.tries}: {one.scenario.name} step {number}: {line[:600]}", flush=True)
+            if options.results:
+                options.results.write_bytes(msgspec.json.encode(tries))
+
+        outcomes = await runner.compare(scenarios, ours, theirs, options.retries, played=played)
         return runner.report(outcomes, await runner.shrink(outcomes, ours, theirs, options.shrink))
 
 

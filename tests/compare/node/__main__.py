@@ -60,7 +60,8 @@ async def compare(options: argparse.Namespace, kybern: Node, kubelet: Node) -> b
             if options.results:
                 options.results.write_bytes(msgspec.json.encode(tries))
 
-        outcomes = await runner.compare(scenarios, ours, theirs, options.retries, played=played)
+        # One batch: batches are played side by side, and each would kill the agent under the others.
+        outcomes = await runner.compare(scenarios, ours, theirs, options.retries, len(scenarios), played)
         return runner.report(outcomes, await runner.shrink(outcomes, ours, theirs, options.shrink))
 
 

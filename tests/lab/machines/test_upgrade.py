@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(1200)]
 
 ADDRESSES = {"outside": "192.168.1.1", "m1": "192.168.1.11", "n1": "192.168.1.101"}
 PODS = ("database-0", "archive-0", "bare", "unsafe-sysctl", "job/once")
-FILL = "mkdir /data/sub; head -c 2000000 /dev/urandom >/data/sub/rows; date >/data/.hidden"
+FILL = "mkdir -p /data/sub; head -c 2000000 /dev/urandom >/data/sub/rows; date >/data/.hidden"
 # Contents and owners.
 DESCRIBE = 'cd /data; sha256sum sub/rows .hidden; stat -c "%n %u" sub sub/rows .hidden'
 
@@ -69,6 +69,8 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(site: dict[str, Host
     data = {pod: shell(pod, f"{FILL}; {DESCRIBE}") for pod in PODS}
     m1(ADMIN + "kubectl scale statefulset/archive --replicas=0")
     m1.insist(ADMIN + "kubectl wait pod/archive-0 --for=delete")
+    # Its sandbox may outlast the Pod.
+    wait_for(lambda: len(containers(n1)) == 2 * (len(PODS) - 1))
     running, states = containers(n1), pod_states(m1)
     current = {path.name: path.read_bytes() for path in (m1.source / "node/agent").glob("*.py")}
     assert installed_agent(n1) != current

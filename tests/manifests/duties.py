@@ -25,8 +25,13 @@ def perform(cluster: Cluster, pod: Document) -> None:
             _export(cluster, pod, container)
         elif any(word in image for word in ("fluent", "promtail", "filebeat", "log-collector")):
             own = f"/var/log/containers/{pod['metadata']['name']}_{namespace_of(pod)}_{container['name']}-*.log"
-            assert "serving" in inside(cluster, pod, f"cat {own}", container["name"])
-            print("the log collector reads containers' logs")
+            _collect(cluster, pod, container, own)
+
+
+def _collect(cluster: Cluster, pod: Document, container: Document, log: str) -> None:
+    # The agent links the logs in batches, after the containers have started.
+    read = partial(inside, cluster, pod, f"cat {log}", container["name"])
+    cluster.until(lambda: "serving" in read(), "the log collector reads containers' logs")
 
 
 def _export(cluster: Cluster, pod: Document, container: Document) -> None:

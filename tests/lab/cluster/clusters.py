@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -9,10 +10,14 @@ import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from kybern.api.errors import StatusError
+from kybern.api.wellknown import TAINT_NOT_READY, TAINT_UNREACHABLE
+from kybern.client.kubeconfig import read_access
+from kybern.client.rest import Api
 from lab.cluster.state import KYBERN_STORE, Lab
 from lab.demo import Answers, count, request_node_port
 from lab.environment import environment
@@ -21,6 +26,7 @@ from tests.waiting import eventually
 
 # A test may wait long: what must hold is that it happens, and the time that it took is printed.
 TIMEOUT = 120.0
+_NOT_YET = (AssertionError, StatusError, subprocess.TimeoutExpired)
 
 
 def chosen_store() -> str:
@@ -41,6 +47,10 @@ class Cluster:
         done = self.try_kubectl(*words, stdin=stdin, environment=environment)
         assert done.returncode == 0, f"kubectl {' '.join(words)}: {done.stderr}"
         return done.stdout
+
+    def insist(self, *words: str, stdin: str = "") -> str:
+        """Standard output of kubectl, once it succeeds: for requests that may be repeated, just after a fault."""
+        return _once_it_succeeds(lambda: self.kubectl(*words, stdin=stdin), f"kubectl {' '.join(words)}")
 
     def try_kubectl(
         self, *words: str, stdin: str = "", environment: Mapping[str, str] | None = None, timeout: float = 180.0
@@ -82,6 +92,24 @@ class Cluster:
         """Ask likewise; why there were questions that got no answer."""
         return [answer for answer in self._asked(questions) if count([answer])["", ""]]
 
+    def until_routed(self) -> None:
+        """Wait until each node routes to all of hello's live pods and to no other. Routes follow the pods' status."""
+
+        def routed() -> bool:
+            pods = {pod["metadata"]["name"] for pod in self.live("app=hello")}
+            for node in self.lab.file.nodes:
+                answered = set()
+                for _ in range(40):
+                    # One at a time: each question to a pod that is gone takes seconds.
+                    answer = request_node_port([self.lab.subnet.host(node)], 1)
+                    ((pod, _),) = count(answer)
+                    assert pod in pods, (node, answer)
+                    answered.add(pod)
+                assert answered == pods, node
+            return True
+
+        self.until(routed, "both nodes route to hello's pods")
+
     def _asked(self, questions: int) -> list[str]:
         return request_node_port([self.lab.subnet.host(n) for n in self.lab.file.nodes], questions)
 
@@ -106,13 +134,18 @@ class Cluster:
     def until(self, condition: Callable[[], object], what: str, seconds: float = TIMEOUT) -> float:
         """Wait until something holds; the seconds that it took. Errors of `condition` count as "not yet"."""
         began = time.monotonic()
-        eventually(condition, what, timeout=seconds, interval=0.2, retry_on=(AssertionError, subprocess.TimeoutExpired))
+        eventually(condition, what, timeout=seconds, interval=0.2, retry_on=_NOT_YET)
         took = time.monotonic() - began
         print(f"{what}: {took:.1f} s")
         return took
 
+    def kill_leader(self, daemon: str, *options: str) -> str:
+        """Signal the leading `store` or `master`, once there is one; returns its host."""
+        output = _once_it_succeeds(lambda: self.command("kill", f"leader:{daemon}", *options), f"a {daemon} leads")
+        return output.split(" on ")[1].split()[0]
+
     def repair(self) -> None:
-        """Heal every host, start what does not run, wake what is stopped, and wait until all nodes are ready."""
+        """Heal every host, start what does not run, wake what is stopped, and wait until all hosts do their work."""
         lab_status = self.command.status()
         for (host, daemon), one in lab_status.items():
             if one["link"] == "Cut":
@@ -121,9 +154,30 @@ class Cluster:
                 self.command("kill", host, daemon, "--signal", "CONT")
         if not lab_status or any(one["link"] != "Up" or one["state"] != "Ready" for one in lab_status.values()):
             self.command("up", timeout=300)
-        self.until(lambda: set(self.ready_nodes()) == set(self.lab.file.nodes), "all nodes are ready")
+        self.until(lambda: asyncio.run(self._settled()), "all masters answer, and all nodes take pods")
+
+    async def _settled(self) -> bool:
+        """The balancer may choose any master, and a list takes one that has caught up with the store."""
+        access = read_access([self.lab.kubeconfig])
+        for server in self.servers():
+            nodes = (await Api(replace(access, server=server, direct=True)).get("/api/v1/nodes", {}))["items"]
+            assert {node["metadata"]["name"] for node in nodes} == set(self.lab.file.nodes)
+            for node in nodes:
+                assert ("Ready", "True") in {(c["type"], c["status"]) for c in node["status"].get("conditions", ())}
+                # They go only after the node is ready. Until then, all new pods are put on the other one.
+                assert not {t["key"] for t in node["spec"].get("taints", ())} & {TAINT_NOT_READY, TAINT_UNREACHABLE}
+        return True
+
+    def servers(self) -> list[str]:
+        """The URL of each master's REST API, without the balancer."""
+        return [f"https://{self.lab.subnet.host(master)}:6443" for master in self.lab.file.masters]
 
     def ready_nodes(self) -> Sequence[str]:
         """Nodes that the API has as ready."""
         lines = self.kubectl("get", "nodes", "--no-headers").splitlines()
         return [line.split()[0] for line in lines if re.split(r"\s+", line)[1] == "Ready"]
+
+
+def _once_it_succeeds(command: Callable[[], str], what: str) -> str:
+    # In a list, because an empty output is a success too.
+    return eventually(lambda: [command()], what, timeout=TIMEOUT, interval=0.2, retry_on=_NOT_YET)[0]

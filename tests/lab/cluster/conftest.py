@@ -55,3 +55,5 @@ def never_evicted(hello: Cluster) -> None:
     hello.kubectl("rollout", "status", "deployment/hello", "--timeout=120s")
     hello.until(lambda: len(hello.pods("app=hello")) == 4, "the old pods are gone")
     assert set(hello.placed("app=hello")) == {"n1", "n2"}
+    # A killed agent leaves the routes as they are.
+    hello.until_routed()

@@ -11,6 +11,7 @@ from tests.lab.cluster.clusters import Cluster
 pytestmark = pytest.mark.lab
 
 _numbers = itertools.count()
+_NAMES = "{.items[*].metadata.name}"
 
 
 def write(cluster: Cluster) -> bool:
@@ -21,7 +22,8 @@ def write(cluster: Cluster) -> bool:
 
 
 def names(cluster: Cluster) -> set[str]:
-    return {c["metadata"]["name"] for c in cluster.get("configmaps", "--selector=kept=yes")["items"]}
+    """What the first answer lists. One master may take writes again while another is still reconnecting."""
+    return set(cluster.insist("get", "configmaps", "--selector=kept=yes", f"--output=jsonpath={_NAMES}").split())
 
 
 @pytest.fixture
@@ -31,13 +33,14 @@ def kept(cluster: Cluster) -> set[str]:
     for name in kept_names:
         cluster.kubectl("create", "configmap", name, "--from-literal=a=1")
         cluster.kubectl("label", "configmap", name, "kept=yes")
-    return names(cluster)
+    listed = names(cluster)
+    assert kept_names <= listed
+    return listed
 
 
 @pytest.mark.parametrize("daemon", ["store", "master"])
 def test_the_loss_of_a_leader_loses_no_object(cluster: Cluster, kept: set[str], daemon: str) -> None:
-    output = cluster.command("kill", f"leader:{daemon}")
-    lost = output.split(" on ")[1].split()[0]
+    lost = cluster.kill_leader(daemon)
     cluster.until(lambda: write(cluster), f"writes after the loss of the {daemon}'s leader")
     assert names(cluster) == kept
 
@@ -67,7 +70,7 @@ def test_a_node_that_is_cut_off_is_replaced_and_nothing_runs_twice(hello: Cluste
     hello.until(lambda: len(hello.pods("app=hello")) == 4, "the lost pods are gone")
     hello.until(lambda: len(hello.containers("kybern/hello:1")) == 4, "nothing runs twice")
     # Its routing follows by a watch of its own; nothing puts that before the end of its pods.
-    hello.until(lambda: not hello.unanswered(20), "n1's routing knows where the pods are now")
+    hello.until_routed()
     assert hello.unanswered(20) == []
 
 
@@ -83,10 +86,10 @@ def test_a_killed_agent_adopts_what_runs(hello: Cluster) -> None:
 
 
 def test_a_paused_leader_is_fenced_when_it_resumes(hello: Cluster) -> None:
-    output = hello.command("kill", "leader:master", "--signal", "STOP")
-    stopped = output.split(" on ")[1].split()[0]
+    stopped = hello.kill_leader("master", "--signal", "STOP")
     hello.until(lambda: write(hello), "writes while the leading master is stopped")
-    hello.kubectl("scale", "deployment", "hello", "--replicas=6", "--request-timeout=10s")
+    # The balancer may not have noticed yet, although a write has gone to another master.
+    hello.insist("scale", "deployment", "hello", "--replicas=6", "--request-timeout=10s")
     hello.until(lambda: sum(hello.placed("app=hello").values()) == 6, "six replicas")
     hello.command("kill", stopped, "master", "--signal", "CONT")
     hello.kubectl("scale", "deployment", "hello", "--replicas=3")

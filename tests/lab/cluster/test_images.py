@@ -20,7 +20,7 @@ def shop(version):
 
 
 def versions(cluster):
-    return {cluster.kubectl("logs", pod["metadata"]["name"]).strip() for pod in cluster.live("app=shop")}
+    return [cluster.kubectl("logs", pod["metadata"]["name"]).strip() for pod in cluster.live("app=shop")]
 
 
 def test_push_run_update_and_remove(cluster, tmp_path):
@@ -38,11 +38,12 @@ def test_push_run_update_and_remove(cluster, tmp_path):
     try:
         assert "pushed shop:1: " in build_and(push, "one")
         cluster.kubectl(*create.split()[1:], "--replicas=2")
-        cluster.until(lambda: versions(cluster) == {"one"}, "the pushed image runs")
+        # Both: a pod that is still starting would fetch its image while the next one is built on its node.
+        cluster.until(lambda: versions(cluster) == ["one", "one"], "the pushed image runs")
         assert "\nshop:1 " in shell(cluster, listing).stdout
         assert "sent 1 of 2 layers" in build_and(again, "two")
         cluster.kubectl(*restart.split()[1:])
-        cluster.until(lambda: versions(cluster) == {"two"}, "the new image runs")
+        cluster.until(lambda: versions(cluster) == ["two", "two"], "the new image runs")
         (tmp_path / "shop.tar").write_bytes(shop("two"))
         assert "pushed shop:2: sent 0 of 2 layers" in shell(cluster, f"cd {tmp_path}; {from_archive}").stdout
         shell(cluster, remove)
@@ -56,8 +57,8 @@ def test_the_role_for_pushing(cluster):
     (bind,) = session("docs/images.md", "Who may push")
     cluster.kubectl(*bind.split()[1:])
     try:
-        allowed = cluster.kubectl("auth", "can-i", "--list", "--as=system:serviceaccount:default:ci")
-        assert "images.kybern.io" in allowed
+        rules = ("auth", "can-i", "--list", "--as=system:serviceaccount:default:ci")
+        cluster.until(lambda: "images.kybern.io" in cluster.kubectl(*rules), "the account may push")
     finally:
         cluster.kubectl("delete", "clusterrolebinding/ci-pushes")
 

@@ -27,7 +27,8 @@ def test_the_api_has_its_own_service_and_namespaces(cluster: Cluster) -> None:
 def test_an_applied_example_runs_on_both_nodes_and_answers(hello: Cluster) -> None:
     assert sum(hello.placed("app=hello").values()) == 4
     assert set(hello.placed("app=hello")) == {"n1", "n2"}
-    answers = hello.ask(40)
+    hello.until_routed()
+    answers = hello.ask(60)
     assert answers["", ""] == 0
     assert {pod for pod, _ in answers} == {p["metadata"]["name"] for p in hello.live("app=hello")}
     output = hello.kubectl("apply", "-f", "examples/hello.yaml")
@@ -115,6 +116,8 @@ def test_a_pod_that_is_killed_comes_back(hello: Cluster) -> None:
 
 
 def test_service_dns_names_resolve_in_every_pod(hello: Cluster) -> None:
+    # A node's name server knows a Service no later than its routing does.
+    hello.until_routed()
     pod = hello.live("app=hello")[0]["metadata"]["name"]
     for name in ("hello", "hello.default", "hello.default.svc.cluster.local"):
         output = hello.kubectl("exec", pod, "--", "timeout", "5", "wget", "-q", "-O", "-", f"http://{name}/")

@@ -68,6 +68,13 @@ def test_an_operator_with_webhooks_runs_in_a_pod(sites: Cluster) -> None:
     def ready(count: int) -> bool:
         return bool((there().get("status") or {}).get("ready") == count)
 
+    def webhooks_apply(server: str) -> bool:
+        trial = ("create", f"--server={server}", "--namespace=sites", "--dry-run=server", "--output=json", "-f", "-")
+        completed = json.loads(sites.kubectl(*trial, stdin=_site("trial", 1)))
+        return "owner" in completed["spec"] and "denied" in sites.try_kubectl(*trial, stdin=_site("trial", 6)).stderr
+
+    # Each master learns of the webhooks, and of the endpoints of their Service, a moment after they are stored.
+    sites.until(lambda: all(map(webhooks_apply, sites.servers())), "every master calls the webhooks")
     sites.kubectl("apply", "--namespace=sites", "-f", "-", stdin=_site("blog", 1))
     assert there()["spec"]["owner"] == "nobody", "the mutating webhook completes it"
     sites.until(lambda: ready(1), "the site's pod is ready")

@@ -77,7 +77,8 @@ def test_prometheus_scrapes_the_nodes(hello: Cluster, tmp_path: Path) -> None:
             pods = {pod["metadata"]["name"] for pod in hello.live("app=hello")}
             memory = 'container_memory_working_set_bytes{job="/metrics/cadvisor", container="hello"} > 0'
             hello.until(lambda: seen(memory, "pod") >= pods, "Prometheus knows the pods' memory")
-            assert seen("kubelet_node_name", "node") == set(hello.lab.file.nodes)
+            nodes = set(hello.lab.file.nodes)
+            hello.until(lambda: seen("kubelet_node_name", "node") == nodes, "Prometheus knows the nodes' names")
         finally:
             prometheus.kill()
             hello.kubectl("delete", "serviceaccount,clusterrole,clusterrolebinding", "prometheus")

@@ -47,7 +47,8 @@ def failing(cluster: Cluster) -> Iterator[Cluster]:
     try:
         assert server.stdout is not None
         cluster.kubectl("taint", "node", "n2", "dedicated=gpu:NoSchedule")
-        cluster.kubectl("apply", "-f", "-", stdin=MANIFEST.replace("REGISTRY", server.stdout.readline().strip()))
+        # A pod is refused until the controllers, which may be changing their leader, have made its service account.
+        cluster.insist("apply", "-f", "-", stdin=MANIFEST.replace("REGISTRY", server.stdout.readline().strip()))
         cluster.kubectl("delete", "configmap", "held", "-n", "failing", "--wait=false")
         yield cluster
     finally:
@@ -112,15 +113,16 @@ def test_the_steps_of_a_rollout_add_up(cluster: Cluster) -> None:
         # `done` means that the pods are ready. Their events, endpoints and routes follow.
         told = ask(cluster, "timeline", "deploy/twenty")
         assert all(steps <= p["after"].keys() for p in told["pods"]), told
-        return bool(told["done"])
+        return bool(told["done"]) and len(told["pods"]) == 20
 
     try:
         cluster.kubectl("apply", "-f", "-", stdin=json.dumps(service))
         began = time.monotonic()
         cluster.kubectl("apply", "-f", "-", stdin=json.dumps(ROLLOUT))
         cluster.until(has_all_steps, "20 pods serve")
-        outside = time.monotonic() - began
         output = kybern(cluster, "timeline", "deploy/twenty")
+        # Only now: a pod has its last step once one node routes to it, and the slower node still moves its end.
+        outside = time.monotonic() - began
         print(f"from outside {outside:.2f} s, told {output['seconds']:.2f} s: {output['steps']}")
         assert len(output["pods"]) == 20
         assert all(steps <= p["after"].keys() for p in output["pods"]), output

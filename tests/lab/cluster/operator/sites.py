@@ -91,4 +91,9 @@ def follow(name, namespace, status, **_):
 def leave(name, namespace, **_):
     """What is left to do for a Site that goes: a note, which shows that its finalizer was waited for."""
     note = {"metadata": {"name": f"{name}-left"}}
-    client.CoreV1Api().create_namespaced_config_map(namespace, note)  # type: ignore[arg-type]
+    try:
+        client.CoreV1Api().create_namespaced_config_map(namespace, note)  # type: ignore[arg-type]
+    except client.ApiException as error:
+        # kopf calls a handler at least once, and retries one that fails for ever.
+        if error.status != 409:
+            raise

@@ -11,12 +11,13 @@ from collections.abc import Iterable
 
 from kybern.api import errors
 from kybern.api.errors import Cause, StatusError
-from kybern.api.resources import EVENTS, Registry, Resource
+from kybern.api.resources import EVENTS, NODES, Registry, Resource
 from kybern.backoff import Backoff
 from kybern.client.store import Change, CompactedError, StoreUnavailableError, prefix_end
 from kybern.clock import Clock, SystemClock
 from master.storage import keys, paging
 from master.storage.cache import history
+from master.storage.cache.backfill import backfill
 from master.storage.cache.packed import PackedEntry
 from master.storage.cache.resource import Listener, ResourceCache
 from master.storage.entry import Entry, UnreadableError, from_store
@@ -35,6 +36,8 @@ MAX_ADMISSION_LAG = 0.5
 _SYNC_CHECK_INTERVAL, STALE_AFTER = 2.0, 10.0
 # Changes between two checks of the memory that all histories take together.
 _TRIM_EVERY = 100
+# From this many nodes on, their lists after a restart would cost more than reading the store's history.
+MIN_NODES_FOR_BACKFILL = 100
 
 
 class Cacher:
@@ -128,6 +131,11 @@ class Cacher:
         """Notify a listener of every change to a resource's objects, before any reader can see it."""
         self.add(resource)
         self._caches[keys.resource_prefix(resource)].listeners.append(listener)
+
+    def count(self, resource: Resource) -> int:
+        """How many objects of a resource it holds; 0 before it is filled."""
+        cache = self._caches.get(keys.resource_prefix(resource))
+        return len(cache.entries) if cache is not None else 0
 
     @property
     def ready(self) -> bool:
@@ -270,6 +278,10 @@ class Cacher:
             # A custom resource may have gone meanwhile.
             if prefix in self._caches:
                 self._caches[prefix].reset(entries, revision)
+        # Only at the start: later, readers would see the new objects under the old revision meanwhile.
+        if not self.ready and len(by_prefix.get(keys.resource_prefix(NODES), ())) >= MIN_NODES_FOR_BACKFILL:
+            await backfill(self._storage.store, self._caches.values(), self._cache_of, revision)
+            self._trim()
         self._fills += 1
         self._filling = False
         # A store that was restored from a backup may be behind what we knew.
@@ -301,7 +313,10 @@ class Cacher:
                 continue
             cache.apply(change.value.key, entry, change.value.mod_revision, now)
             if next(self._changes) % _TRIM_EVERY == 0:
-                history.trim([resource_cache.recent for resource_cache in self._caches.values()])
+                self._trim()
+
+    def _trim(self) -> None:
+        history.trim([cache.recent for cache in self._caches.values()])
 
     def _cache_of(self, key: bytes) -> ResourceCache | None:
         parts = key.split(b"/", 4)

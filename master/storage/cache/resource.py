@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import logging
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
@@ -75,6 +76,8 @@ class ResourceCache:
         # What cannot be decrypted, by key.
         self.unreadable: dict[bytes, UnreadableError] = {}
         self.recent = History()
+        # The history may reach further back (`backfill`), but does not know when those changes happened.
+        self._filled_at = 0
         self._watchers: set[Watcher] = set()
         # Those of Nodes that skip heartbeats.
         self._quiet_watchers: set[Watcher] = set()
@@ -160,7 +163,11 @@ class ResourceCache:
         if since < self.recent.floor:
             raise errors.expired(f"too old resource version: {since} ({self.recent.floor})")
         watcher = Watcher(selection, since, revision)
-        for event in self.recent.since(since):
+        missed = self.recent.since(since)
+        if self._indexed is not None and (value := selection.exact(self._indexed[0])):
+            # Thousands of nodes may resume at once, and each would decode all pods that have changed.
+            missed = (event for event in missed if value in event.indexed)
+        for event in missed:
             if not (skip_heartbeats and event.only_heartbeat()):
                 watcher.offer(event)
         watched = self._watched_value(selection)
@@ -197,12 +204,19 @@ class ResourceCache:
     def history(self, selection: Selection) -> Iterator[CacheEvent]:
         """The changes that are still kept of objects that are selected, or were."""
         namespace = selection.namespace
-        for event in self.recent.events:
+        for event in self.recent.since(self._filled_at):
             entry = event.new or event.old
             if entry is not None and (not namespace or entry.namespace == namespace) and selection.matches(entry):
                 yield event
 
     # --- keeping up
+
+    def event(self, old: Entry | None, new: Entry | None, revision: int, seen: float = 0.0) -> CacheEvent:
+        """A change of one of this resource's objects."""
+        return CacheEvent(revision, old, new, seen, (self._indexed_value(old), self._indexed_value(new)))
+
+    def _indexed_value(self, entry: Entry | None) -> str:
+        return sys.intern(self._indexed[1](entry)) if self._indexed is not None and entry is not None else ""
 
     def apply(self, key: bytes, new: Entry | None, revision: int, seen: float = 0.0) -> None:
         """Take in a change: the object after it, or None when it is gone, and when it was seen."""
@@ -213,9 +227,9 @@ class ResourceCache:
             del self.entries[key]
         else:
             self.entries[key] = new
-        event = CacheEvent(revision, old, new, seen)
+        event = self.event(old, new, revision, seen)
         self.recent.append(event)
-        touched = self._reindex(key, old, new)
+        self._reindex(key, old, new, *event.indexed)
         for listener in self.listeners:
             _notify(listener, old, new)
         shared = event.unfiltered() if self._watchers else None
@@ -225,26 +239,21 @@ class ResourceCache:
             shared = event.unfiltered()
             for watcher in self._quiet_watchers:
                 watcher.offer(event, shared)
-        if self._watchers_at:
-            touched.add(_NAMED + (new or old).name)  # type: ignore[union-attr]
-        for value in touched:
+        if not self._watchers_at:
+            return
+        for value in {*event.indexed, _NAMED + (new or old).name}:  # type: ignore[union-attr]
             for watcher in self._watchers_at.get(value, ()):
                 watcher.offer(event)
 
-    def _reindex(self, key: bytes, old: Entry | None, new: Entry | None) -> set[str]:
+    def _reindex(self, key: bytes, old: Entry | None, new: Entry | None, before: str, after: str) -> None:
         if self._labels is not None:
             self._labels.update(key, old.labels if old else {}, new.labels if new else {})
-        if self._indexed is None:
-            return set()
-        read = self._indexed[1]
-        before, after = read(old) if old else "", read(new) if new else ""
         if before and before != after and (bucket := self._entries_at.get(before)) is not None:
             bucket.pop(key, None)
             if not bucket:
                 del self._entries_at[before]
         if after and new is not None:
             self._entries_at.setdefault(after, {})[key] = new
-        return {v for v in (before, after) if v}
 
     def reset(self, entries: Iterable[Entry], revision: int) -> None:
         """Replace the contents with a fresh list. Watches end, because they may have missed changes."""
@@ -254,13 +263,13 @@ class ResourceCache:
         self._entries_at.clear()
         self._labels = self._labels and LabelIndex()
         for entry in self.entries.values():
-            self._reindex(entry.key, None, entry)
+            self._reindex(entry.key, None, entry, "", self._indexed_value(entry))
         for listener in self.listeners:
             for entry in before.values():
                 _notify(listener, entry, None)
             for entry in self.entries.values():
                 _notify(listener, None, entry)
-        self.recent = History(revision)
+        self.recent, self._filled_at = History(revision), revision
 
 
 @dataclass(frozen=True, slots=True)

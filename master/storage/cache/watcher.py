@@ -37,6 +37,8 @@ class CacheEvent:
     new: Entry | None
     # When this master saw it: seconds since the epoch.
     seen: float = 0.0
+    # The values of the resource's indexed field before and after it; "" where it is not set.
+    indexed: tuple[str, str] = ("", "")
     _gone: bytes = b""
     _heartbeat: bool | None = None
     # Bytes that only this change keeps in memory: the replaced version, and for a deletion its copy in `gone`.

@@ -85,6 +85,14 @@ async def test_a_watcher_replays_what_it_has_missed(cache: ResourceCache) -> Non
         cache.watch(PODS, 9, 13)
 
 
+async def test_a_node_that_resumes_is_offered_only_its_own_pods(cache: ResourceCache) -> None:
+    for revision, (name, node) in enumerate([("c", "n2"), ("a", "n1"), ("d", ""), ("b", "n2")], 11):
+        put(cache, entry(name, revision, node=node))
+    watcher = cache.watch(select(resources.PODS, "", "", "spec.nodeName=n1"), 10, 14)
+    assert len(watcher._backlog) == 2
+    assert [(e.type, e.revision) for e in await watcher.next()] == [(EventType.ADDED, 12), (EventType.DELETED, 14)]
+
+
 async def test_events_dropped_from_the_ring_buffer_cannot_be_replayed(
     cache: ResourceCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:

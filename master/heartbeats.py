@@ -27,6 +27,17 @@ LARGE_CLUSTER_SIZE = 250
 _OVERDUE_SHARE = 0.4
 # Seconds after which no leader is expected any more: another program may be reading the nodes' Leases.
 _ELECTION_TIMEOUT = 20.0
+# The leader's Lease lasts a second longer for each so many nodes or pods beyond the first few such steps.
+_NODES_PER_SECOND, _PODS_PER_SECOND, _FREE_SECONDS, _MAX_EXTENSION = 200, 6000, 5, 20
+
+
+def lease_extension(nodes: int, pods: int) -> int:
+    """Seconds that the leader of a cluster of this size adds to its Lease.
+
+    A new leader lists everything again. In a large cluster that costs more than waiting for a slow leader, and would
+    make the new one late too.
+    """
+    return min(max(0, max(nodes // _NODES_PER_SECOND, pods // _PODS_PER_SECOND) - _FREE_SECONDS), _MAX_EXTENSION)
 
 
 class Term(Protocol):
@@ -51,9 +62,13 @@ class Answer:
 class Heartbeats:
     """The API server tells it of heartbeats and of the election; the leader takes the heartbeats."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, extension: Callable[[], float] = lambda: 0.0) -> None:
         self._clock = clock
-        self._overdue = 0.0
+        # What this master adds to its Lease when it leads (`lease_extension`).
+        self.extension = extension
+        # The setting `leader_lease`, if this master is a candidate. An extended Lease is renewed as often as that one.
+        self.leader_lease = math.inf
+        self._overdue, self._election_timeout = 0.0, _ELECTION_TIMEOUT
         # This master's name in the election, if it takes the heartbeats whenever it leads.
         self.candidate = ""
         self._receiver: tuple[Term, Callable[[str, float], None]] | None = None
@@ -71,7 +86,10 @@ class Heartbeats:
 
     def election_changed(self, holder: str, duration: float) -> None:
         """The election's Lease has been written, for so many seconds."""
-        self._overdue = _OVERDUE_SHARE * duration
+        # A Lease that is longer than an extension explains comes from other settings, and is renewed more rarely.
+        extended = self.leader_lease < duration <= math.ceil(self.leader_lease) + self.extension() + 1
+        plain = self.leader_lease if extended and self.extension() else duration
+        self._overdue, self._election_timeout = _OVERDUE_SHARE * plain, _ELECTION_TIMEOUT + duration - plain
         self._holder, self._renewed = holder, self._clock.monotonic()
 
     def receive(self, node: str) -> bool:
@@ -110,7 +128,7 @@ class Heartbeats:
     def _vacant(self) -> bool:
         # This master may hold the Lease and not lead yet, or no longer.
         free = self._holder in ("", self.candidate)
-        return self._age() < _ELECTION_TIMEOUT and (free or self._age() > self._overdue)
+        return self._age() < self._election_timeout and (free or self._age() > self._overdue)
 
     def _age(self) -> float:
         return self._clock.monotonic() - self._renewed

@@ -79,9 +79,12 @@ class LeaderElectedComponents:
         self._sweep = sweep
         self._node_tls = node_tls
         if heartbeats is not None and CONTROLLERS in components and NodeLifecycleController.name not in self._disabled:
-            heartbeats.candidate = identity
+            heartbeats.candidate, heartbeats.leader_lease = identity, cluster.leader_lease
         elector = controllers if CONTROLLERS in components else scheduler
-        self._elector = LeaderElector(elector, lease_of(components), identity, clock, duration=cluster.leader_lease)
+        extension = heartbeats.extension if heartbeats is not None else lambda: 0.0
+        self._elector = LeaderElector(
+            elector, lease_of(components), identity, clock, duration=cluster.leader_lease, extension=extension
+        )
 
     async def run(self) -> None:
         """Campaign and lead until cancelled."""

@@ -124,6 +124,7 @@ class GrpcClient(Client):
                 revision = int(page.resource_version)
             return ListResult(items, revision)
 
+        await self._masters.pause()
         return await self._call(read, again=True)
 
     @override
@@ -284,6 +285,7 @@ class GrpcClient(Client):
                     refusals += 1
                     if refusals % len(self._masters) == 0:
                         await asyncio.sleep(failure.retry_after or 1)
+                        await self._masters.pause()
                     continue
                 attempts -= 1
                 if attempts <= 0 or failure.code != 503 or failure.not_synced:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol, runtime_checkable
 
@@ -11,6 +12,7 @@ import grpc.aio
 from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.client.heartbeat_datagrams import DatagramSender
+from kybern.client.masters import RECONNECT_INTERVALS
 from kybern.pb.v1 import heartbeats_pb2 as pb
 from kybern.pb.v1 import heartbeats_pb2_grpc
 from kybern.rpc.errors import from_rpc
@@ -143,6 +145,8 @@ class HeartbeatSender:
         # In a large cluster: the masters that have been asked and have not answered yet, and whether no other has.
         self._asked: dict[str, _Peer] = {}
         self._large = self._silence = False
+        # In a large cluster: the loop time until which masters that are starting are left alone.
+        self._retry_at = 0.0
         # What the last master that accepted a heartbeat has asked for; 0 before that.
         self.lease_interval = 0.0
 
@@ -164,6 +168,9 @@ class HeartbeatSender:
         return await self._ask_others()
 
     async def _ask_others(self) -> bool:
+        loop = asyncio.get_running_loop()
+        if loop.time() < self._retry_at:
+            raise errors.not_synced("the masters are starting")
         streams = await self._connected()
         slow = self._current
         others = [self._ask(at, opener) for at, opener in streams.items() if slow is None or at != slow.address]
@@ -182,6 +189,8 @@ class HeartbeatSender:
         if slow is None:
             refusals = [outcome for outcome in outcomes if isinstance(outcome, StatusError) and outcome.not_synced]
             if refusals and len(refusals) == len(outcomes):
+                if self._large:
+                    self._retry_at = loop.time() + random.uniform(*RECONNECT_INTERVALS)  # noqa: S311
                 raise refusals[0]
             return False
         if slow.pending.done():

@@ -56,16 +56,25 @@ class Leadership:
 
 
 class LeaderElector:
-    """Takes part in the election for one Lease."""
+    """Takes part in the election for one Lease. `extension` gives seconds that each renewal adds to `duration`."""
 
     def __init__(
-        self, client: Client, lease: Key, identity: str, clock: Clock, *, duration: float, renew: float | None = None
+        self,
+        client: Client,
+        lease: Key,
+        identity: str,
+        clock: Clock,
+        *,
+        duration: float,
+        renew: float | None = None,
+        extension: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._client = client
         self._lease = lease
         self._identity = identity
         self._clock = clock
-        self._duration = duration
+        self._minimum = self._duration = duration
+        self._extension = extension
         self._renew = renew if renew is not None else duration / 5
         # Gap between stepping down and a takeover: covers in-flight requests and clock drift.
         self._margin = duration / 5
@@ -91,6 +100,7 @@ class LeaderElector:
 
     async def _try_acquire(self) -> Leadership | None:
         before = self._clock.monotonic()
+        self._duration = self._minimum + self._extension()
         lease = await self._read()
         if lease is None:
             document = await self._client.create(resources.LEASES, self._document(None, 0), self._lease.namespace)
@@ -135,6 +145,9 @@ class LeaderElector:
                 log.warning("%s could not renew %s in time", self._identity, self._lease)
                 return
             before = self._clock.monotonic()
+            self._duration = self._minimum + self._extension()
+            # A shorter duration counts once it is stored, even if the answer is lost.
+            leadership.extend(before + min(leadership.remaining, self._duration - self._margin))
             try:
                 async with asyncio.timeout(leadership.remaining):
                     document = await self._write(self._version, self._identity, self._transitions)

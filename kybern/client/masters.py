@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import logging
+import math
 import random
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -15,6 +16,7 @@ import grpc.aio
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
+from kybern.backoff import Backoff
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
 from kybern.pb.v1 import objects_pb2_grpc
@@ -38,6 +40,25 @@ _CONNECT_TIMEOUT = 5.0
 _COOLDOWN = 2.0
 # Seconds that a replaced channel stays open for the calls that are under way.
 _DRAIN_SECONDS = 15.0
+# In a large cluster, each node reconnects at an interval of its own in this range, so that they do not come together.
+RECONNECT_INTERVALS = (4.0, 12.0)
+# There, the first and the longest pause of watches and lists while the masters turn calls away.
+_MIN_PAUSE, _MAX_PAUSE = 5.0, 60.0
+
+
+def _options(keepalive: float) -> list[tuple[str, Any]]:
+    options = [*_OPTIONS, ("grpc.keepalive_time_ms", round(1000 * keepalive))]
+    if keepalive == _KEEPALIVE:
+        return options
+    interval = round(1000 * random.uniform(*RECONNECT_INTERVALS))  # noqa: S311
+    return [
+        *options,
+        ("grpc.initial_reconnect_backoff_ms", interval),
+        ("grpc.max_reconnect_backoff_ms", interval),
+        # A master that takes thousands of nodes back is slow. Giving up on a handshake or a ping would add to its work.
+        ("grpc.min_reconnect_backoff_ms", 10_000),
+        ("grpc.http2.ping_timeout_ms", 8_000),
+    ]
 
 
 class Master:
@@ -46,7 +67,7 @@ class Master:
     def __init__(self, address: str, tls: Tls, keepalive: float) -> None:
         self.address = address
         self.stamp = stamp(tls)
-        self.channel = open_channel(address, tls, [*_OPTIONS, ("grpc.keepalive_time_ms", round(1000 * keepalive))])
+        self.channel = open_channel(address, tls, _options(keepalive))
         self.replaced = False
         self.stub: objects_pb2_grpc.ObjectsAsyncStub = objects_pb2_grpc.ObjectsStub(self.channel)
         # Loop time until which others are preferred.
@@ -93,6 +114,9 @@ class Masters:
         self._draining: dict[asyncio.Task[None], list[Master]] = {}
         # Whether the outage has been logged.
         self._away = False
+        self._pauses = Backoff(base=_MIN_PAUSE, cap=_MAX_PAUSE, jitter=1.0)
+        # Loop time until which no watch or list starts.
+        self._paused_until = -math.inf
         # Clients that start together do not begin with the same master.
         self._turn = itertools.count(random.randrange(len(addresses)))  # noqa: S311
 
@@ -146,6 +170,7 @@ class Masters:
         learns that they left their Services.
         """
         while True:
+            await self.pause()
             try:
                 master = await self.pick()
             except StatusError as error:
@@ -194,7 +219,19 @@ class Masters:
 
     def failed(self, master: Master) -> None:
         """A master could not answer; prefer others for a while."""
-        master.cool_until = asyncio.get_running_loop().time() + _COOLDOWN
+        now = asyncio.get_running_loop().time()
+        master.cool_until = now + _COOLDOWN
+        # A master that is connected and does not answer is starting or overloaded. Being cut off causes no pause.
+        refusing = master.connected and all(m.cool_until > now for m in self._masters if m.connected)
+        if refusing and self._keepalive > _KEEPALIVE and now >= self._paused_until:
+            if now > self._paused_until + _MAX_PAUSE:
+                self._pauses.reset()
+            self._paused_until = now + self._pauses.next()
+
+    async def pause(self) -> None:
+        """Wait while the masters of a large cluster turn calls away: the retries of all nodes would keep them so."""
+        if (left := self._paused_until - asyncio.get_running_loop().time()) > 0:
+            await asyncio.sleep(left)
 
     async def close(self) -> None:
         """Close the connections."""

@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from kybern.api import errors
 from kybern.api.field_errors import required
-from kybern.api.kinds.core.objects import BINDINGS, COMPONENT_STATUSES, PODS
+from kybern.api.kinds.core.objects import BINDINGS, COMPONENT_STATUSES, NODES, PODS
 from kybern.api.resources import Registry, Resource
 from kybern.api.schema import load
 from kybern.client.interface import Past, PatchType, WatchEvent
@@ -36,7 +36,7 @@ from master.apiserver.writes.tokens import TokenIssuer
 from master.apiserver.writes.update import Updater
 from master.auth.attributes import AccessRequest
 from master.auth.users import APISERVER
-from master.heartbeats import Heartbeats
+from master.heartbeats import Heartbeats, lease_extension
 from master.interface import (
     Backend,
     Body,
@@ -62,7 +62,8 @@ class ApiHandlers(Handlers):
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self.cacher = context.cacher
-        self.heartbeats = Heartbeats(context.clock)
+        count = context.cacher.count
+        self.heartbeats = Heartbeats(context.clock, lambda: lease_extension(count(NODES), count(PODS)))
         committer = Committer(context)
         self._reader = Reader(context)
         self._resource_metrics = ResourceMetrics(context)

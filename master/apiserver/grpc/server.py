@@ -16,7 +16,8 @@ from master.apiserver.handlers import ApiHandlers
 # An object of 1.4 MB may come as a Struct, which takes more bytes than its JSON.
 _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 # Clients do the pinging. The server's own pings only free the watches of those that are gone.
-_OPTIONS = [("grpc.keepalive_time_ms", 1500 * heartbeats.KEEPALIVE)]
+# They are patient, because a master that drops connections for being slow itself gets them all back as handshakes.
+_OPTIONS = [("grpc.keepalive_time_ms", 1500 * heartbeats.KEEPALIVE), ("grpc.http2.ping_timeout_ms", 15_000)]
 
 
 def grpc_server(

@@ -11,6 +11,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
 from kybern.clock import Clock
+from master.heartbeats import LARGE_CLUSTER_SIZE
 
 # Nodes of a zone that are lost one after the other are given up at this rate (per second): a fault that spreads is
 # slowed down.
@@ -22,6 +23,9 @@ _MAX_LEASE_DURATION = 300.0
 _UNHEALTHY_ZONE_THRESHOLD = 0.55
 _LARGE_CLUSTER_SIZE = 50
 _MIN_UNHEALTHY_NODES = 2
+# The nodes of a large cluster try again within so many seconds (`kybern.client.masters`), and a master that has to
+# take them all back manages at least so many a second.
+_RECONNECT_DELAY, _RECONNECTS_PER_SECOND = 15.0, 50
 
 
 @dataclass
@@ -47,13 +51,21 @@ class NodeHealthTracker:
     _wake: Callable[[str], None] = lambda _: None
     # By node: the value of `_seen` for which it was last reported as late.
     _late: dict[str, float] = field(default_factory=dict)
+    # By node: since when it has been expected to reconnect, after a change of leader or an outage.
+    _awaited: dict[str, float] = field(default_factory=dict)
 
     def sign(self, node: str, sign: Hashable, now: float, lease: float = 0.0) -> bool:
         """The node's Lease (for `lease` seconds) and status say `sign`: if that is new (the result), it lives."""
         if node in self._seen and self._signs.get(node) == sign:
             return False
+        first = node not in self._signs
         self._signs[node] = sign
         self._alive(node, now, lease)
+        if first:
+            self._awaited[node] = now
+        elif not self._reconnect_time(node, now):
+            # Not earlier: a new leader cannot tell a renewal from its first look at the Lease.
+            self._awaited.pop(node, None)
         return True
 
     def heard(self, node: str, now: float) -> None:
@@ -62,6 +74,7 @@ class NodeHealthTracker:
             return
         news = self.lost(node, now) or self.all_silent(now)
         self._alive(node, now, self._leases.get(node, 0.0))
+        self._awaited.pop(node, None)
         if news:
             self._wake(node)
 
@@ -98,6 +111,9 @@ class NodeHealthTracker:
         if self._echo is not None and (gap := now - self._echo[0]) > 1.5 * period:
             for node, seen in self._seen.items():
                 self._seen[node] = min(now, seen + gap - period)
+            if gap > self.grace:
+                # Meanwhile the nodes have turned to other masters.
+                self._await_all(now)
         self._echo = now, period
 
     def can_judge(self, now: float) -> bool:
@@ -114,6 +130,7 @@ class NodeHealthTracker:
         self._seen.pop(node, None)
         self._rhythm.pop(node, None)
         self._late.pop(node, None)
+        self._awaited.pop(node, None)
         self._leases.pop(node, None)
 
     def patience(self, node: str) -> float:
@@ -125,12 +142,22 @@ class NodeHealthTracker:
         return now - self._seen.get(node, now)
 
     def lost(self, node: str, now: float) -> bool:
-        """Whether it was silent for the whole grace period."""
-        return self.silence(node, now) >= self.patience(node)
+        """Whether it was silent for the whole grace period, and has had its time to reconnect."""
+        return self.silence(node, now) >= self.patience(node) and not self._reconnect_time(node, now)
+
+    def _reconnect_time(self, node: str, now: float) -> float:
+        """The seconds for which an awaited node of a large cluster is not judged yet."""
+        if len(self._seen) <= LARGE_CLUSTER_SIZE or node not in self._awaited:
+            return 0.0
+        return max(0.0, self._awaited[node] + _RECONNECT_DELAY + len(self._seen) / _RECONNECTS_PER_SECOND - now)
+
+    def _await_all(self, now: float) -> None:
+        # One that is awaited already gets no more time, or frequent outages would keep a dead node alive.
+        self._awaited = dict.fromkeys(self._seen, now) | self._awaited
 
     def left(self, node: str, now: float) -> float | None:
         """Seconds until it would be lost; None when it need not be looked at again before somebody says so."""
-        left = max(self.patience(node) - self.silence(node, now), 0.0)
+        left = max(self.patience(node) - self.silence(node, now), self._reconnect_time(node, now))
         return left if left <= self._notice else None
 
     @property
@@ -162,6 +189,7 @@ class NodeHealthTracker:
         """Everybody gets a full grace period: after all were silent, nobody's silence so far means anything."""
         for node in self._seen:
             self._seen[node] = now
+        self._await_all(now)
 
 
 def eviction_rate(total: int, lost: int, *, elsewhere: bool) -> float:

@@ -76,6 +76,31 @@ def test_a_leader_that_cannot_renew_stops_before_another_starts() -> None:
     run_virtual(main())
 
 
+def test_a_leader_obeys_a_shorter_lease_before_it_knows_that_it_is_stored(monkeypatch) -> None:
+    async def main() -> None:
+        client, extension = FakeClient(), 20.0
+        one, two = Candidate(client, "m1"), Candidate(client, "m2")
+        one.elector = LeaderElector(client, LEASE, "m1", LoopClock(), duration=5.0, extension=lambda: extension)
+        tasks = [asyncio.create_task(c.elector.run(c.lead)) for c in (one, two)]
+        await asyncio.sleep(1.5)
+        assert one.reigns[0].remaining > 20
+        write = one.elector._write
+
+        async def unanswered(*arguments):
+            await write(*arguments)
+            await asyncio.Event().wait()
+
+        monkeypatch.setattr(one.elector, "_write", unanswered)
+        extension = 0.0
+        while not two.leading:  # noqa: ASYNC110 - virtual time
+            await asyncio.sleep(0.01)
+        assert not one.leading
+        for task in tasks:
+            task.cancel()
+
+    run_virtual(main())
+
+
 def test_the_fence_is_the_revision_at_which_the_holder_changed() -> None:
     async def main() -> None:
         client = FakeClient()

@@ -25,7 +25,8 @@ from kybern.clock import rfc3339_micro, run_virtual
 from kybern.config.models import ControllersConfig, NodeConfig, Tls
 from kybern.pb.v1 import heartbeats_pb2 as pb
 from master.controllers.main import TABLE
-from master.heartbeats import ELECTION, Heartbeats
+from master.controllers.nodes.health import NodeHealthTracker
+from master.heartbeats import ELECTION, Heartbeats, lease_extension
 from master.leader_election import CONTROLLERS, LeaderElectedComponents
 from node.agent.nodestatus.lease import NodeLease
 from tests.unit.master.cluster import CA, LEASES, World
@@ -56,8 +57,9 @@ class Master:
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster, self.name = cluster, name
-        self.heartbeats = Heartbeats(cluster.world.clock)
-        self.old = self.frozen = self.cut_from_store = False
+        self.heartbeats = Heartbeats(cluster.world.clock, lambda: cluster.extension)
+        self.old = self.frozen = self.cut_from_store = self.starting = False
+        self.beats = 0
         self.delay = 0.0
         self.task: asyncio.Task[None] | None = None
 
@@ -85,6 +87,9 @@ class Master:
 
     async def beat(self, node: str) -> pb.HeartbeatResponse:
         await self._thawed()
+        self.beats += 1
+        if self.starting:
+            raise errors.not_synced("the watch cache is being filled")
         if self.old:
             raise errors.internal("method not found")
         if (node, self.name) in self._cluster.cut:
@@ -129,6 +134,7 @@ class Cluster:
 
     def __init__(self, size: int) -> None:
         self.world, self.size = World(), size
+        self.extension = 0
         self.masters = self.m1, self.m2 = Master(self, "m1"), Master(self, "m2")
         # Nodes and masters that cannot reach each other.
         self.cut: set[tuple[str, str]] = set()
@@ -303,6 +309,82 @@ def test_a_large_cluster_adds_neither_streams_nor_writes_while_all_masters_are_o
         assert not cluster.lost()
 
     scenario(LARGE, steps)
+
+
+@pytest.mark.parametrize(("size", "counts"), [(SMALL, range(300, 400)), (LARGE, range(15, 50))])
+def test_a_large_cluster_asks_starting_masters_rarely(size, counts):
+    async def steps(cluster: Cluster) -> None:
+        cluster.m1.starting = cluster.m2.starting = True
+        cluster.m2.beats = 0
+        await asyncio.sleep(60)
+        assert cluster.m2.beats in counts
+
+    scenario(size, steps)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "pods", "seconds"), [(3, 100, 0), (1000, 30_000, 0), (2000, 0, 5), (5000, 0, 20), (1500, 10**6, 20)]
+)
+def test_the_lease_extension_grows_with_the_cluster(nodes, pods, seconds):
+    assert lease_extension(nodes, pods) == seconds
+
+
+@pytest.mark.parametrize(("pause", "leader"), [(15, "m1"), (40, "m2")])
+def test_an_extended_lease_outlasts_a_stall_and_nodes_do_not_fall_back_meanwhile(pause, leader):
+    async def steps(cluster: Cluster) -> None:
+        def election() -> Any:
+            return (cluster.world.client.read(resources.LEASES, ELECTION.name, ELECTION.namespace) or {})["spec"]
+
+        cluster.extension = 20
+        await asyncio.sleep(2)
+        cluster.m1.frozen = True
+        assert await cluster.renewals(pause) <= 1
+        cluster.m1.frozen = False
+        await asyncio.sleep(30)
+        assert (election()["holderIdentity"], election()["leaseTransitions"]) == (leader, leader == "m2")
+        assert not cluster.lost()
+
+    scenario(LARGE, steps)
+
+
+@pytest.mark.parametrize(
+    ("extension", "age", "accepted"), [(20, 1, False), (20, 3, True), (20, 39, True), (20, 41, False), (0, 3, False)]
+)
+def test_an_extended_lease_is_overdue_as_early_as_a_plain_one(extension, age, accepted):
+    async def main() -> None:
+        heartbeats = Heartbeats(World().clock, lambda: extension)
+        heartbeats.candidate, heartbeats.leader_lease = "me", 5.0
+        heartbeats.election_changed("other", 25)
+        await asyncio.sleep(age)
+        assert heartbeats.accept_datagram("n1", fresh=True) is accepted
+
+    run_virtual(main())
+
+
+def tracker(nodes: int) -> NodeHealthTracker:
+    """That of a leader whose term began at 1000."""
+    vitals = NodeHealthTracker(8.0, 2.0)
+    for sign in ("the Node", "its Lease"):
+        for number in range(nodes):
+            vitals.sign(f"n{number}", sign, 1000.0)
+    return vitals
+
+
+@pytest.mark.parametrize(("nodes", "seconds"), [(250, 8), (500, 25), (5000, 115)])
+def test_a_new_leader_waits_for_the_nodes_of_a_large_cluster_to_reconnect(nodes, seconds):
+    vitals = tracker(nodes)
+    assert [vitals.lost("n1", 1000 + seconds + offset) for offset in (-0.1, 0.1)] == [False, True]
+    assert vitals.left("n1", 1000 + seconds - 1) == pytest.approx(1)
+    vitals.heard("n2", 1001.0)
+    assert vitals.lost("n2", 1009.1)
+
+
+def test_outages_give_a_node_time_to_reconnect_only_once():
+    vitals = tracker(500)
+    vitals.heard("n1", 1001.0)
+    for now in range(1010, 1100, 10):
+        vitals.heard("n0", now)
+        assert vitals.lost("n1", now + 9) is (now + 9 > 1010 + 25)
 
 
 def test_a_stopping_agent_gets_its_extension() -> None:

@@ -5,6 +5,7 @@ its watches and serves statistics. One of Kubernetes' makes the calls of kubelet
 in JSON over HTTP/1.1. Both report every pod as ready at once.
 
 Standard input drives the process: `watch` starts the watches, `lose` silences the first node, and its end stops it.
+The answer to any line is how often a watch of Nodes has expired.
 Watches of the whole cluster begin without a list, because one machine cannot stand in for thousands of readers.
 """
 
@@ -22,6 +23,7 @@ import ssl
 import sys
 import time
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -36,6 +38,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
+from kybern.backoff import Backoff
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import EventType, PatchType
 from kybern.clock import SystemClock, rfc3339, rfc3339_micro
@@ -60,6 +63,8 @@ KUBELET_LEASE_INTERVAL, KUBELET_STATUS_INTERVAL = 10.0, 300.0
 _AT_ONCE, _WATCH_PAUSE = 10, 0.1
 _FAILURES = (StatusError, aiohttp.ClientError, TimeoutError)
 _CLOCK = SystemClock()
+# By resource: the lists that real nodes would have made after their first.
+_EXPIRED = Counter[str]()
 
 
 class HollowNode(ABC):
@@ -73,6 +78,8 @@ class HollowNode(ABC):
         self.number, self.name, self.tls = number, f"n{number}", tls
         self.port = 10250
         self.pods: dict[str, Document] = {}
+        # How far each of its watches has come.
+        self.revisions: dict[Resource, int] = {}
         self._proxies = number < options.proxies
         self._since = rfc3339(_CLOCK.now())
         self.tasks: list[asyncio.Task[Any]] = []
@@ -138,17 +145,24 @@ class HollowNode(ABC):
         return f"spec.nodeName={self.name}" if kind in (resources.PODS, PERSISTENT_VOLUMES) else ""
 
     async def _follow(self, kind: Resource, namespace: str, fields: str, since: int) -> None:
+        """Like an informer: it resumes where it was, and lists only when that revision has expired."""
+        backoff = Backoff(base=0.2, cap=5.0)
+        self.revisions[kind] = since
         while True:
             try:
-                if not since:
+                if not self.revisions[kind]:
                     pods, since = await self.own_pods()
                     for pod in pods if kind == resources.PODS else ():
                         await self._run(pod)
-                async for pod in self.watch(kind, namespace, fields, since):
+                    self.revisions[kind] = since
+                async for pod in self.watch(kind, namespace, fields, self.revisions[kind]):
                     await self._run(pod)
-            except _FAILURES:
-                await asyncio.sleep(random.uniform(1, 10))
-            since = 0
+                    backoff.reset()
+            except _FAILURES as error:
+                if not isinstance(error, StatusError) or error.code == 410:
+                    _EXPIRED[kind.plural] += 1
+                    self.revisions[kind] = 0
+                await asyncio.sleep(backoff.next())
 
     async def _run(self, pod: Document) -> None:
         meta = pod["metadata"]
@@ -205,6 +219,7 @@ class Agent(HollowNode):
             for event in events if kind == resources.PODS else ():
                 if event.type is EventType.ADDED:
                     yield msgspec.json.decode(event.object)
+            self.revisions[kind] = events[-1].revision
 
     def chores(self) -> list[Callable[[], Awaitable[None]]]:
         """Heartbeats, and the look for new masters."""
@@ -347,10 +362,10 @@ async def run(options: argparse.Namespace) -> None:
                 for node in nodes[batch : batch + _AT_ONCE]:
                     node.start_watches(revision)
                 await asyncio.sleep(_WATCH_PAUSE)
-        else:
+        elif command == "lose":
             for task in nodes[0].tasks:
                 task.cancel()
-        print("done", flush=True)
+        print(_EXPIRED[resources.NODES.plural], flush=True)
     del server
     # Closing thousands of connections in order would only take time.
     os._exit(0)

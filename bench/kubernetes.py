@@ -20,6 +20,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import itertools
 import math
 import shutil
 import statistics
@@ -40,10 +41,17 @@ from kybern.errors import UserError
 from tests.compare import control_planes
 
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
-PODS, SHOP = "/api/v1/namespaces/default/pods", "/apis/apps/v1/namespaces/shop/deployments"
+PODS = "/api/v1/namespaces/default/pods"
 # The parts that share a control plane.
 GROUPS = (("idle", "writes", "reads", "lists", "custom"), ("nodes", "rollout", "restart"))
 NODES_PER_PROCESS, REPLICAS = 1000, 100
+# Seconds between two reports of a long rollout.
+PROGRESS_INTERVAL = 60
+# With their default Leases they exit in the middle of the rollout on two cores, and there would be nothing to compare.
+KUBERNETES_FLAGS = dict.fromkeys(
+    (control_planes.CONTROLLER_MANAGER, control_planes.SCHEDULER),
+    ("--leader-elect-lease-duration=150s", "--leader-elect-renew-deadline=120s"),
+)
 
 Figures = dict[str, dict[str, list[float]]]
 Options = argparse.Namespace
@@ -208,13 +216,14 @@ class Cluster:
         for process in self.processes:
             await self.tell(process, "watch\n")
 
-    async def tell(self, process: asyncio.subprocess.Process, command: str) -> None:
-        """Give a process a command, and wait for its answer."""
+    async def tell(self, process: asyncio.subprocess.Process, command: str) -> bytes:
+        """Give a process a command, and return its answer."""
         assert process.stdin is not None
         assert process.stdout is not None
         process.stdin.write(command.encode())
-        if not await process.stdout.readline():
+        if not (answer := await process.stdout.readline()):
             raise RequestError("a process of hollow nodes has exited")
+        return answer
 
     async def watch(self) -> None:
         """Note every node that is declared lost, until cancelled."""
@@ -259,28 +268,35 @@ async def lose_node(plane: Plane, cluster: Cluster) -> None:
     plane.say("a lost node is noticed: s", time.monotonic() - began)
 
 
-async def rollout(plane: Plane, options: Options) -> None:
-    """From Deployments to available pods."""
-    count = max(1, options.pods // REPLICAS)
+async def roll_out(plane: Plane, namespace: str, count: int) -> None:
+    """Create Deployments with a Service each in a new namespace, and wait until their pods are available."""
+    deployments = f"/apis/apps/v1/namespaces/{namespace}/deployments"
 
     async def deploy(n: int) -> None:
         service = {"metadata": {"name": f"d{n}"}, "spec": {"selector": {"app": f"d{n}"}, "ports": [{"port": 80}]}}
-        await plane.call("POST", "/api/v1/namespaces/shop/services", service)
-        await plane.call("POST", SHOP, deployment(f"d{n}", REPLICAS))
+        await plane.call("POST", f"/api/v1/namespaces/{namespace}/services", service)
+        await plane.call("POST", deployments, deployment(f"d{n}", REPLICAS))
 
-    async def roll_out() -> None:
-        await plane.many("", count, deploy, 8)
-        while True:
-            items = msgspec.json.decode(await plane.call("GET", SHOP))["items"]
-            if sum(item.get("status", {}).get("availableReplicas", 0) for item in items) == count * REPLICAS:
-                return
-            if any(process.returncode is not None for process in plane.control.processes):
-                raise RequestError("a process of the control plane has exited; --logs keeps its log")
-            await asyncio.sleep(max(0.5, count / 200))
+    await plane.call("POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
+    await plane.many("", count, deploy, 8)
+    for look in itertools.count(1):
+        items = msgspec.json.decode(await plane.call("GET", deployments))["items"]
+        available = sum(item.get("status", {}).get("availableReplicas", 0) for item in items)
+        if available == count * REPLICAS:
+            return
+        if any(process.returncode is not None for process in plane.control.processes):
+            raise RequestError("a process of the control plane has exited; --logs keeps its log")
+        interval = max(0.5, count / 200)
+        if look % round(PROGRESS_INTERVAL / interval + 0.5) == 0:
+            print(f"{plane.name}: {available} pods are available, {plane.megabytes():.0f} MB", file=sys.stderr)
+        await asyncio.sleep(interval)
 
-    await plane.call("POST", "/api/v1/namespaces", {"metadata": {"name": "shop"}})
+
+async def rollout(plane: Plane, options: Options) -> None:
+    """From Deployments to available pods."""
+    count = max(1, options.pods // REPLICAS)
     cpu = plane.cpu()
-    await plane.beside("Deployments to available", asyncio.wait_for(roll_out(), options.timeout))
+    await plane.beside("Deployments to available", asyncio.wait_for(roll_out(plane, "shop", count), options.timeout))
     plane.say("Deployments to available: ms of CPU a pod", (plane.cpu() - cpu) / (count * REPLICAS) * 1000)
     await plane.beside("table of the running pods", plane.drain("/api/v1/pods", TABLE))
     plane.say("with nodes and pods: MB", plane.megabytes())
@@ -308,8 +324,11 @@ async def set_api_workers(plane: Plane, options: Options) -> None:
 
 
 async def restart(plane: Plane, options: Options) -> None:
-    """A restart."""
+    """A restart, and one more Deployment, which needs the controllers and a hundred nodes' watches."""
+    began = time.monotonic()
     plane.say("restart, until it serves: s", await restart_api(plane))
+    await asyncio.wait_for(roll_out(plane, "restarted", 1), options.timeout)
+    plane.say("restart, until a new Deployment is available: s", time.monotonic() - began)
     # A node that it wrongly takes for lost would show now.
     await asyncio.sleep(options.seconds)
 
@@ -326,6 +345,9 @@ async def run_parts(plane: Plane, parts: Sequence[str], options: Options) -> Non
                 print(f"{plane.name} did not finish {part}: {error!r:.300}", file=sys.stderr)
         if cluster is not None:
             plane.say("healthy nodes declared lost", len(cluster.lost))
+            if "restart" in parts:
+                expired = [int(await cluster.tell(process, "count\n")) for process in cluster.processes]
+                plane.say("expired watches of Nodes", sum(expired))
             if "nodes" in parts and chosen(options, "a lost node is noticed"):
                 await lose_node(plane, cluster)
     logs = "".join(log.read_text() for log in plane.control.folder.glob("*.log")).lower()
@@ -340,7 +362,7 @@ async def measure(name: str, parts: Sequence[str], options: Options, figures: Fi
         if name == "kybern":
             starting = control_planes.kybern(folder, init=["--pod-cidr", "10.128.0.0/10"])
         else:
-            starting = control_planes.kubernetes(options.kubernetes, folder)
+            starting = control_planes.kubernetes(options.kubernetes, folder, flags=KUBERNETES_FLAGS)
         try:
             async with starting as control, control.session() as http:
                 plane = Plane(name, control, http, figures)

@@ -33,6 +33,8 @@ class Plane:
     ) -> None:
         self.name, self.control, self.http = name, control, http
         self._figures = figures
+        # Whether `many` also tells the shares of the store, the master and its API workers.
+        self.by_process = False
 
     def _pids(self) -> list[int]:
         pids = [process.pid for process in self.control.processes if process.returncode is None]
@@ -97,11 +99,15 @@ class Plane:
                 await request(number)
                 times.append(time.monotonic() - asked)
 
-        cpu, began = self.cpu(), time.monotonic()
+        before, began = self.cpu_by_process(), time.monotonic()
         await asyncio.gather(*(client() for _ in range(width)))
         if row:
             self.say(f"{row}: ms each, {width} at a time", (time.monotonic() - began) / count * 1000)
-            self.say(f"{row}: ms of CPU", (self.cpu() - cpu) / count * 1000)
+            used = [(seconds - before.get(pid, 0.0)) / count * 1000 for pid, seconds in self.cpu_by_process().items()]
+            self.say(f"{row}: ms of CPU", sum(used))
+            if self.by_process:
+                for part, share in {"store": used[0], "master": used[1], "workers": sum(used[2:])}.items():
+                    self.say(f"{row}: ms of CPU of the {part}", share)
             self.say(f"{row}: p99 ms", _p99(times) * 1000)
 
     async def beside(self, row: str, work: Awaitable[Any]) -> None:

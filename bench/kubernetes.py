@@ -320,6 +320,7 @@ async def set_api_workers(plane: Plane, options: Options) -> None:
     file = plane.control.folder / "etc/master.yaml"
     file.write_text(yaml.safe_dump({**yaml.safe_load(file.read_text()), "api_workers": options.api_workers}))
     await restart_api(plane)
+    plane.by_process = True
     await asyncio.sleep(options.seconds / 2)
 
 

@@ -153,7 +153,8 @@ class Cluster(_Config):
     # How long pods without their own toleration stay on a NotReady or unreachable node. If unset: 300 s, and
     # stateless replicas get a replacement at once (after 60 s if the node itself reports NotReady).
     default_toleration_seconds: Annotated[int, msgspec.Meta(ge=0)] | None = None
-    # How long a leader's Lease is valid without renewal (scheduler and controllers).
+    # How long a leader's Lease is valid without renewal (scheduler and controllers). Beyond 1,000 nodes or
+    # 30,000 pods the leader adds up to 20 s.
     leader_lease: Seconds = 5.0
     # How long events are kept.
     event_ttl: Seconds = 3600.0

@@ -63,6 +63,7 @@ _REQUEST_TIMEOUT = 20.0
 _START_TIMEOUT = 60.0
 _HEALTH_TIMEOUT = 5.0
 _LOCKED_TIMEOUT = 3.0
+_EXEC_START_TIMEOUT, _EXEC_START_INTERVAL = 10.0, 0.1
 # An event stream is silent for hours when nothing happens; an engine that hangs is silent as well.
 _EVENTS_IDLE_TIMEOUT = 5.0
 # The grace period of the pause process, which exits immediately.
@@ -491,6 +492,9 @@ class DockerRuntime(Runtime):
         seconds = docker_config.stop_seconds(grace_seconds)
         with contextlib.suppress(_NotFoundError):
             await self._long("POST", path, {"t": seconds}, seconds + _START_TIMEOUT)
+        # The engine may answer before its list shows the exit.
+        for cache in self._inspect_cache.values():
+            cache.pop(container_id, None)
 
     async def _remove(self, container_id: str) -> None:
         path = await self._versioned(f"/containers/{container_id}")
@@ -673,7 +677,12 @@ class DockerRuntime(Runtime):
     async def _kill_exec(self, exec_id: str, container_id: str) -> None:
         """The engine cannot end a command, and a probe that hangs would leave one behind each time."""
         with contextlib.suppress(ContainerRuntimeError):
-            inspected = await self._call(_inspect_exec, exec_id)
+            # On a busy node the command may have no process yet.
+            for _ in range(round(_EXEC_START_TIMEOUT / _EXEC_START_INTERVAL)):
+                inspected = await self._call(_inspect_exec, exec_id)
+                if inspected.get("Pid") or inspected.get("ExitCode") is not None:
+                    break
+                await asyncio.sleep(_EXEC_START_INTERVAL)
             if inspected.get("Running") and inspected.get("Pid"):
                 kill_member(int(inspected["Pid"]), container_id)
 

@@ -1,0 +1,79 @@
+"""A busy Docker engine answers some calls before what they did shows in others."""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+
+from kybern.config.models import DockerRuntime as DockerConfig
+from node.runtime.docker import config as docker_config
+from node.runtime.docker import runtime as docker_runtime
+from node.runtime.docker.runtime import DockerRuntime
+from node.runtime.interface import ContainerRuntimeError, PodIdentity, SandboxConfig
+
+VERSION = {"Version": "28.2.2", "ApiVersion": "1.41", "MinAPIVersion": "1.24"}
+
+
+@contextlib.asynccontextmanager
+async def runtime_on(
+    engine: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
+) -> AsyncIterator[DockerRuntime]:
+    runner = web.ServerRunner(web.Server(engine))
+    await runner.setup()
+    # Not tmp_path, which is too long for a socket.
+    with tempfile.TemporaryDirectory() as folder:
+        socket = Path(folder, "docker.sock")
+        await web.UnixSite(runner, socket).start()
+        runtime = DockerRuntime(DockerConfig(endpoint=f"unix://{socket}"))
+        try:
+            yield runtime
+        finally:
+            await runtime.close()
+            await runner.cleanup()
+
+
+async def test_a_stopped_sandbox_is_not_ready_while_the_list_still_has_it_running() -> None:
+    labels = docker_config.sandbox_body(SandboxConfig(PodIdentity("default", "web", "uid")), "", 0)["Labels"]
+    state = {"Status": "running", "Running": True, "Pid": 1}
+
+    async def engine(request: web.BaseRequest) -> web.StreamResponse:
+        if request.path.endswith("/stop"):
+            state.update(Status="exited", Running=False, Pid=0)
+            return web.Response(status=204)
+        if request.path.endswith("/containers/json"):
+            return web.json_response([{"Id": "s", "State": "running"}])
+        if request.path.endswith("/s/json"):
+            empty = dict.fromkeys(("Created", "Image", "LogPath"), "")
+            return web.json_response({"Id": "s", "State": state, "Config": {"Labels": labels}, **empty})
+        return web.json_response(VERSION)
+
+    async with runtime_on(engine) as runtime:
+        assert [sandbox.ready for sandbox in await runtime.sandboxes()] == [True]
+        await runtime.stop_sandbox("s")
+        assert [sandbox.ready for sandbox in await runtime.sandboxes()] == [False]
+
+
+async def test_a_command_that_starts_only_after_its_timeout_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
+    killed: list[tuple[int, str]] = []
+    monkeypatch.setattr(docker_runtime, "kill_member", lambda *target: killed.append(target))
+    inspections: list[dict[str, Any]] = [{"Running": True, "ExitCode": None, "Pid": pid} for pid in (0, 42)]
+
+    async def engine(request: web.BaseRequest) -> web.StreamResponse:
+        if request.path.endswith("/c/exec"):
+            return web.json_response({"Id": "e"})
+        if request.path.endswith("/e/start"):
+            return web.Response(status=101, headers={"Connection": "Upgrade", "Upgrade": "tcp"})
+        if request.path.endswith("/e/json"):
+            return web.json_response(inspections.pop(0))
+        return web.json_response(VERSION)
+
+    async with runtime_on(engine) as runtime:
+        with pytest.raises(ContainerRuntimeError, match="has not ended"):
+            await runtime.exec_sync("c", ["sleep", "1000"], 0)
+    assert killed == [(42, "c")]

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +56,16 @@ class Group:
     def until_ready(self, name: str) -> None:
         """Wait until a member serves."""
         eventually((self.folder / f"{name}.ready").exists, f"{name} serves")
+
+    def until_caught_up(self, *names: str) -> None:
+        """Wait until members (default: all that run) have applied all that is committed.
+
+        Checksums, alarms, member lists, watches and serializable reads come from the state of whichever member is
+        asked, and a write does not wait for the last one. A linearizable read does.
+        """
+        for name in names or self.processes:
+            read = partial(self.try_etcdctl, "get", "any", endpoints=[self.clients[name]])
+            eventually(lambda: read()[0] == 0, f"{name} has caught up")  # noqa: B023 - called at once
 
     def file(self, name: str) -> Path:
         """A member's configuration."""

@@ -23,6 +23,7 @@ def test_put_get_and_del_with_ranges_and_revisions(group: Group, prefix: str) ->
     assert group.etcdctl("get", "--prefix", prefix, "--print-value-only").split() == ["3", "2"]
     assert group.etcdctl("get", f"{prefix}a", f"{prefix}b", "--keys-only").split() == [f"{prefix}a"]
     assert group.etcdctl("get", "--prefix", prefix, "--order=DESCEND", "--limit=1").split() == [f"{prefix}b", "2"]
+    group.until_caught_up()
     assert group.etcdctl("get", "--prefix", prefix, "--consistency=s", "--print-value-only").split() == ["3", "2"]
     removed = group.etcdctl("del", "--prefix", prefix, "--prev-kv").splitlines()
     assert removed == ["2", f"{prefix}a", "3", f"{prefix}b", "2"]
@@ -70,8 +71,8 @@ def test_a_lease_is_kept_alive_and_ends(group: Group, prefix: str) -> None:
     with group.running("lease", "keep-alive", lease) as keeper:
         # Longer than it lives by itself.
         assert lines(keeper, 5) == [f"lease {lease} keepalived with TTL(3)"] * 5
-    assert f"{prefix}k" in group.etcdctl("lease", "timetolive", lease, "--keys")
-    assert lease in group.etcdctl("lease", "list")
+        assert f"{prefix}k" in group.etcdctl("lease", "timetolive", lease, "--keys")
+        assert lease in group.etcdctl("lease", "list")
     eventually(lambda: group.etcdctl("get", f"{prefix}k") == "", "the key goes with its lease")
     assert group.etcdctl("lease", "timetolive", lease) == f"lease {lease} already expired"
     other = group.etcdctl("lease", "grant", "600").split()[1]
@@ -89,6 +90,7 @@ def test_compaction_forgets_and_defrag_does_no_harm(group: Group, prefix: str) -
     assert code != 0
     assert "required revision has been compacted" in err
     assert group.etcdctl("get", key, f"--rev={new}").split() == [key, "2"]
+    group.until_caught_up()
     code, out, err = group.try_etcdctl("watch", key, f"--rev={old}")
     assert code != 0
     assert "required revision has been compacted" in out + err
@@ -137,6 +139,7 @@ def test_the_nospace_alarm_refuses_only_growing_writes(group: Group, prefix: str
             break
     assert code != 0
     assert "database space exceeded" in err
+    group.until_caught_up()
     for address in group.clients.values():
         assert "alarm:NOSPACE" in group.etcdctl("alarm", "list", endpoints=[address])
     code, _, err = group.try_etcdctl("put", f"{prefix}small", "1")
@@ -149,6 +152,7 @@ def test_the_nospace_alarm_refuses_only_growing_writes(group: Group, prefix: str
     code, _, _ = group.try_etcdctl("put", f"{prefix}small", "1")
     assert code != 0
     assert "alarm:NOSPACE" in group.etcdctl("alarm", "disarm")
+    group.until_caught_up()
     assert group.etcdctl("alarm", "list") == ""
     assert group.etcdctl("put", f"{prefix}small", "1") == "OK"
 

@@ -16,7 +16,7 @@ import pytest
 
 from kybern.config.models import Tls
 from kybern.pb.etcd import kv_pb2
-from tests.conformance.store.group import Group
+from tests.conformance.store.group import TIMEOUT, Group
 from tests.integration.store.serving import Certificates
 
 CONNECTIONS = 150
@@ -91,7 +91,10 @@ def ports(group: Group) -> list[str]:
 
 def connect(address: str) -> socket.socket:
     host, _, port = address.rpartition(":")
-    return socket.create_connection((host, int(port)), timeout=0.05)
+    # While the member's queue of connections is full, the kernel asks again only after a second.
+    connection = socket.create_connection((host, int(port)), timeout=TIMEOUT)
+    connection.settimeout(0.05)
+    return connection
 
 
 @pytest.mark.usefixtures("unharmed")
@@ -133,12 +136,12 @@ def test_random_messages_to_every_method(group: Group) -> None:
             # Most begin with a field that is none, so that they are refused before they are anything.
             body = random_.choice([b"\xff", b"\x0a\x7f", b"\x07", b"\x0a\xff\xff\xff\xff\x0f"]) + random_.randbytes(40)
             with pytest.raises(grpc.RpcError) as caught:
-                call(body, timeout=5)
+                call(body, timeout=TIMEOUT)
             assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
         for method in ("etcdserverpb.Watch/Watch", "kybern.v1.StorePipe/Pipe"):
             stream: grpc.StreamStreamMultiCallable[bytes, bytes] = channel.stream_stream(f"/{method}")
             with pytest.raises(grpc.RpcError) as caught:
-                next(stream(iter([b"\xff"]), timeout=5))
+                next(stream(iter([b"\xff"]), timeout=TIMEOUT))
             assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
@@ -153,7 +156,7 @@ def read_key(address: str, tls: Tls | None, ca: Path) -> grpc.StatusCode:
             response_deserializer=kv_pb2.RangeResponse.FromString,
         )
         try:
-            call(kv_pb2.RangeRequest(key=b"a"), timeout=10)
+            call(kv_pb2.RangeRequest(key=b"a"), timeout=TIMEOUT)
         except grpc.RpcError as error:
             code: grpc.StatusCode = error.code()
             return code

@@ -30,6 +30,7 @@ def members(group: Group) -> dict[str, str]:
 
 def same_everywhere(group: Group) -> None:
     group.etcdctl("put", "last", "1")
+    group.until_caught_up()
     hashes = group.json("endpoint", "hashkv")
     assert len(hashes) == len(group.configs)
     assert len({row["HashKV"]["hash"] for row in hashes}) == 1
@@ -47,6 +48,7 @@ def test_a_member_that_lost_its_disk_joins_anew(group: Group, tmp_path: Path) ->
     assert "knows s3 with another data directory" in last
     assert "`kybern store join`" in last
 
+    group.until_caught_up()
     group.etcdctl("put", "meanwhile", "1", endpoints=[group.clients[name] for name in ("s1", "s2")])
     for typed in ("s1\n", ""):
         refused = group.try_kybern("join", of="s3", stdin=typed)

@@ -131,8 +131,9 @@ def test_history_and_alarms(group: Group, prefix: str) -> None:
 
 
 def test_an_alarm_is_shown_and_cleared(group: Group, prefix: str) -> None:
+    # All to one member: another that has not applied the alarm yet would raise its own.
     for n in range(QUOTA // 1_000_000 + 1):
-        group.try_etcdctl("put", f"{prefix}{n}", stdin="v" * 1_000_000)
+        group.try_etcdctl("put", f"{prefix}{n}", stdin="v" * 1_000_000, endpoints=[group.clients["s1"]])
     try:
         status = group.try_kybern("status")
         assert status.returncode == 1
@@ -145,6 +146,7 @@ def test_an_alarm_is_shown_and_cleared(group: Group, prefix: str) -> None:
         group.kybern("compact")
         output = group.kybern("alarm", "disarm")
     assert output == f"NOSPACE of member {row['member']} is cleared"
+    group.until_caught_up()
     assert group.try_kybern("status").returncode == 0
 
 

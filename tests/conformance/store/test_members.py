@@ -80,6 +80,8 @@ def test_etcdctl_adds_and_removes_members_while_others_write(changing: Group) ->
         number = f"{added['member']['ID']:x}"
         group.start("s4")
         group.until_ready("s4")
+        eventually(lambda: len(written) > 3, "there are writes")
+        group.until_caught_up("s1", "s2", "s3")
         listed = group.json("member", "list", endpoints=old)["members"]
         assert {m.get("name") for m in listed} == {"s1", "s2", "s3", "s4"}
         assert group.etcdctl("get", "--prefix", "w/", "--limit=1", endpoints=[group.clients["s4"]])
@@ -91,9 +93,9 @@ def test_etcdctl_adds_and_removes_members_while_others_write(changing: Group) ->
         eventually(lambda: group.leader() == target, f"{target} leads")
         assert "removed" in group.etcdctl("member", "remove", number, endpoints=old)
         leave(group, "s4")
+        group.until_caught_up()
         assert len(group.json("member", "list")["members"]) == 3
     assert set(written) <= keys(group, "w/")
-    assert len(written) > 3
 
 
 def test_kybern_store_adds_promotes_moves_and_removes(changing: Group) -> None:

@@ -29,7 +29,7 @@ def keys(group: Group, *names: str) -> set[str]:
 
 
 class Writer(threading.Thread):
-    """Writes one key after the other, each once: what is there is a beginning of what it wrote."""
+    """Writes one key after the other, each until it is acknowledged: what is there is a beginning of what it wrote."""
 
     def __init__(self, group: Group) -> None:
         super().__init__()
@@ -40,8 +40,9 @@ class Writer(threading.Thread):
 
     def run(self) -> None:
         while not self._ended.is_set():
-            key = f"w/{len(self.written)}"
-            self.written.append(key)
+            key = f"w/{len(self.acknowledged)}"
+            if key not in self.written:
+                self.written.append(key)
             if self._group.try_etcdctl("put", key, "1", "--command-timeout=2s")[0] == 0:
                 self.acknowledged.append(key)
 
@@ -114,6 +115,7 @@ def test_a_survivor_recovers_from_lost_quorum_and_adds_members(group: Group, tmp
         assert had <= keys(group, name)
     # Three that are a group: one of them may go.
     group.kill("s3")
+    group.until_caught_up()
     group.etcdctl("put", "after", "2", endpoints=[group.clients[name] for name in ("s1", "s2")])
     group.start("s3")
     group.until_ready("s3")

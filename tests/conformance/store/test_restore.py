@@ -86,6 +86,7 @@ def test_three_members_restore_a_snapshot_and_reject_old_members(old: Group, tmp
             code, out, err = new.try_etcdctl("watch", "k/", f"--rev={seen}")
             assert "compacted" in out + err, (code, out, err)
         assert new.json("put", "k/new", "1")["header"]["revision"] == revision + BUMP + 1
+        new.until_caught_up()
         hashes = new.json("endpoint", "hashkv")
         assert len({row["HashKV"]["hash"] for row in hashes}) == 1
         ids = {row["id"] for row in json.loads(new.kybern("member", "list", "--output=json"))}
@@ -94,6 +95,7 @@ def test_three_members_restore_a_snapshot_and_reject_old_members(old: Group, tmp
         new.kill("s3")
         old.start("s3")
         eventually(lambda: "to another group of this cluster" in old.log("s3"), "it is turned away")
+        new.until_caught_up()
         new.etcdctl("put", "k/new", "2", endpoints=[new.clients["s1"], new.clients["s2"]])
         assert not (old.folder / "s3.ready").exists()
         assert {row["name"]: row["answers"] for row in _statuses(new)}["s3"] is False

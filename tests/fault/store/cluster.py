@@ -131,8 +131,9 @@ class Cluster:
         """Start a member's process."""
         command = [sys.executable, "-m", "store.main", "--config", str(self.folder / f"{name}.yaml")]
         if setpriv := shutil.which("setpriv"):
-            # A harness that is killed leaves nothing behind.
-            command = [setpriv, "--pdeathsig", "KILL", *command]
+            # A harness that is killed leaves nothing behind. No signal comes if it died before setpriv asked for one.
+            unless_orphaned = ["sh", "-c", 'test "$PPID" = "$0" && exec "$@"', str(os.getpid())]
+            command = [setpriv, "--pdeathsig", "KILL", *unless_orphaned, *command]
         command = [*self.network.within(name), *command]
         with (self.folder / f"{name}.out").open("ab") as out:
             self.processes[name] = await asyncio.create_subprocess_exec(

@@ -17,8 +17,8 @@ from tests.fault.store.network import Network
 
 _PORT = 9
 _CLONE_NEWNET = 0x40000000
-# What has not come by then is lost.
-_SECONDS = 0.3
+# Seconds that a datagram is waited for which should be lost, and one which should come.
+_SECONDS, _TIMEOUT = 0.3, 20.0
 _DELAY = 0.15
 
 
@@ -37,8 +37,8 @@ def socket_in(name: str, address: str) -> socket.socket:
     return udp_socket
 
 
-async def arrive(network: Network, sockets: dict[str, socket.socket]) -> dict[str, float]:
-    """How many seconds a datagram took each way; only those that came."""
+async def arrive(network: Network, sockets: dict[str, socket.socket], expected: str) -> dict[str, float]:
+    """How many seconds a datagram took each way; only those that came. `expected` names who should get one."""
     loop = asyncio.get_running_loop()
     took: dict[str, float] = {}
 
@@ -46,13 +46,15 @@ async def arrive(network: Network, sockets: dict[str, socket.socket]) -> dict[st
         data, _ = await loop.sock_recvfrom(sockets[receiver], 100)
         took[data.decode()] = time.monotonic() - began
 
-    receiving = [asyncio.create_task(receive(name, time.monotonic())) for name in sockets]
+    receiving = {name: asyncio.create_task(receive(name, time.monotonic())) for name in sockets}
     for sender, receiver in (("a", "b"), ("b", "a")):
         sockets[sender].sendto(f"{sender}>{receiver}".encode(), (network.addresses[receiver], _PORT))
-    await asyncio.wait(receiving, timeout=_SECONDS)
-    for task in receiving:
+    if expected:
+        await asyncio.wait([receiving[name] for name in expected], timeout=_TIMEOUT)
+    await asyncio.wait(receiving.values(), timeout=_SECONDS)
+    for task in receiving.values():
         task.cancel()
-    await asyncio.gather(*receiving, return_exceptions=True)
+    await asyncio.gather(*receiving.values(), return_exceptions=True)
     return took
 
 
@@ -63,20 +65,20 @@ async def main() -> None:
     sockets = {name: socket_in(name, address) for name, address in network.addresses.items()}
     report: dict[str, list[str]] = {}
 
-    async def note(state: str) -> dict[str, float]:
-        took = await arrive(network, sockets)
+    async def note(state: str, expected: str = "ab") -> dict[str, float]:
+        took = await arrive(network, sockets, expected)
         report[state] = sorted(took)
         return took
 
     await note("open")
     await network.hold("a", "b")
-    await note("held a>b")
+    await note("held a>b", expected="a")
     await network.cut("a", "b")
-    await note("cut")
+    await note("cut", expected="")
     await network.heal()
     await note("healed")
     await network.lose(1.0, 1)
-    await note("all lost")
+    await note("all lost", expected="")
     await network.delay(_DELAY)
     took = await note("delayed")
     report["at once although delayed"] = [way for way, seconds in took.items() if seconds < _DELAY]

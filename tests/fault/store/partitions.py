@@ -10,11 +10,12 @@ import grpc.aio
 
 from kybern.pb.etcd import kv_pb2
 from tests.fault.store.cluster import NAMES, Cluster
-from tests.fault.store.waiting import TIMEOUT, UnmetExpectationError
+from tests.fault.store.waiting import TIMEOUT, UnmetExpectationError, until
 
 _KEY = b"r/0"
 # Seconds between reads that an isolated leader is asked for.
 _INTERVAL = 0.1
+_MIN_READS = 6
 
 
 async def isolate_leader(cluster: Cluster, rng: random.Random) -> None:
@@ -23,7 +24,7 @@ async def isolate_leader(cluster: Cluster, rng: random.Random) -> None:
     Raises:
         Unmet: when one of that does not happen.
     """
-    answered = cluster.tallies.isolated_reads_answered
+    asked, answered = cluster.tallies.isolated_reads, cluster.tallies.isolated_reads_answered
     leader = await cluster.leader()
     others = [name for name in NAMES if name != leader]
     for other in others:
@@ -32,6 +33,7 @@ async def isolate_leader(cluster: Cluster, rng: random.Random) -> None:
     reading = asyncio.create_task(_read(cluster, leader))
     try:
         await asyncio.sleep(rng.uniform(1.0, 2.5))
+        await until(lambda: cluster.tallies.isolated_reads >= asked + _MIN_READS, "reads were asked for")
         try:
             async with asyncio.timeout(TIMEOUT):
                 successor = await cluster.leader(others)

@@ -10,12 +10,14 @@ import asyncio
 import contextlib
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from tests.fault.store.history import History
 from tests.fault.store.log_check import lost_keys
 from tests.integration.store.serving import HOST
 from tests.ports import free_port
+from tests.waiting import eventually_async
 
 _TIMEOUT = 60.0
 _WRITERS = 6
@@ -33,7 +35,7 @@ class StockGroup:
         self._processes: list[asyncio.subprocess.Process] = []
 
     async def start(self) -> None:
-        """Start all."""
+        """Start all, and wait until they take commands."""
         for number in range(3):
             with (self._folder / f"out{number}").open("ab") as out:
                 self._processes.append(
@@ -44,6 +46,8 @@ class StockGroup:
                         stderr=out,
                     )
                 )
+        for number in range(3):
+            await eventually_async(partial(self.ask, number, "leader"), f"member {number} answers", retry_on=(OSError,))
 
     async def kill(self, number: int) -> None:
         """SIGKILL one."""
@@ -120,7 +124,7 @@ async def lost_after_killing_in_compaction(group: StockGroup, *, compact: bool) 
     await asyncio.gather(*writers)
     await group.stop()
     await group.start()
-    await _write_once(group)
+    await _write_once(group, _STUCK if compact else _TIMEOUT)
     present = await group.held()
     acknowledged = [operation for operation in history.operations if operation.known]
     return len(acknowledged), len(lost_keys(history.operations, present))
@@ -147,10 +151,10 @@ async def _write(group: StockGroup, leader: int, history: History, name: str, st
             history.end(operation, 0)
 
 
-async def _write_once(group: StockGroup) -> None:
+async def _write_once(group: StockGroup, timeout: float) -> None:
     """A write, before which everything that was committed is applied. Without a leader whose log fits it never is."""
     with contextlib.suppress(TimeoutError, OSError):
-        async with asyncio.timeout(_STUCK):
+        async with asyncio.timeout(timeout):
             while await group.ask(await group.leader(), "put probe probe") != "ok":
                 pass
 

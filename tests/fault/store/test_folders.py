@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -24,9 +25,11 @@ def folder_of(process: subprocess.Popen[bytes], temporary: Path) -> Path:
     """The folder that a run has made, once its members have begun."""
     end = time.monotonic() + _TIMEOUT
     while True:
-        for path in temporary.glob("kybern-fault-*/owner"):
-            if path.read_text() == f"{process.pid}\n" and (path.parent / "s3.out").exists():
-                return path.parent
+        # The run may be removing another's folder.
+        with contextlib.suppress(FileNotFoundError):
+            for path in temporary.glob("kybern-fault-*/owner"):
+                if path.read_text() == f"{process.pid}\n" and (path.parent / "s3.out").exists():
+                    return path.parent
         assert process.poll() is None, process.returncode
         assert time.monotonic() < end, list(temporary.iterdir())
         time.sleep(0.05)

@@ -75,6 +75,8 @@ class Driver:
 
     async def do_ready(self) -> None:
         await self.stack.ready()
+        # The first rules may have been written before it was known which nodes are behind a tunnel.
+        await self.stack.proxier.in_force()
 
     async def do_in_force(self) -> None:
         shared = self.stack.informers

@@ -31,6 +31,10 @@ NETWORK = "192.168.77"
 FAR = "192.168.78"
 _LABS = itertools.count()
 ECHO_PORT = 8080
+# Seconds. Less than a node's periodic resync and a neighbour entry's life, which would hide a missing reaction.
+RETRY_TIMEOUT = 20.0
+# Seconds for a process or a thread to answer on a busy machine.
+_ANSWER_TIMEOUT = 60.0
 
 
 def run(*command: str, check: bool = True) -> str:
@@ -74,8 +78,11 @@ class Namespace:
         finally:
             os.close(descriptor)
 
-    def ask(self, address: str, port: int, *, udp: bool = False, source: int = 0, timeout: float = 2.0) -> str:
-        """What an echo server says: its name, and who it takes us for. Raises OSError as sockets do."""
+    def ask(self, address: str, port: int, *, udp: bool = False, source: int = 0, timeout: float = 5.0) -> str:
+        """What an echo server says: its name, and who it takes us for. Raises OSError as sockets do.
+
+        With TCP, `timeout` is for the handshake alone. The kernel makes that, however late the server's thread runs.
+        """
         kind = socket.SOCK_DGRAM if udp else socket.SOCK_STREAM
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with self.socket(kind, ("0.0.0.0", source) if source else None, family) as sock:
@@ -83,6 +90,8 @@ class Namespace:
             sock.connect((address, port))
             if udp:
                 sock.send(b"?")
+            else:
+                sock.settimeout(_ANSWER_TIMEOUT)
             return sock.recv(200).decode()
 
     def serve(self, name: str, port: int = ECHO_PORT) -> None:
@@ -190,6 +199,17 @@ class Node:
             self._connection.close()
             self._connection = None
 
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """The stack repairs nothing meanwhile."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitid(os.P_PID, self._process.pid, os.WSTOPPED)
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
+
     def put(self, plural: str, *documents: dict[str, Any]) -> None:
         """Change the API as this node sees it."""
         for document in documents:
@@ -245,7 +265,7 @@ class Node:
 
     def _do(self, verb: str, **arguments: Any) -> Any:
         assert self._connection is not None
-        self._connection.settimeout(30)
+        self._connection.settimeout(_ANSWER_TIMEOUT)
         self._connection.sendall(json.dumps({"do": verb, **arguments}).encode() + b"\n")
         data = b""
         while not data.endswith(b"\n"):
@@ -376,7 +396,7 @@ def node_document(name: str, address: str, pods: str, *, ready: bool = True) -> 
     }
 
 
-def retry(attempt: Callable[[], Any], seconds: float = 5.0) -> Any:
+def retry(attempt: Callable[[], Any], seconds: float = RETRY_TIMEOUT) -> Any:
     """What `attempt` returns once it neither raises nor returns False. None and empty results count as success."""
 
     def boxed() -> tuple[Any] | None:

@@ -57,12 +57,12 @@ def _outside(server: socket.socket) -> None:
 
 def dig(where: Namespace, *arguments: str) -> list[str]:
     """The short answer, line by line."""
-    return where.run("dig", SERVER, "+short", "+tries=1", "+time=3", *arguments, check=False).split("\n")[:-1]
+    return where.run("dig", SERVER, "+short", "+tries=1", "+time=15", *arguments, check=False).split("\n")[:-1]
 
 
 def status(where: Namespace, *arguments: str) -> str:
     """The status in dig's header."""
-    output = where.run("dig", SERVER, "+tries=1", "+time=3", *arguments, check=False)
+    output = where.run("dig", SERVER, "+tries=1", "+time=15", *arguments, check=False)
     return output.partition("status: ")[2].partition(",")[0]
 
 

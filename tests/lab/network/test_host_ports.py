@@ -58,5 +58,7 @@ def test_host_ports_lead_to_their_pod(network: Lab) -> None:
     network.in_force()
     with pytest.raises(ConnectionRefusedError):
         network.outside.ask(n1.address, 80)
+    # The listener for loopback is closed apart from the rules.
+    retry(lambda: not n1.ns.run("ss", "-Hltn", "sport = :80"))
     with n1.ns.socket(socket.SOCK_STREAM, ("0.0.0.0", 80)):
         pass

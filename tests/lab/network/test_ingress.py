@@ -92,14 +92,16 @@ def test_requests_find_their_service_by_host_and_path(network: Lab) -> None:
 
 
 def _curl(network: Lab, *arguments: str) -> str:
-    return network.outside.run("curl", "-sk", "-m5", *arguments, check=False)
+    return network.outside.run("curl", "-sk", "-m20", *arguments, check=False)
 
 
 def _check_routes(network: Lab, node: str) -> None:
     def get(path: str, host: str = "shop.example", *more: str) -> str:
         return _curl(network, "-H", f"Host: {host}", *more, f"http://{node}{path}")
 
-    retry(lambda: get("/").startswith("web /"), 20)
+    retry(lambda: get("/").startswith("web /"), 60)
+    # Its server is another process, which may not listen yet.
+    retry(lambda: get("/api").startswith("api /api"), 60)
     for path, server in (("/x", "web"), ("/apis", "web"), ("/api", "api"), ("/api/v1?q=1", "api"), ("/only/", "web")):
         assert get(path).startswith(f"{server} {path}\n")
     assert get("/only").startswith("api ")
@@ -128,7 +130,7 @@ def _check_certificates(network: Lab, node: str) -> None:
     for name in ("first", "second"):
         document, common_name = secret(name)
         network.put("secrets", document)
-        retry(lambda wanted=f"CN={common_name}": wanted in issuer(), 20)  # type: ignore[misc]
+        retry(lambda wanted=f"CN={common_name}": wanted in issuer(), 60)  # type: ignore[misc]
     assert "x-forwarded-proto: https" in issuer().lower()
 
 

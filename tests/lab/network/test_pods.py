@@ -53,7 +53,7 @@ def test_pods_have_the_mtu_of_the_uplink(network: Lab) -> None:
     with a.socket(socket.SOCK_DGRAM) as sock:
         # IP_MTU_DISCOVER, IP_PMTUDISC_DO: no fragments.
         sock.setsockopt(socket.IPPROTO_IP, 10, 2)
-        sock.settimeout(2)
+        sock.settimeout(60)
         sock.connect((c_ip, ECHO_PORT))
         sock.send(bytes(1500 - 28))
         assert sock.recv(100).startswith(b"c ")
@@ -128,7 +128,8 @@ def test_a_pod_whose_namespace_is_gone_is_gone(network: Lab) -> None:
     namespace = network.namespace("dying")
     n1.attach("sandbox-dying", namespace)
     namespace.delete()
-    retry(lambda: "sandbox-dying" not in n1.addresses())
+    # The kernel takes namespaces apart one after the other, other labs' too.
+    retry(lambda: "sandbox-dying" not in n1.addresses(), 60)
     n1.detach("sandbox-dying")
 
 
@@ -170,7 +171,7 @@ def test_a_bridge_that_somebody_deleted_comes_back_with_its_pods(network: Lab) -
     a, _ = network.pod("a", n1)
     _, b_ip = network.pod("b", n1)
     n1.ns.run("ip", "link", "del", "kyb0")
-    retry(lambda: ask(a, b_ip).startswith("b "), 10)
+    retry(lambda: ask(a, b_ip).startswith("b "))
     retry(lambda: "10.96.0.10" in n1.ns.run("ip", "addr", "show", "kyb0"))
 
 

@@ -120,7 +120,7 @@ def test_a_policy_ends_established_connections_that_it_forbids(
     server = pods["db"][0].socket(socket.SOCK_STREAM, ("0.0.0.0", 7000))
     server.listen()
     with server, pods["far"][0].socket(socket.SOCK_STREAM) as client:
-        client.settimeout(0.3)
+        client.settimeout(60)
         client.connect((pods["db"][1], 7000))
         connection, _ = server.accept()
         with connection:

@@ -69,7 +69,7 @@ def services(network: Lab) -> Iterator[Services]:
 
 def reach(client: Namespace, address: str, port: int = 80, *, udp: bool = False) -> str:
     """The answer; the rules are in force by now."""
-    return client.ask(address, port, udp=udp, timeout=1.0)
+    return client.ask(address, port, udp=udp)
 
 
 @pytest.mark.parametrize("bridged", ["0", "1"])
@@ -336,13 +336,14 @@ def test_a_full_resync_repairs_outside_changes(services: Services, network: Lab)
     # Comparing what it wrote with what iptables-save prints: no differences, so nothing to repair so far.
     assert "changed by somebody else" not in n1.log()
     before = n1.rules()
-    n1.ns.run("iptables", "-t", "nat", "-F", "KYB-SERVICES")
-    n1.ns.run("iptables", "-t", "nat", "-F", "PREROUTING")
-    n1.ns.run("iptables", "-F", "FORWARD")
-    assert not _works(client)
-    retry(lambda: _works(client), 10)
-    retry(lambda: n1.rules() == before, 5)
-    assert "changed by somebody else: repaired" in n1.log()
+    with n1.paused():
+        n1.ns.run("iptables", "-t", "nat", "-F", "KYB-SERVICES")
+        n1.ns.run("iptables", "-t", "nat", "-F", "PREROUTING")
+        n1.ns.run("iptables", "-F", "FORWARD")
+        assert not _works(client)
+    retry(lambda: _works(client))
+    retry(lambda: n1.rules() == before)
+    retry(lambda: "changed by somebody else: repaired" in n1.log())
 
 
 def _works(client: Namespace) -> bool:
@@ -375,4 +376,4 @@ def test_thousands_of_services(services: Services, network: Lab, capsys: pytest.
     for document in documents:
         n1.remove("services", document["metadata"]["name"], "default")
     retry(lambda: n1.ns.run("iptables-save", "-t", "nat").count("-A KYB-SVC-") < count, 60)
-    retry(lambda: "KYB-IP-10.96.100.0" not in n1.rules(), 10)
+    retry(lambda: "KYB-IP-10.96.100.0" not in n1.rules(), 60)

@@ -40,5 +40,5 @@ def test_a_table_that_somebody_changed_is_repaired(services: Services, network: 
     assert "changed by somebody else" not in n1.log()
     n1.ns.run("nft", "flush", "map", "ip", "kybern", "services")
     n1.ns.run("iptables", "-F", "FORWARD")
-    retry(lambda: client.ask(same.WEB, 80, timeout=0.5), 10)
-    retry(lambda: "KYB-FORWARD" in n1.ns.run("iptables", "-S", "FORWARD"), 10)
+    retry(lambda: client.ask(same.WEB, 80, timeout=0.5))
+    retry(lambda: "KYB-FORWARD" in n1.ns.run("iptables", "-S", "FORWARD"))

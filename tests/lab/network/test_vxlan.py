@@ -24,7 +24,7 @@ def largest(client: Namespace, address: str) -> int:
     with client.socket(socket.SOCK_DGRAM) as sock:
         # IP_MTU_DISCOVER, IP_PMTUDISC_DO: no fragments. IP_MTU: what the kernel takes.
         sock.setsockopt(socket.IPPROTO_IP, 10, 2)
-        sock.settimeout(2)
+        sock.settimeout(5)
         sock.connect((address, ECHO_PORT))
         size = sock.getsockopt(socket.IPPROTO_IP, 14)
         sock.send(bytes(size - 28))
@@ -105,7 +105,8 @@ def test_pods_that_run_follow_the_mtu_of_the_nodes_link(network: Lab) -> None:
     for mtu in (1400, 1500):
         n1.ns.run("ip", "link", "set", "eth0", "mtu", str(mtu))
         retry(partial(has_mtu, a, mtu - 50), 60)
-        assert largest(a, b_ip) == mtu - 50
+        # The host's end of the link follows the pod's.
+        assert retry(partial(largest, a, b_ip)) == mtu - 50
 
 
 def test_the_tunnel_goes_with_the_last_node_that_needs_it(network: Lab) -> None:

@@ -13,13 +13,16 @@ import contextlib
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import grpc
+
 from kybern.image_archive import config_of, image_archive
+from kybern.pb.cri import runtime_pb2, runtime_pb2_grpc
+from kybern.rpc.credentials import DIRECT_OPTIONS
 from node.runtime.references import normalize
 from tests.lab.engine import SYSTEMD_DRIVER, busybox_files, cgroup_parent, layer_of, remove_cgroups, remove_mounts
 from tests.lab.network.hosts import retry
@@ -83,14 +86,17 @@ options = {{ Root = "{self.folder}/other", SystemdCgroup = {str(SYSTEMD_DRIVER).
         """Make an image of Debian's static busybox, with all its names in /bin."""
         config = config_of(["ENV PATH=/usr/sbin:/usr/bin:/sbin:/bin", 'CMD ["sh"]', *changes])
         self.ctr("images", "import", "-", stdin=image_archive([normalize(name)], layer_of(busybox_files()), config))
+        retry(lambda: self._has_image(name), _START_SECONDS)
 
     def tag(self, name: str, other: str) -> None:
         """Give an image one more name."""
         self.ctr("images", "tag", normalize(name), normalize(other))
+        retry(lambda: self._has_image(other), _START_SECONDS)
 
     def remove_image(self, name: str) -> None:
         """Remove a name of an image."""
         self.ctr("images", "rm", "--sync", normalize(name))
+        retry(lambda: not self._has_image(name), _START_SECONDS)
 
     def signal(self, number: signal.Signals) -> None:
         """Send it a signal; the containers get none."""
@@ -128,9 +134,20 @@ options = {{ Root = "{self.folder}/other", SystemdCgroup = {str(SYSTEMD_DRIVER).
         if self._process.poll() is not None:
             self._process = None
             raise RuntimeError((self.folder / "log").read_text()[-2000:])
-        with socket.socket(socket.AF_UNIX) as probe:
-            probe.connect(str(self.socket))
+        self._has_image(PAUSE)
         return True
+
+    def _has_image(self, name: str) -> bool:
+        """Ask the CRI plugin, which starts after the socket listens and learns of `ctr`'s changes from events."""
+        request = runtime_pb2.ImageStatusRequest(image=runtime_pb2.ImageSpec(image=normalize(name)))
+        # A shared connection would bring along the back-off of an earlier attempt.
+        options = [*DIRECT_OPTIONS, ("grpc.use_local_subchannel_pool", 1)]
+        with grpc.insecure_channel(f"unix:{self.socket}", options) as channel:
+            try:
+                response = runtime_pb2_grpc.ImageServiceStub(channel).ImageStatus(request, timeout=_START_SECONDS)
+            except grpc.RpcError as error:
+                raise ConnectionError(error.details()) from error
+        return response.HasField("image")
 
     def _wait(self) -> None:
         assert self._process is not None

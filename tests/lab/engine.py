@@ -146,7 +146,8 @@ class Engine:
             self._wait()
         remove_mounts(self.folder)
         shutil.rmtree(self.folder, ignore_errors=True)
-        remove_cgroups(self.cgroup_parent)
+        # The kernel takes a moment to see that a group's last process has ended.
+        retry(lambda: remove_cgroups(self.cgroup_parent), _START_SECONDS)
 
     def _answers(self) -> bool:
         assert self._process is not None

@@ -15,6 +15,7 @@ from lab.cluster import state
 from lab.host import names, network, processes
 from lab.host.processes import Process
 from tests.lab.labs import ROOT, LabCommand
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.lab
 
@@ -71,7 +72,8 @@ def test_a_host_that_is_cut_off_reaches_nobody_until_it_is_healed(hosts: LabComm
         assert hosts.run("status").returncode == 1
     finally:
         hosts("heal", "n1")
-    assert reaches(hosts, "m1", n1)
+    # The kernel puts a link into service a moment after it is up.
+    eventually(lambda: reaches(hosts, "m1", n1), "n1 is reached again")
     assert hosts.status()["n1", "node"]["link"] == "Up"
 
 
@@ -182,7 +184,7 @@ def test_a_reboot_keeps_only_files(hosts: LabCommand) -> None:
     shell(hosts, "n2", "test -e /kept; test ! -e /run/lost; test ! -e /memory/lost")
     assert [value in shell(hosts, "n2", identity) for value in (machine_id, boot_id)] == [True, False]
     assert hosts.run("status").returncode == 0
-    assert reaches(hosts, "m1", address(hosts, "n2"))
+    eventually(lambda: reaches(hosts, "m1", address(hosts, "n2")), "n2 is reached again")
     assert Engine(docker_socket(hosts, "n2")).containers() == [container]
     Engine(docker_socket(hosts, "n2")).remove(container)
 

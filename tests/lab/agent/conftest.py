@@ -107,6 +107,8 @@ class Node:
     async def says(self, name: str, script: str) -> str:
         """What a script prints in the pod's first container."""
         assert self.runtime is not None
+        # Events and files may show a container before its status does.
+        await self.until(lambda: "containerID" in self.status(name).get("containerStatuses", [{}])[0])
         key = self.status(name)["containerStatuses"][0]["containerID"].partition("//")[2]
         return (await self.runtime.exec_sync(key, ["sh", "-c", script], TIMEOUT)).output.decode().strip()
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from kybern.api import resources
 from node.volumes.fs.mounts import mount_points
-from tests.lab.agent.conftest import WAIT, Node, shell
+from tests.lab.agent.conftest import TIMEOUT, WAIT, Node, shell
 
 
 async def test_containers_get_their_environment_and_volumes(node: Node) -> None:
@@ -46,7 +46,7 @@ async def test_containers_get_their_environment_and_volumes(node: Node) -> None:
     key = entry["containerID"].partition("//")[2]
 
     async def says(script: str) -> str:
-        result = await runtime.exec_sync(key, ["sh", "-c", script], 10)
+        result = await runtime.exec_sync(key, ["sh", "-c", script], TIMEOUT)
         return result.output.decode().strip()
 
     assert await says("cat /secret/password /colour; echo; id -u; echo $POD; hostname") == "hunter2blue\n1234\nweb\nweb"
@@ -61,7 +61,7 @@ async def test_containers_get_their_environment_and_volumes(node: Node) -> None:
     (link,) = (logs / "containers").iterdir()
     assert link.name == f"web_default_main-{key}.log"
     assert link.readlink() == logs / f"pods/default_web_{uid}/main/0.log"
-    assert "said once" in link.read_text()
+    await node.until(lambda: "said once" in link.read_text())
     root = node.config.data_dir / "pods" / uid
     assert len([p for p in mount_points() if root in p.parents]) == 3
     await node.clear()
@@ -153,9 +153,10 @@ async def test_what_pods_ask_of_the_node(node: Node) -> None:
         node.pod(name.lower(), shell(WAIT, securityContext={"seccompProfile": {"type": name}}))
     node.pod("missing", shell(WAIT, securityContext={"seccompProfile": {"type": "Localhost", "localhostProfile": "x"}}))
     key = (await node.running("web"))["containerID"].partition("//")[2]
-    script = "ls /host/etc/debian_version /engine/* /files/bin/busybox >/dev/null && mkdir /x 2>/dev/null"
+    # Not into the engine's folders, where the other pods' files come and go.
+    script = "ls -d /host/etc/debian_version /engine/* /files/bin/busybox >/dev/null && mkdir /x 2>/dev/null"
     script += "; echo $?; hostname; touch /files/x 2>/dev/null || echo read-only"
-    output = (await runtime.exec_sync(key, ["sh", "-c", script], 10)).output.decode()
+    output = (await runtime.exec_sync(key, ["sh", "-c", script], TIMEOUT)).output.decode()
     assert output == "1\ndb.data.default.svc.cluster.local\nread-only\n"
     await node.until(lambda: "cannot load seccomp profile" in node.waits("missing"))
     filters = []

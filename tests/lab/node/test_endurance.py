@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -36,9 +37,15 @@ def attempts(node: OneNode) -> dict[str, tuple[int, str]]:
 
 def assert_starts(node: OneNode, claim: int, scratch: int) -> None:
     """Each start of a pod writes a line to its claim and to its emptyDir."""
-    for pod in (f"db-{number}" for number in range(PODS)):
+
+    def has_written(pod: str) -> bool:
         lines = node.says(pod, "cat /data/starts; echo -; cat /scratch/starts").split()
         assert lines == [*[pod] * claim, "-", *[pod] * scratch]
+        return True
+
+    # A pod is ready before its script has got anywhere.
+    for pod in (f"db-{number}" for number in range(PODS)):
+        node.until(partial(has_written, pod), f"{pod} has noted its start")
 
 
 def assert_nothing_is_left(node: OneNode, before: dict[str, int]) -> None:

@@ -44,7 +44,7 @@ def test_a_static_pod_is_mirrored_and_follows_its_file(node: OneNode) -> None:
     node.wait("pod/fixed-n1", "create")
     node.wait("pod/fixed-n1")
     node.says("fixed-n1", "echo the same > /tmp/mark")
-    assert node.kubectl("logs", "fixed-n1") == "from a file\n"
+    node.until(lambda: node.kubectl("logs", "fixed-n1") == "from a file\n", "it has logged")
     node.kubectl("delete", "pod/fixed-n1")
     node.until(lambda: node.says("fixed-n1", "cat /tmp/mark") == "the same", "the mirror is back")
     file.unlink()

@@ -158,7 +158,8 @@ async def test_a_restarted_agent_adopts_sandboxes_and_containers(backend: Backen
 async def test_process_1_of_a_shared_namespace_reaps_and_ends_at_once(backend: Backend, pods: Pods) -> None:
     sandbox = await pods.sandbox(share_process_namespace=True)
     # The subshell's child outlives its parent, falls to process 1, and ends there.
-    script = "(sleep 0.3 & echo $! > /tmp/pid); cat /proc/$(cat /tmp/pid)/stat | cut -d' ' -f4; sleep 1; ls /proc"
+    script = "(sleep 1000 & echo $! > /tmp/pid); pid=$(cat /tmp/pid); cut -d' ' -f4 /proc/$pid/stat; kill -9 $pid"
+    script += "; while test -e /proc/$pid; do sleep 0.05; done"
     words = (await pods.says(script, sandbox=sandbox)).split()
     assert words[0] == "1"
     assert "zombie" not in await pods.says("cat /proc/[0-9]*/status", sandbox=sandbox, name="look")

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass
+import contextlib
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
 from aiohttp import web
@@ -15,7 +16,7 @@ from kybern.api.resources import Resource
 from kybern.client.interface import PatchType, revision_of
 from kybern.clock import Clock
 from master.apiserver import bodies
-from master.interface import Body, Deleted, Handlers, Listed, Target, User, Written
+from master.interface import Body, Deleted, Handlers, Listed, Target, User, WriteOptions, Written
 from master.rest.http import options
 from master.rest.http.negotiation import Form, accepted, accepted_without_table
 from master.rest.http.responses import OutputFormat, encode_object, output_format_of, respond, success, warn
@@ -35,6 +36,8 @@ class ResourceRequest:
     user: User
     target: Target
     query: MultiMapping[str]
+    # What a write had to warn of before it was refused, which often explains the refusal.
+    warnings: list[str] = field(default_factory=list)
 
     @property
     def resource(self) -> Resource:
@@ -72,6 +75,15 @@ class ResourceRequest:
             raise errors.unsupported_media_type(media_type, _BODIES)
         return Body(await self.request.read(), media_type)
 
+    @contextlib.contextmanager
+    def writing(self, write: WriteOptions) -> Iterator[None]:
+        """Keep the warnings of a write that the block fails to make."""
+        try:
+            yield
+        except errors.StatusError:
+            self.warnings.extend(write.warnings)
+            raise
+
 
 class ObjectHandler:
     """Handles all verbs except watches and streams."""
@@ -108,7 +120,8 @@ class ObjectHandler:
         shape = call.shape()
         request_options = options.write_options(call.query, _agent(call))
         body = await call.body()
-        written = await self._handlers.create(call.user, call.target, body, request_options)
+        with call.writing(request_options):
+            written = await self._handlers.create(call.user, call.target, body, request_options)
         if call.target.subresource == "binding":
             return respond(_BOUND, code=201, warnings=written.warnings)
         return self._written(call, shape, written, 201)
@@ -117,7 +130,8 @@ class ObjectHandler:
         """PUT."""
         shape = call.shape()
         request_options = options.write_options(call.query, _agent(call))
-        written = await self._handlers.update(call.user, call.target, await call.body(), request_options)
+        with call.writing(request_options):
+            written = await self._handlers.update(call.user, call.target, await call.body(), request_options)
         return self._written(call, shape, written, 200)
 
     async def patch(self, call: ResourceRequest) -> web.StreamResponse:
@@ -136,7 +150,8 @@ class ObjectHandler:
                 raise errors.bad_request("the parameter force may not be given for patches other than apply")
             request_options = options.write_options(call.query, _agent(call))
         data = await call.request.read()
-        written = await self._handlers.patch(call.user, call.target, kind, data, request_options, force=force)
+        with call.writing(request_options):
+            written = await self._handlers.patch(call.user, call.target, kind, data, request_options, force=force)
         return self._written(call, shape, written, 200)
 
     async def delete(self, call: ResourceRequest) -> web.StreamResponse:
@@ -144,7 +159,8 @@ class ObjectHandler:
         shape = call.shape()
         body = await self._delete_body(call)
         request_options = options.delete_options(call.query, body)
-        deleted = await self._handlers.delete(call.user, call.target, request_options)
+        with call.writing(request_options.write):
+            deleted = await self._handlers.delete(call.user, call.target, request_options)
         code = 202 if not deleted.gone and options.orphan_dependents(call.query, body) is False else 200
         return warn(self._deleted(call, shape, deleted, code), request_options.write.warnings)
 
@@ -153,7 +169,8 @@ class ObjectHandler:
         shape = call.shape()
         selection = options.list_options(call.query)
         request_options = options.delete_options(call.query, await self._delete_body(call))
-        deleted = await self._handlers.delete_collection(call.user, call.target, selection, request_options)
+        with call.writing(request_options.write):
+            deleted = await self._handlers.delete_collection(call.user, call.target, selection, request_options)
         items = [deletion.document for deletion in deleted]
         listed = Listed(items, max(map(revision_of, items), default=0))
         response = await respond_list(call.request, listed, call.resource, shape, self._clock.now())

@@ -208,8 +208,11 @@ class Router:
         if self._main is not None and resource.group == NODE_METRICS.group and verb in ("get", "list"):
             return await self._main.forward(request, user)
         act = stream or (self._watches.watch if verb == "watch" else self._objects.verbs[verb])
-        async with self._uploads.received(request, info):
-            response = await self._run_with_seat(info, act(call))
+        try:
+            async with self._uploads.received(request, info):
+                response = await self._run_with_seat(info, act(call))
+        except StatusError as error:
+            response = warn(respond_error(error), call.warnings)
         return warn(response, [resource.deprecation]) if resource.deprecation else response
 
     async def _run_with_seat(

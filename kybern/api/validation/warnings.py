@@ -91,9 +91,44 @@ def _pod(spec: Struct, path: str) -> Iterator[str]:
     if spec.get("terminationGracePeriodSeconds", 0) < 0:
         detail = "must be >= 0; negative values are invalid and will be treated as 1"
         yield f"{path}.terminationGracePeriodSeconds: {detail}"
+    ports: dict[str, Struct] = {}
     for field in ("initContainers", "containers"):
         for index, container in enumerate(spec.get(field) or ()):
-            yield from _container(container, f"{path}.{field}[{index}]")
+            at = f"{path}.{field}[{index}]"
+            yield from _container(container, at)
+            ports |= {f"{at}.ports[{number}]": port for number, port in enumerate(container.get("ports") or ())}
+    yield from _ports(ports)
+    yield from _clashing_ports(ports)
+
+
+def _ports(ports: Mapping[str, Struct]) -> Iterator[str]:
+    """`ports` has those of all containers, by their paths."""
+    named: dict[str, str] = {}
+    for path, port in ports.items():
+        name = port.get("name", "")
+        if port.get("hostIP") and not port.get("hostPort"):
+            yield (
+                f"{path}: hostIP set without hostPort: {{Name:{name} HostPort:0 "
+                f"ContainerPort:{port.get('containerPort')} Protocol:{port.get('protocol')} HostIP:{port['hostIP']}}}"
+            )
+        if name and (first := named.setdefault(name, path)) != path:
+            detail = f"services and probes that select ports by name will use {first}"
+            yield f"{path}: duplicate port name {show(name)} with {first}, {detail}"
+
+
+def _clashing_ports(ports: Mapping[str, Struct]) -> Iterator[str]:
+    # Paths by container port, host port and host IP: comparing all pairs would let one pod stall the server.
+    seen: dict[tuple[Any, Any], dict[int, dict[str, list[str]]]] = {}
+    for path, port in ports.items():
+        earlier = seen.setdefault((port.get("containerPort"), port.get("protocol")), {})
+        host_port, host_ip = port.get("hostPort", 0), port.get("hostIP", "")
+        for other_port in (0, host_port) if host_port else earlier:
+            by_ip, published = earlier.get(other_port, {}), host_port and other_port
+            for other_ip in ("", host_ip) if published and host_ip else by_ip:
+                how = "dangerously ambiguous" if published else "overlapping"
+                how = "duplicate" if (other_port, other_ip) == (host_port, host_ip) else how
+                yield from (f"{path}: {how} port definition with {other}" for other in by_ip.get(other_ip, ()))
+        earlier.setdefault(host_port, {}).setdefault(host_ip, []).append(path)
 
 
 def _placement(spec: Struct, path: str) -> Iterator[str]:

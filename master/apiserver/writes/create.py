@@ -45,9 +45,10 @@ class Creator:
         """Store a new object that a client has sent."""
         async with bodies.handling(user, target, body.data):
             document, warnings = await offload.run(lambda: bodies.read_object(target.resource, body, options))
+            options.warnings.extend(warnings)
             document = await conversion.to_working(target.resource, document)
             stored = await self.store(user, conversion.working(target), document, options)
-        return Written(stored, created=True, warnings=(*warnings, *options.warnings))
+        return Written(stored, created=True, warnings=tuple(options.warnings))
 
     async def store(
         self, user: User, target: Target, document: Document, options: WriteOptions, *, track: bool = True

@@ -61,18 +61,19 @@ class Updater:
         document, warnings = await offload.run(
             lambda: bodies.read_object(target.resource, body, options, target.subresource)
         )
+        options.warnings.extend(warnings)
         bodies.check_name(target, document)
         document, inner = await conversion.to_working(target.resource, document), conversion.working(target)
         if _may_create(inner, document) and not await self._exists(inner):
             created = await self._created(user, inner, copy_json(document), options, track=True)
             if created is not None:
-                return Written(created, created=True, warnings=(*warnings, *options.warnings))
+                return Written(created, created=True, warnings=tuple(options.warnings))
 
         async def transform(old: Document) -> NextState:
             return await self._next(user, inner, copy_json(document), old, options)
 
         committed = await self._committer.change(inner, transform, options)
-        return Written(committed.document, warnings=(*warnings, *options.warnings))
+        return Written(committed.document, warnings=tuple(options.warnings))
 
     async def patch(
         self, user: User, target: Target, kind: PatchType, data: bytes, options: WriteOptions, *, force: bool
@@ -92,16 +93,17 @@ class Updater:
             # Custom schemas have no patch strategies.
             supported = ["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"]
             raise errors.unsupported_media_type("application/strategic-merge-patch+json", supported)
-        warnings: tuple[str, ...] = ()
 
         def patched_from(base: Document) -> Document:
-            nonlocal warnings
             if resource.defined_by and options.field_validation == "Strict":
                 # A stored field that the definition has dropped since is not the client's mistake.
                 base = copy_json(base)
                 prune(schema, base)
             patched = apply_patch(schema, base, patch, kind)
             warnings = bodies.conform(resource, schema, patched, options, complaints, subresource=target.subresource)
+            # Each try comes to the same unknown fields.
+            known = set(options.warnings)
+            options.warnings.extend(text for text in warnings if text not in known)
             bodies.check_name(target, patched)
             return patched
 
@@ -110,7 +112,7 @@ class Updater:
             return await self._next(user, inner, await conversion.to_working(resource, patched), old, options)
 
         committed = await self._committer.change(inner, transform, options)
-        return Written(committed.document, warnings=(*warnings, *options.warnings))
+        return Written(committed.document, warnings=tuple(options.warnings))
 
     async def _apply(
         self, user: User, target: Target, applied: Any, complaints: list[str], options: WriteOptions, *, force: bool
@@ -122,6 +124,7 @@ class Updater:
         warnings = await offload.run(
             lambda: bodies.conform(resource, schema, applied, options, complaints, partial=True)
         )
+        options.warnings.extend(warnings)
         bodies.check_name(target, applied)
         set_type(applied, resource)
         inner = conversion.working(target)
@@ -155,9 +158,9 @@ class Updater:
         if not target.subresource and not await self._exists(inner):
             created = await self._created(user, inner, await merged(None), options, track=False)
             if created is not None:
-                return Written(created, created=True, warnings=(*warnings, *options.warnings))
+                return Written(created, created=True, warnings=tuple(options.warnings))
         committed = await self._committer.change(inner, transform, options)
-        return Written(committed.document, warnings=(*warnings, *options.warnings))
+        return Written(committed.document, warnings=tuple(options.warnings))
 
     async def _exists(self, target: Target) -> bool:
         # The cache may still hold an object that was just deleted.

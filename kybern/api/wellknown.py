@@ -49,6 +49,7 @@ FINALIZER_CRD_CLEANUP: Final = "customresourcecleanup.apiextensions.k8s.io"
 FINALIZER_JOB_TRACKING: Final = "batch.kubernetes.io/job-tracking"
 FINALIZER_PV_PROTECTION: Final = "kubernetes.io/pv-protection"
 FINALIZER_PVC_PROTECTION: Final = "kubernetes.io/pvc-protection"
+FINALIZER_VAC_PROTECTION: Final = "kubernetes.io/vac-protection"
 
 # Types of Secrets.
 SECRET_TYPE_SERVICE_ACCOUNT_TOKEN: Final = "kubernetes.io/service-account-token"  # noqa: S105

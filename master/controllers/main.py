@@ -49,7 +49,11 @@ from master.controllers.nodes.taint_eviction import TaintEvictionController
 from master.controllers.storage.attach_detach import AttachDetachController
 from master.controllers.storage.ephemeral_volumes import EphemeralVolumeController
 from master.controllers.storage.persistent_volumes import PersistentVolumeController
-from master.controllers.storage.protection import ClaimProtectionController, VolumeProtectionController
+from master.controllers.storage.protection import (
+    AttributesClassProtectionController,
+    ClaimProtectionController,
+    VolumeProtectionController,
+)
 from master.controllers.workloads.cronjobs import CronJobController
 from master.controllers.workloads.daemonsets import DaemonSetController
 from master.controllers.workloads.deployments.controller import DeploymentController
@@ -124,6 +128,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         EphemeralVolumeController,
         ClaimProtectionController,
         VolumeProtectionController,
+        AttributesClassProtectionController,
         AttachDetachController,
         ServiceAccountController,
         RoleAggregationController,

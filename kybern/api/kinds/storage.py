@@ -131,7 +131,7 @@ VOLUME_ATTRIBUTES_CLASSES = Resource(
     "storage.k8s.io", "v1", "VolumeAttributesClass", "volumeattributesclasses", namespaced=False, short_names=("vac",),
     delete_returns_object=True,
     definition=Kind(
-        validate=_needs("driverName"),
+        validate=_needs("driverName"), protection=wellknown.FINALIZER_VAC_PROTECTION,
         printer=table((NAME, Column("DriverName"), AGE), lambda obj, _: (obj.get("driverName", ""),)),
     ),
 )  # fmt: skip

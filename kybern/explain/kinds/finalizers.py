@@ -15,6 +15,7 @@ _KNOWN = {
     "orphan": "the objects that it manages are freed first",
     wellknown.FINALIZER_PVC_PROTECTION: "a pod still uses it",
     wellknown.FINALIZER_PV_PROTECTION: "a claim still uses it",
+    wellknown.FINALIZER_VAC_PROTECTION: "a claim or volume still uses it",
     wellknown.FINALIZER_JOB_TRACKING: "its Job has not counted it yet",
 }
 

@@ -1,4 +1,4 @@
-"""Keeps claims until no pod uses them, and volumes until no claim has them. Writes their finalizers."""
+"""Keeps deleted claims, volumes and VolumeAttributesClasses while they are in use. Writes their finalizers."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.core.volumes import CLAIM_PROTECTION, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.kinds.storage import VOLUME_ATTRIBUTES_CLASSES
 from kybern.api.resources import PODS, Resource
 from kybern.api.types import Object, Pod, decode
 from kybern.client import kinds
@@ -86,6 +87,39 @@ class VolumeProtectionController(_Protection):
         if volume is not None:
             await self._keep(PERSISTENT_VOLUMES, volume, used=volume.status.get("phase") == "Bound")
         return None
+
+
+class AttributesClassProtectionController(_Protection):
+    """Reconciles one VolumeAttributesClass per key."""
+
+    name = "volumeattributesclass-protection-controller"
+    finalizer = wellknown.FINALIZER_VAC_PROTECTION
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._classes = self.watch(Kind(VOLUME_ATTRIBUTES_CLASSES, Item))
+        self._users = [
+            self.watch(Kind(resource, Item), _attributes_classes, facts=_attributes_classes)
+            for resource in (PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES)
+        ]
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Finalize a deleted class once no claim or volume names it."""
+        item = self._classes.get(key)
+        if item is not None:
+            used = item.deleting and any(key in _attributes_classes(u) for users in self._users for u in users.all())
+            await self._keep(VOLUME_ATTRIBUTES_CLASSES, item, used=used)
+        return None
+
+
+def _attributes_classes(item: Item) -> set[Key]:
+    """The classes that a claim or volume asks for, has, or is being changed to."""
+    names = (
+        item.spec.get("volumeAttributesClassName"),
+        item.status.get("currentVolumeAttributesClassName"),
+        (item.status.get("modifyVolumeStatus") or {}).get("targetVolumeAttributesClassName"),
+    )
+    return {Key("", name) for name in names if name}
 
 
 def _claims(pod: Pod) -> Iterable[Key]:

@@ -223,27 +223,29 @@ class _Conversion:
 
     async def to_stored(self, documents: list[Document]) -> list[Document]:
         """Convert documents from the served version to the stored one."""
-        return await self._into(self._storage, documents)
+        return await self._into(self._storage, documents, default=True)
 
     async def from_stored(self, documents: list[Document]) -> list[Document]:
-        """Convert documents from the stored version to the served one."""
+        """Convert documents from the stored version to the served one. They get only the defaults of the former."""
         if foreign := [d for d in documents if d.get("apiVersion") in self._others]:
             await offload.run(lambda: self._complete_as_stored(foreign))
-        return await self._into(self._version, documents)
+        return await self._into(self._version, documents, default=False)
 
     def _complete_as_stored(self, documents: list[Document]) -> None:
         """Set the defaults of the version that each is stored in, which may be an earlier storage version."""
         for document in documents:
             self._others[document["apiVersion"]].complete(document)
 
-    async def _into(self, version: _Version, documents: list[Document]) -> list[Document]:
+    async def _into(self, version: _Version, documents: list[Document], *, default: bool) -> list[Document]:
         converted = await self._convert(version.api_version, documents)
 
         def finish() -> None:
             for before, after in zip(documents, converted, strict=True):
-                if before.get("apiVersion") != version.api_version:
+                foreign = before.get("apiVersion") != version.api_version
+                if foreign:
                     prune(version.schema, after)
-                version.complete(after)
+                if default or not foreign:
+                    version.complete(after)
 
         await offload.run(finish)
         return converted

@@ -280,7 +280,11 @@ async def _transformed(resource: Resource, transform: Transform, stored: Documen
     """Apply a change that is written for the version of `resource` to a stored document."""
     if resource.conversion is None:
         return await transform(stored)
-    next_state = await transform(await conversion.outgoing(resource, copy_json(stored)))
+    old = await conversion.outgoing(resource, copy_json(stored))
+    if resource.defined_by:
+        # The next state gets this version's defaults. As a change, they would break rules such as `self == oldSelf`.
+        await offload.run(lambda: resource.definition.default(old))
+    next_state = await transform(old)
     next_state.document = await conversion.incoming(resource, next_state.document)
     return next_state
 

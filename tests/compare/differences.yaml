@@ -350,6 +350,10 @@
     Versions with different schemas may declare the same fields, which Kubernetes 1.34 refuses.
   reason: Selectors are matched against stored objects, so that lists and watches convert only what they return.
 
+- subject: Defaults of another version
+  kybern: Those that a custom resource gets when it is written in another version than it is stored in are no change of its spec.
+  reason: In Kubernetes a new label can raise the generation that way, or break a rule that makes the spec immutable.
+
 - subject: Devices (`resource.k8s.io`)
   kybern: The objects are stored, but claims are not allocated; a pod with `resourceClaims` stays Pending and says so.
   reason: Not built.
@@ -497,16 +501,8 @@
 
 - subject: Warnings
   cause: open
-  kybern: Has the common warnings about pods, names and Services, but not all; none about a `hostIP` without a `hostPort`.
+  kybern: Has the common warnings about pods, names and Services, but not all; none about overlapping paths in a volume, for example.
   reason: Not built.
-  lines: ['\.warnings\.".*hostIP set without hostPort.*: null != true$']
-
-- subject: Warnings with a refusal
-  cause: open
-  kybern: A request that is refused gets no warnings.
-  reason: Not built.
-  lines: ['\.warnings\.".*: null != true$']
-  when: refused
 
 - subject: Validation of devices
   cause: open
@@ -515,24 +511,12 @@
   lines: ['^\w+ Resource\w+ .*(adminAccess=True|\.consumesCounters.*)\.code: 20\d != 422$']
   whole_step: true
 
-- subject: VolumeAttributesClasses
-  cause: open
-  kybern: They have no protection finalizer, so one that is in use can be deleted.
-  reason: Not built.
-  lines: ['^\w+ VolumeAttributesClass\b.*\.finalizers: .* != .*vac-protection']
-  whole_step: true
-
 - subject: Removing a whole status
   cause: open
   kybern: It also removes a StatefulSet's `collisionCount` and a volume's `lastPhaseTransitionTime`.
   reason: Kubernetes refuses the former, and sets the latter again.
   lines: ['^PATCH StatefulSet \.status=None\.code: 200 != 422$', '^PATCH PersistentVolume \.status=None\.body\.status\.lastPhaseTransitionTime: null != ']
   whole_step: true
-
-- subject: Defaults of another version
-  cause: open
-  kybern: A custom resource that is read in another version than it is stored in also gets that version's defaults.
-  reason: On a read, Kubernetes sets only those of the stored version.
 
 # --- The node (tests/compare/node)
 

@@ -84,11 +84,6 @@ def _uneven_schedule(line: str, step: Document) -> bool:
     return not re.fullmatch(r"@(hourly|daily|midnight|weekly)|\d+ (\*|\d+) [*?] \* [*?]", schedule)
 
 
-def _refused(line: str, step: Document) -> bool:
-    """The request has failed."""
-    return any(isinstance(answer, dict) and answer.get("code", 0) >= 400 for answer in step.values())
-
-
 def _finished_endpoint(line: str, step: Document) -> bool:
     """The line's Endpoints or EndpointSlice still lists a pod that has finished."""
     objects = step.get("objects", {})
@@ -122,7 +117,6 @@ SITUATIONS: dict[str, Callable[[str, Document], bool]] = {
         _set_is_deleted,
         _no_history,
         _uneven_schedule,
-        _refused,
         _parallel_rollout,
         _evicted_while_terminating,
         _finished_endpoint,

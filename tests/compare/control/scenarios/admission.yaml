@@ -82,3 +82,39 @@ steps:
 - {pods: ready}
 - create: {kind: PodDisruptionBudget, metadata: {name: b}, spec: *spec}
 - {post: Pod/a/eviction, with: {apiVersion: policy/v1, kind: Eviction, metadata: {name: a}}}
+---
+name: warnings about ports
+steps:
+- settle: false
+  query: dryRun=All
+  create:
+    kind: Pod
+    metadata: {name: a}
+    spec:
+      initContainers: [{name: i, image: i, ports: [{name: web, containerPort: 80, hostPort: 81}]}]
+      containers:
+      - name: c
+        image: i
+        ports:
+        - {name: web, containerPort: 80, hostIP: 192.0.2.1}
+        - {containerPort: 80, protocol: UDP}
+        - {containerPort: 80, hostPort: 81, hostIP: 192.0.2.1}
+      - name: d
+        image: i
+        ports:
+        - {containerPort: 80, hostPort: 81, hostIP: 192.0.2.2}
+        - {containerPort: 80, hostPort: 82}
+        - {containerPort: 80, hostPort: 81}
+        - {containerPort: 80, protocol: UDP}
+        - {containerPort: 80}
+---
+name: warnings come with a refusal
+steps:
+- create: &pod {kind: Pod, metadata: {name: a.b}, spec: {schedulerName: none, containers: [{name: c, image: i}]}}
+- create: *pod
+- create: {kind: ConfigMap, metadata: {name: a}, data: {"a b": c}, unknown: 1}
+- create: {kind: ConfigMap, metadata: {name: a}}
+- put: ConfigMap/a
+  with: {apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {"a b": c}, unknown: 1}
+- patch: ConfigMap/a
+  with: {data: {"a b": c}, unknown: 1}

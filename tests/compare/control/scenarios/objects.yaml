@@ -58,3 +58,77 @@ steps:
 - {get: Widget, query: fieldSelector=spec.size%3D2, version: $NS.example.com/v2, settle: false}
 - {delete: CustomResourceDefinition/widgets.$NS.example.com}
 - create: {kind: Widget, metadata: {name: late}}
+---
+name: an attributes class stays while a claim or volume names it
+steps:
+- create: {kind: VolumeAttributesClass, metadata: {name: $NS-a}, driverName: example.com, parameters: {iops: "1"}}
+- create: {kind: VolumeAttributesClass, metadata: {name: $NS-b}, driverName: example.com, parameters: {iops: "2"}}
+- create: {kind: VolumeAttributesClass, metadata: {name: $NS-c}, driverName: example.com, parameters: {iops: "3"}}
+- create:
+    kind: PersistentVolume
+    metadata: {name: $NS}
+    spec:
+      capacity: {storage: 1Gi}
+      accessModes: [ReadWriteOnce]
+      storageClassName: $NS
+      volumeAttributesClassName: $NS-a
+      csi: {driver: example.com, volumeHandle: $NS}
+- create:
+    kind: PersistentVolumeClaim
+    metadata: {name: a}
+    spec:
+      accessModes: [ReadWriteOnce]
+      resources: {requests: {storage: 1Gi}}
+      storageClassName: $NS-other
+      volumeAttributesClassName: $NS-b
+- delete: VolumeAttributesClass/$NS-a
+- delete: VolumeAttributesClass/$NS-b
+- delete: VolumeAttributesClass/$NS-c
+- wait: 3
+- get: VolumeAttributesClass/$NS-a
+- get: VolumeAttributesClass/$NS-b
+- get: VolumeAttributesClass/$NS-c
+- delete: PersistentVolume/$NS
+- delete: PersistentVolumeClaim/a
+- wait: 3
+- get: VolumeAttributesClass/$NS-a
+- get: VolumeAttributesClass/$NS-b
+---
+name: a read sets only the defaults of the stored version
+steps:
+- create:
+    kind: CustomResourceDefinition
+    metadata: {name: widgets.$NS.example.com}
+    spec:
+      group: $NS.example.com
+      scope: Namespaced
+      names: {plural: widgets, kind: Widget}
+      versions:
+      - name: v1
+        served: true
+        storage: true
+        subresources: {status: {}}
+        schema:
+          openAPIV3Schema:
+            type: object
+            properties:
+              spec: {type: object, properties: {size: {type: integer}, color: {type: string, default: red}}}
+              status: &status {type: object, properties: {size: {type: integer}}}
+      - name: v2
+        served: true
+        storage: false
+        subresources: {status: {}}
+        schema:
+          openAPIV3Schema:
+            type: object
+            properties:
+              spec:
+                type: object
+                properties: {size: {type: integer, default: 2}, color: {type: string}}
+                x-kubernetes-validations: [{rule: self == oldSelf}]
+              status: *status
+- create: {kind: Widget, metadata: {name: a}, spec: {}}
+- {get: Widget/a, version: $NS.example.com/v2}
+- create: {apiVersion: $NS.example.com/v2, kind: Widget, metadata: {name: b}, spec: {}}
+- get: Widget/b
+- {patch: Widget/a/status, version: $NS.example.com/v2, with: {status: {size: 1}}, answer: false}

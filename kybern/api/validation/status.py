@@ -47,7 +47,7 @@ def pod(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
     if before.get("qosClass") and status.get("qosClass") != before["qosClass"]:
         out.append(invalid("status.qosClass", status.get("qosClass"), "field is immutable"))
     if (old.get("spec") or {}).get("restartPolicy") == "Never":
-        _no_resurrection(status, before, out)
+        _no_resurrection(status, before, old["spec"], out)
 
 
 def _pod_addresses(status: Mapping[str, Any], before: Mapping[str, Any], out: Causes) -> None:
@@ -88,17 +88,32 @@ def _pod_claims(statuses: Sequence[Mapping[str, Any]], spec: Mapping[str, Any], 
             SUBDOMAIN(claim["resourceClaimName"], f"{path}.resourceClaimName", out)
 
 
-def _no_resurrection(status: Mapping[str, Any], before: Mapping[str, Any], out: Causes) -> None:
+def _no_resurrection(
+    status: Mapping[str, Any], before: Mapping[str, Any], spec: Mapping[str, Any], out: Causes
+) -> None:
     """Containers that are never restarted stay terminated."""
+    specs = {c.get("name"): c for c in (*(spec.get("initContainers") or ()), *(spec.get("containers") or ()))}
+    rules = (rule for c in specs.values() for rule in c.get("restartPolicyRules") or ())
+    if any(rule.get("action") == "RestartAllContainers" for rule in rules):
+        return
     ended = {
         c.get("name")
         for c in before.get("containerStatuses") or ()
-        if (c.get("state") or {}).get("terminated") is not None
+        if (terminated := (c.get("state") or {}).get("terminated")) is not None
+        and not _may_restart(specs.get(c.get("name"), {}), terminated.get("exitCode", 0))
     }
     for index, container in enumerate(status.get("containerStatuses") or ()):
         if container.get("name") in ended and (container.get("state") or {}).get("terminated") is None:
             detail = "may not be transitioned to non-terminated state"
             out.append(forbidden(f"status.containerStatuses[{index}].state", detail))
+
+
+def _may_restart(container: Mapping[str, Any], exit_code: int) -> bool:
+    """Whether a container's own policy or rules override the pod's `Never`."""
+    conditions = (rule.get("exitCodes") or {} for rule in container.get("restartPolicyRules") or ())
+    return container.get("restartPolicy") in ("Always", "OnFailure") or any(
+        (exit_code in (codes.get("values") or ())) == (codes.get("operator") == "In") for codes in conditions
+    )
 
 
 def workload(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:

@@ -9,7 +9,17 @@ from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import ContainerStatus
 from kybern.api.types.pods import EphemeralContainer, VolumeMount
 from kybern.clock import rfc3339
-from node.agent.state.model import IMAGE_REF_LABEL, SANDBOX, VOLUMES, ActionFailure, PodFacts, container_key, is_sidecar
+from node.agent.state.model import (
+    IMAGE_REF_LABEL,
+    SANDBOX,
+    STOPPED_FOR_CHANGE,
+    STOPPED_LABEL,
+    VOLUMES,
+    ActionFailure,
+    PodFacts,
+    container_key,
+    is_sidecar,
+)
 from node.agent.state.progress import started
 from node.agent.state.resize import actual_resources, allocated
 from node.agent.state.restarts import backoff_after, restart_at, should_restart, succeeded
@@ -112,7 +122,9 @@ def _state(
     if not ending and should_restart(spec, latest, policy, init=init):
         if facts.now < restart_at(latest):
             return {"waiting": _crash_loop(facts, spec, latest)}
-        if latest in facts.forgotten or VOLUMES in facts.failures:
+        # The API would take `terminated` for final, and refuse every later status of the pod.
+        looks_final = policy == "Never" and not init and latest.labels.get(STOPPED_LABEL) == STOPPED_FOR_CHANGE
+        if looks_final or latest in facts.forgotten or VOLUMES in facts.failures:
             return {"waiting": _waiting_to_start(facts, ending=ending)}
     return {"terminated": terminated(facts, latest)}
 

@@ -45,7 +45,7 @@ from node.agent.state.model import (
 )
 from node.agent.state.restarts import with_exit_reasons, with_stop_reasons
 from node.agent.staticpods.file_source import is_static
-from node.agent.status.events import newly_resized, newly_waiting
+from node.agent.status.events import newly_resized, newly_waiting, reported_resize
 from node.agent.status.pod import KUBELET_CONDITIONS
 from node.agent.status.recovery import reported_eviction
 from node.agent.views import replaced
@@ -187,7 +187,9 @@ class PodWorker:
             where = f"{self._pod.name}_{self._pod.namespace}({self._pod.uid})"
             for name, text in newly_waiting(self._last_status, decision.status, where):
                 self._executor.report("BackOff", text, warning=True, container=name)
-            for reason, text, warning in newly_resized(self._last_status or {}, decision.status):
+            for reason, text, warning in newly_resized(
+                self._last_status or reported_resize(self._pod), decision.status
+            ):
                 self._executor.report(reason, text, warning=warning)
             if decision.status.get("reason") == "DeadlineExceeded" != facts.pod.status.reason:
                 self._executor.report("DeadlineExceeded", decision.status["message"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from kybern.api.types import Pod
 from node.agent.state.resize import IN_PROGRESS, PENDING
 
 _EVENTS = {
@@ -27,6 +28,17 @@ def newly_waiting(before: Mapping[str, Any] | None, after: Mapping[str, Any], po
             if same_reason and old["restartCount"] == entry["restartCount"]:
                 continue
         yield entry["name"], text.format(name=entry["name"], pod=pod, image=entry["image"])
+
+
+def reported_resize(pod: Pod) -> dict[str, Any]:
+    """What `newly_resized` needs of the status that an earlier agent wrote."""
+    entries = [
+        {"name": s.name, "resources": {k: v for k, v in (("limits", r.limits), ("requests", r.requests)) if v}}
+        for s in (*pod.status.init_container_statuses, *pod.status.container_statuses)
+        if (r := s.resources) and (r.limits or r.requests)
+    ]
+    conditions = [{"type": c.type, "reason": c.reason, "message": c.message} for c in pod.status.conditions]
+    return {"containerStatuses": entries, "conditions": conditions}
 
 
 def newly_resized(before: Mapping[str, Any], after: Mapping[str, Any]) -> Iterator[tuple[str, str, bool]]:

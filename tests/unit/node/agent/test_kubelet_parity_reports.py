@@ -85,3 +85,18 @@ def test_containers_go_on_waiting_if_the_init_container_succeeds_only_when_it_is
             node.start()
 
     scenario(tmp_path, steps)
+
+
+def test_a_resize_before_the_start_is_reported_once_if_the_agent_was_down(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        node.start()
+        node.pod("p", initContainers=[container("first", resources={"limits": {"cpu": "1"}})], **asking("1Mi"))
+        await asyncio.sleep(5)
+        for memory, count in (("1Mi", 0), ("2Mi", 1), ("2Mi", 1)):
+            await node.stop()
+            await node.client.patch(resources.PODS, "p", {"spec": asking(memory)}, "default")
+            node.start()
+            await asyncio.sleep(5)
+            assert node.reasons("p").count("ResizeCompleted") == count
+
+    scenario(tmp_path, steps)

@@ -23,11 +23,11 @@ if [ ! -x bin/kubectl ]; then
   for package in debs/*.deb; do dpkg -x "$package" tools; done
   cp tools/usr/bin/kubectl bin/
 fi
-if [ ! -x debian/usr/bin/etcd ]; then
+if [ ! -x debian/usr/bin/etcd ] || [ ! -x debian/usr/sbin/conntrack ]; then
   # With an empty status file, apt fetches all dependencies.
   apt-get install -y -qq --download-only --no-install-recommends -o Debug::NoLocking=1 -o Dir::State::status=/dev/null \
     -o Dir::Cache::archives="$home/debs/img" \
-    busybox bash curl netcat-openbsd bind9-dnsutils bind9-host iproute2 iperf libc-bin util-linux docker-registry
+    busybox bash curl netcat-openbsd bind9-dnsutils bind9-host conntrack iproute2 iperf libc-bin util-linux docker-registry
   (cd debs/img && apt-get download etcd-server)
   for package in debs/img/*.deb; do dpkg -x "$package" debian; done
 fi
@@ -45,6 +45,7 @@ build go-bindata ./vendor/github.com/go-bindata/go-bindata/go-bindata
 build agnhost ./test/images/agnhost
 build ginkgo ./vendor/github.com/onsi/ginkgo/ginkgo
 build nnp ./test/images/nonewprivs
+build regression-issue-74839 ./test/images/regression-issue-74839
 build sample-apiserver ./vendor/k8s.io/sample-apiserver
 [ -x "$home/bin/e2e.test" ] || nice go test -vet=off -c "${quick[@]}" -o "$home/bin/e2e.test" ./test/e2e
 [ -x "$home/bin/pause" ] || gcc -Os -static -o "$home/bin/pause" build/pause/linux/pause.c

@@ -176,6 +176,8 @@ def _write_images(registry: Registry, home: Path) -> None:
     image("agnhost:2.21", base, tools, agnhost, Entrypoint=["/agnhost"], Cmd=["pause"])
     for name in ("jessie-dnsutils", "ipc-utils"):
         image(f"{name}:1.0", base, tools, Cmd=["bash"])
+    conntrack = layer(_programs(root, {"conntrack": "usr/sbin/conntrack"}))
+    image("debian-iptables:buster-v1.3.0", base, tools, conntrack, Cmd=["bash"])
     for name in ("nautilus", "kitten"):
         pages = layer({file.name: Entry(file) for file in (sources / name / "html").iterdir()})
         image(f"{name}:1.0", base, tools, agnhost, pages, Entrypoint=["/agnhost"], Cmd=["test-webserver"])
@@ -186,6 +188,8 @@ def _write_images(registry: Registry, home: Path) -> None:
     for tag in ("1.14-alpine", "1.15-alpine"):
         image(f"nginx:{tag}", base, nginx, Cmd=["serve"])
     image("nonewprivs:1.0", base, layer({"usr/local/bin/nnp": Entry(built / "nnp", mode=0o6755)}), Cmd=["nnp"])
+    boom = layer({"regression-issue-74839": Entry(built / "regression-issue-74839")})
+    image("regression-issue-74839-amd64:1.0", boom, Entrypoint=["/regression-issue-74839"])
     server = layer({"sample-apiserver": Entry(built / "sample-apiserver")})
     image("sample-apiserver:1.17", base, server, Entrypoint=["/sample-apiserver"])
     etcd = layer({**_programs(root, {"etcd": "usr/bin/etcd"}), "usr/local/bin/etcd": Entry(link="/bin/etcd")})

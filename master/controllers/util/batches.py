@@ -19,7 +19,13 @@ async def gather_bounded(acts: Iterable[Awaitable[object]]) -> list[StatusError]
         async with gate:
             await act
 
-    results = await asyncio.gather(*(one(act) for act in acts), return_exceptions=True)
+    writes = list(acts)
+    try:
+        results = await asyncio.gather(*map(one, writes), return_exceptions=True)
+    finally:
+        # After a cancellation, Python would warn of each one that has not begun.
+        for write in filter(asyncio.iscoroutine, writes):
+            write.close()
     failed = [r for r in results if isinstance(r, BaseException)]
     for error in failed:
         if not isinstance(error, StatusError):

@@ -5,14 +5,14 @@ Pure. Times of transitions are taken from the status that is known, so that sayi
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kybern.api.helpers.conditions import transition_time
 from kybern.clock import rfc3339
 from node.agent.containers.qos import qos_class
 from node.agent.state import resize
-from node.agent.state.model import PodFacts, is_live, is_sidecar
+from node.agent.state.model import PodFacts, container_key, is_live, is_sidecar
 from node.agent.state.progress import incomplete_init
 from node.agent.status.container import container_status
 from node.runtime.interface import ContainerState
@@ -41,6 +41,7 @@ class Termination:
 
 def build_status(facts: PodFacts, termination: Termination | None) -> dict[str, Any]:
     """The whole status of a pod, without the conditions of others."""
+    facts = _without_restarts_in_progress(facts)
     pod = facts.pod
     status_lists = (
         pod.status.init_container_statuses,
@@ -134,6 +135,21 @@ def _phase(facts: PodFacts, termination: Termination | None) -> str:
     if termination.phase:
         return termination.phase
     return "Succeeded" if _all_succeeded(facts) else "Failed"
+
+
+def _without_restarts_in_progress(facts: PodFacts) -> PodFacts:
+    """The kubelet reports nothing between creating a container and starting it.
+
+    Clients rely on that: with a higher restartCount and a waiting state, they take `lastState` for the new attempt.
+    """
+    containers = tuple(
+        c
+        for c in facts.containers
+        if c.state is not ContainerState.CREATED
+        or container_key(c.name) not in facts.busy
+        or len(facts.attempts(c.name)) == 1
+    )
+    return facts if len(containers) == len(facts.containers) else replace(facts, containers=containers)
 
 
 def _running_phase(facts: PodFacts) -> str:

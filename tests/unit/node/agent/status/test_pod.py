@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from node.agent.pod.state_machine import decide
-from node.agent.state.model import ActionFailure, PodFacts, ProbeState
+from node.agent.state.model import ActionFailure, PodFacts, ProbeState, container_key
 from tests.unit.node.agent.facts import NOW, SANDBOX, container, created, exited, facts, pod, running
 
 DELETED = {"deletionTimestamp": "2026-01-01T12:00:00Z", "deletionGracePeriodSeconds": 7}
@@ -192,3 +192,9 @@ def test_terminal_pod_status_is_reported_once() -> None:
     finished = pod(status={"phase": "Succeeded", "containerStatuses": [reported_status]})
     assert decide(facts(finished, exited(), sandboxes=(DEAD,))).status is None
     assert decide(facts(finished, sandboxes=())).status is None
+
+
+def test_a_restart_is_not_counted_while_its_container_is_being_started() -> None:
+    before, busy = exited(code=1, ago=300), frozenset({container_key("main")})
+    assert status(facts(pod(), before, created(attempt=1), busy=busy)) == status(facts(pod(), before, busy=busy))
+    assert status(facts(pod(), before, running(attempt=1), busy=busy))["containerStatuses"][0]["restartCount"] == 1

@@ -424,6 +424,14 @@
   when: parallel_rollout
   diverges: true
 
+- subject: StatefulSets with `OnDelete`
+  cause: version
+  kybern: The newest revision becomes `currentRevision` once all pods have it and are ready.
+  reason: It stays at the first revision.
+  lines: ['^objects\.StatefulSet/web\.status\.currentRevision: ']
+  when: replaced_on_delete
+  diverges: true
+
 - subject: Resizing with pod-level resources
   cause: version
   kybern: Such a pod's containers can be resized within its totals.
@@ -627,3 +635,9 @@
   reason: Its policy overrides the pod's. For a new sandbox, a kubelet looks only at the pod's.
   diverges: true
   lines: ['^node-new-sandbox-never\.history\.\w+: "(.*)" != "\1 start"$']
+
+- subject: The event `FailedKillPod` for a container that exits while it is being killed
+  cause: race
+  kybern: It is not recorded.
+  reason: 'containerd may answer `ttrpc: closed` then. A kubelet records that and tries again.'
+  lines: ['^node-evicted\.events\.FailedKillPod/: null != "Warning"$']

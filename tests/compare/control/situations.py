@@ -59,6 +59,15 @@ def _parallel_rollout(line: str, step: Document) -> bool:
     return parallel and _stuck_pod(line, step) and len(_unavailable(objects)) > 1
 
 
+def _replaced_on_delete(line: str, step: Document) -> bool:
+    """All pods of an OnDelete StatefulSet are ready with its newest revision, which the line has as Kybern's."""
+    owner = step.get("objects", {}).get("StatefulSet/web")
+    if owner is None or owner["spec"]["updateStrategy"]["type"] != "OnDelete":
+        return False
+    counts = {owner["status"].get(field, 0) for field in ("replicas", "updatedReplicas", "readyReplicas")}
+    return counts == {owner["spec"]["replicas"]} and f'"{owner["status"].get("updateRevision")}" != ' in line
+
+
 def _evicted_while_terminating(line: str, step: Document) -> bool:
     """A taint has evicted a pod whose deletion had already raised its generation."""
     conditions = (o.get("status", {}).get("conditions") or {} for o in step.get("objects", {}).values())
@@ -118,6 +127,7 @@ SITUATIONS: dict[str, Callable[[str, Document], bool]] = {
         _no_history,
         _uneven_schedule,
         _parallel_rollout,
+        _replaced_on_delete,
         _evicted_while_terminating,
         _finished_endpoint,
         _gone_before_its_volume,

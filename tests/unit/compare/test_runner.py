@@ -114,3 +114,15 @@ def test_only_a_pod_that_went_before_its_volume_came_may_lack_its_event(pod, spe
     objects = {"PersistentVolumeClaim/a": claim, f"Pod/{pod}": {"metadata": {}}}
     line = "events.Pod/p Warning FailedScheduling: null != true"
     assert bool(diff.explanation(line, {"objects": objects})) == excused
+
+
+@pytest.mark.parametrize(
+    ("strategy", "updated", "excused"), [("OnDelete", 2, True), ("OnDelete", 1, False), ("RollingUpdate", 2, False)]
+)
+def test_only_a_replaced_on_delete_set_may_have_another_current_revision(strategy, updated, excused):
+    def result(current):
+        status = {"replicas": 2, "readyReplicas": 2, "updatedReplicas": updated, "updateRevision": "new"}
+        spec = {"replicas": 2, "updateStrategy": {"type": strategy}}
+        return [{"objects": {"StatefulSet/web": {"spec": spec, "status": {**status, "currentRevision": current}}}}]
+
+    assert (not diff.judge(result("new"), result("old")).unexplained) is excused

@@ -263,5 +263,9 @@ def generate(seed: int, areas: Sequence[str] | None = None) -> Scenario:
     if random.random() < 0.6 and area not in ("admission", "pressure"):
         steps.append({"op": "delete", "seconds": 5})
     if random.random() < 0.5:
-        random.choice(steps)["restart"] = True
+        step = random.choice(steps)
+        step["restart"] = True
+        if step.get("subresource") == "resize":
+            # A kubelet that has just started may look at pending resizes only after 30 s.
+            step["seconds"] = 45
     return Scenario(f"{area}-{seed}", steps)

@@ -23,11 +23,11 @@ if [ ! -x bin/kubectl ]; then
   for package in debs/*.deb; do dpkg -x "$package" tools; done
   cp tools/usr/bin/kubectl bin/
 fi
-if [ ! -x debian/usr/bin/etcd ] || [ ! -x debian/usr/sbin/conntrack ]; then
+if [ ! -x debian/usr/bin/etcd ] || [ ! -x debian/bin/dd ]; then
   # With an empty status file, apt fetches all dependencies.
   apt-get install -y -qq --download-only --no-install-recommends -o Debug::NoLocking=1 -o Dir::State::status=/dev/null \
     -o Dir::Cache::archives="$home/debs/img" \
-    busybox bash curl netcat-openbsd bind9-dnsutils bind9-host conntrack iproute2 iperf libc-bin util-linux docker-registry
+    busybox bash curl netcat-openbsd bind9-dnsutils bind9-host conntrack coreutils iproute2 iperf libc-bin util-linux docker-registry
   (cd debs/img && apt-get download etcd-server)
   for package in debs/img/*.deb; do dpkg -x "$package" debian; done
 fi

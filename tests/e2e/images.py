@@ -176,8 +176,9 @@ def _write_images(registry: Registry, home: Path) -> None:
     image("agnhost:2.21", base, tools, agnhost, Entrypoint=["/agnhost"], Cmd=["pause"])
     for name in ("jessie-dnsutils", "ipc-utils"):
         image(f"{name}:1.0", base, tools, Cmd=["bash"])
-    conntrack = layer(_programs(root, {"conntrack": "usr/sbin/conntrack"}))
-    image("debian-iptables:buster-v1.3.0", base, tools, conntrack, Cmd=["bash"])
+    # BusyBox's dd lacks oflag=nocache.
+    more = layer(_programs(root, {"conntrack": "usr/sbin/conntrack", "dd": "bin/dd"}))
+    image("debian-iptables:buster-v1.3.0", base, tools, more, Cmd=["bash"])
     for name in ("nautilus", "kitten"):
         pages = layer({file.name: Entry(file) for file in (sources / name / "html").iterdir()})
         image(f"{name}:1.0", base, tools, agnhost, pages, Entrypoint=["/agnhost"], Cmd=["test-webserver"])

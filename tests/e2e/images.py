@@ -190,7 +190,9 @@ def _write_images(registry: Registry, home: Path) -> None:
         image(f"nginx:{tag}", base, nginx, Cmd=["serve"])
     image("nonewprivs:1.0", base, layer({"usr/local/bin/nnp": Entry(built / "nnp", mode=0o6755)}), Cmd=["nnp"])
     boom = layer({"regression-issue-74839": Entry(built / "regression-issue-74839")})
-    image("regression-issue-74839-amd64:1.0", boom, Entrypoint=["/regression-issue-74839"])
+    # The source is newer than this tag, and wants a variable that the test does not set.
+    start = ["sh", "-c", "POD_IP=$(hostname -i) exec /regression-issue-74839"]
+    image("regression-issue-74839-amd64:1.0", base, boom, Entrypoint=start)
     server = layer({"sample-apiserver": Entry(built / "sample-apiserver")})
     image("sample-apiserver:1.17", base, server, Entrypoint=["/sample-apiserver"])
     etcd = layer({**_programs(root, {"etcd": "usr/bin/etcd"}), "usr/local/bin/etcd": Entry(link="/bin/etcd")})

@@ -41,6 +41,9 @@ class UsageSample:
     containers: Sequence[ContainerUsage]
     # Of the node's own interface, as for containers.
     node_traffic: tuple[int, int, int, int] | None = None
+    # All memory in use, with the page cache; and the anonymous part of it.
+    node_usage_bytes: int = 0
+    node_rss_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +104,8 @@ class KubeletEndpoints:
         """What is used now."""
         used = await self._runtime.usage()
         cpu, memory = cgroups.host_usage(ticks_per_second=os.sysconf("SC_CLK_TCK"))
-        return UsageSample(self._clock.now(), cgroups.host_started(), cpu, memory, used, network.of_host())
+        started, details = cgroups.host_started(), cgroups.host_memory_details()
+        return UsageSample(self._clock.now(), started, cpu, memory, used, network.of_host(), *details)
 
     async def _health(self) -> Page:
         await self._runtime.version()
@@ -302,7 +306,12 @@ def summary(sample: UsageSample, before: UsageSample | None, node: str, disk: tu
             "nodeName": node,
             "startTime": rfc3339(sample.started),
             "cpu": cpu(sample.node_cpu_nanoseconds, before.node_cpu_nanoseconds if before is not None else None),
-            "memory": {"time": time, "workingSetBytes": sample.node_memory_bytes},
+            "memory": {
+                "time": time,
+                "workingSetBytes": sample.node_memory_bytes,
+                "usageBytes": sample.node_usage_bytes,
+                "rssBytes": sample.node_rss_bytes,
+            },
             "fs": {"time": time, "capacityBytes": total, "availableBytes": free, "usedBytes": total - free},
         },
         "pods": pods,

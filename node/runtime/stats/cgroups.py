@@ -153,6 +153,19 @@ def host_memory(*, proc: Path = PROC) -> int:
     return int((proc / "meminfo").read_text().partition("MemTotal:")[2].split()[0]) * 1024
 
 
+def host_memory_details(*, proc: Path = PROC) -> tuple[int, int]:
+    """Bytes of memory in use on this host, with the page cache, and the anonymous ones among them.
+
+    Raises:
+        OSError: when /proc cannot be read.
+    """
+    text = (proc / "meminfo").read_text()
+    total, free, anonymous = (
+        int(text.partition(f"{name}:")[2].split()[0]) * 1024 for name in ("MemTotal", "MemFree", "AnonPages")
+    )
+    return total - free, anonymous
+
+
 def host_started(*, proc: Path = PROC) -> datetime:
     """When this host was started.
 

@@ -91,3 +91,9 @@ def test_pages_by_path() -> None:
         assert await pages.get("run") is None
 
     asyncio.run(steps())
+
+
+def test_the_summary_has_the_nodes_usage_and_rss() -> None:
+    # Kubernetes' own test framework dereferences them without a check.
+    memory = summary(READING, None, "n1", (10, 4))["node"]["memory"]
+    assert {"usageBytes", "rssBytes", "workingSetBytes"} <= memory.keys()

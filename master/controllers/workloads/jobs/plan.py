@@ -56,8 +56,12 @@ def failed(job: Job, pod: Pod) -> bool:
     """Whether a pod counts as failed: one that is being deleted does, unless its Job waits to replace it."""
     if pod.status.phase == "Failed":
         return True
-    failing = any(c.type == "FailureTarget" and c.true for c in job.status.conditions)
-    return pod.deleting and pod.status.phase != "Succeeded" and (failing or job.spec.pod_replacement_policy != "Failed")
+    replaced_at_once = job.spec.pod_replacement_policy != "Failed"
+    return pod.deleting and pod.status.phase != "Succeeded" and (replaced_at_once or _failing(job))
+
+
+def _failing(job: Job) -> bool:
+    return any(c.type == "FailureTarget" and c.true for c in job.status.conditions)
 
 
 def tally(job: Job, owned: Collection[Pod]) -> Tally:
@@ -108,7 +112,7 @@ def _take_failure(job: Job, pod: Pod, result: Tally, bad: list[str]) -> None:
         return
     bad.append(pod.uid)
     limit = job.spec.backoff_limit_per_index
-    if not pod.finished and job.spec.pod_replacement_policy == "Failed":
+    if not pod.finished and _failing(job):
         return  # It is stopped because its Job fails, which says nothing about its index.
     if action == "FailJob":
         result.verdict = ("PodFailurePolicy", why)

@@ -195,6 +195,17 @@ class Router:
         resource = self._handlers.registry.find(path.group, path.version, path.plural)
         if resource is None or (path.namespace and not resource.namespaced):
             raise errors.no_such_path()
+        if not resource.deprecation:
+            return await self._verb_on(resource, request, user, path, info)
+        try:
+            response = await self._verb_on(resource, request, user, path, info)
+        except StatusError as error:
+            response = respond_error(error)
+        return warn(response, [resource.deprecation])
+
+    async def _verb_on(
+        self, resource: Resource, request: web.BaseRequest, user: User, path: paths.ResourcePath, info: RequestInfo
+    ) -> web.StreamResponse:
         query = request.rel_url.query
         verb = _verb(request.method, resource, path)
         if verb == "list" and "watch" in query and options.boolean(query, "watch"):
@@ -210,10 +221,9 @@ class Router:
         act = stream or (self._watches.watch if verb == "watch" else self._objects.verbs[verb])
         try:
             async with self._uploads.received(request, info):
-                response = await self._run_with_seat(info, act(call))
+                return await self._run_with_seat(info, act(call))
         except StatusError as error:
-            response = warn(respond_error(error), call.warnings)
-        return warn(response, [resource.deprecation]) if resource.deprecation else response
+            return warn(respond_error(error), call.warnings)
 
     async def _run_with_seat(
         self, info: RequestInfo, answer: Coroutine[Any, Any, web.StreamResponse]

@@ -43,6 +43,8 @@
     # Kubernetes names a field of its internal types, or another one of two that exclude each other.
     - '\.invalid: ".*" != "(.* )?(metadata\.taints|overhead\.limits|spec\.(podCIDRs|clusterIPs|LoadBalancerSourceRanges|attachedRequired|hostNetwork|cephFS|persistentvolumesource|additionalPrinterColumns|selectableFields|subresources|validation))\b'
     - '^\w+ (PersistentVolume|APIService)\b.*\.invalid: "spec\.\w+.*" != "spec\.\w+'
+    # A negative scale of a custom resource, which also breaks a rule of its schema.
+    - '^\w+ Widget scale\.invalid: "\.spec\.size" != "\.spec\.size spec\.size"$'
     - '\.invalid: "status\.podIP" != "status\.podIPs\[0\]"$'
     - '\.invalid: "spec\.selector" != "spec\.template\.metadata\.labels"$'
     - '\.invalid: "status\.(phase|conditions\[\d+\]\.type)" != "status\.(Phase|conditions\[\d+\]\.Type)"$'
@@ -237,6 +239,22 @@
 - subject: A DaemonSet's rollout
   kybern: It leaves the pod on a node with a `NoSchedule` taint that the template does not tolerate.
   reason: Kubernetes deletes that pod, although the node cannot get a new one.
+
+- subject: A DaemonSet's pod on a node that no longer matches
+  kybern: It does not count against `maxUnavailable` while it terminates.
+  reason: That node should have no pod. In Kubernetes it holds the rollout up.
+  lines: ['^changes\.Pod/web-\* deleted: 1 != null$']
+  when: daemon_pod_leaves
+  whole_step: true
+  diverges: true
+
+- subject: A deleted claim of a finished pod
+  kybern: The claim goes as soon as all its pods have finished, and its volume is then reclaimed.
+  reason: A finished pod needs no volume. Kubernetes keeps the claim until such pods are deleted too.
+  lines: ['^objects\.PersistentVolumeClaim/[^:.]+: null != ']
+  when: claim_of_finished_pod
+  whole_step: true
+  diverges: true
 
 - subject: A selector for a headless Service
   kybern: It can be added later.

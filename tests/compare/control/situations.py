@@ -117,6 +117,24 @@ def _gone_before_its_volume(line: str, step: Document) -> bool:
     return waits and name is not None and name[0] not in objects
 
 
+def _claim_of_finished_pod(line: str, step: Document) -> bool:
+    """The line's claim is being deleted, and all pods that name it have finished."""
+    objects = step.get("objects", {})
+    name = re.match(r"objects\.PersistentVolumeClaim/([^:.]+)", line)
+    if name is None or "deletionTimestamp" not in objects.get(name[0].removeprefix("objects."), {}).get("metadata", ()):
+        return False
+    pods = (pod for key, pod in objects.items() if key.startswith("Pod/") and pod["spec"].get("nodeName"))
+    phases = {pod["status"]["phase"] for pod in pods if f"'claimName': '{name[1]}'" in str(pod["spec"].get("volumes"))}
+    return bool(phases) and phases <= {"Succeeded", "Failed"}
+
+
+def _daemon_pod_leaves(line: str, step: Document) -> bool:
+    """A DaemonSet still has a pod on a node that should have none, and its rollout has not reached all others."""
+    status = step.get("objects", {}).get("DaemonSet/web", {}).get("status", {})
+    outdated = status.get("currentNumberScheduled", 0) - status.get("updatedNumberScheduled", 0)
+    return bool(status.get("numberMisscheduled") and outdated)
+
+
 SITUATIONS: dict[str, Callable[[str, Document], bool]] = {
     check.__name__.removeprefix("_"): check
     for check in (
@@ -131,5 +149,7 @@ SITUATIONS: dict[str, Callable[[str, Document], bool]] = {
         _evicted_while_terminating,
         _finished_endpoint,
         _gone_before_its_volume,
+        _claim_of_finished_pod,
+        _daemon_pod_leaves,
     )
 }

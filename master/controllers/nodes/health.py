@@ -63,9 +63,6 @@ class NodeHealthTracker:
         self._alive(node, now, lease)
         if first:
             self._awaited[node] = now
-        elif not self._reconnect_time(node, now):
-            # Not earlier: a new leader cannot tell a renewal from its first look at the Lease.
-            self._awaited.pop(node, None)
         return True
 
     def heard(self, node: str, now: float) -> None:
@@ -74,7 +71,6 @@ class NodeHealthTracker:
             return
         news = self.lost(node, now) or self.all_silent(now)
         self._alive(node, now, self._leases.get(node, 0.0))
-        self._awaited.pop(node, None)
         if news:
             self._wake(node)
 
@@ -85,6 +81,9 @@ class NodeHealthTracker:
         first = node not in self._rhythm
         self._rhythm[node] = now, now - self._rhythm.get(node, (now, 0.0))[0]
         self._seen[node] = self._latest = now
+        # Not with its first sign: while the others reconnect, its next ones may be late.
+        if not self._reconnect_time(node, now):
+            self._awaited.pop(node, None)
         if lease > self.grace:
             self._leases[node] = max(self.grace, min(lease, _MAX_LEASE_DURATION))
         else:

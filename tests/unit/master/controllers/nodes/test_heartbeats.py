@@ -376,15 +376,19 @@ def test_a_new_leader_waits_for_the_nodes_of_a_large_cluster_to_reconnect(nodes,
     assert [vitals.lost("n1", 1000 + seconds + offset) for offset in (-0.1, 0.1)] == [False, True]
     assert vitals.left("n1", 1000 + seconds - 1) == pytest.approx(1)
     vitals.heard("n2", 1001.0)
-    assert vitals.lost("n2", 1009.1)
+    assert vitals.lost("n2", 1009.1) is (nodes == 250)
+    for now in range(1002, 1002 + seconds):
+        vitals.heard("n2", now)
+    assert vitals.lost("n2", 1009.1 + seconds)
 
 
 def test_outages_give_a_node_time_to_reconnect_only_once():
     vitals = tracker(500)
-    vitals.heard("n1", 1001.0)
-    for now in range(1010, 1100, 10):
+    for now in range(1001, 1031):
+        vitals.heard("n1", now)
+    for now in range(1040, 1100, 10):
         vitals.heard("n0", now)
-        assert vitals.lost("n1", now + 9) is (now + 9 > 1010 + 25)
+        assert vitals.lost("n1", now + 9) is (now + 9 > 1040 + 25)
 
 
 def test_a_stopping_agent_gets_its_extension() -> None:

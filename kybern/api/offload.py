@@ -33,6 +33,10 @@ MAX_LARGE_RUNNING, MAX_LARGE_WAITING = 2, 100
 BYTES_PER_WEIGHT = 64
 # The weight that one iteration of the loop takes on, and the weight up to which work never waits (a Lease).
 _ITERATION_WEIGHT, _TRIVIAL_WEIGHT = 10_000, 64
+# The steps of a write. One turn covers them all, so that they run while the object is in the processor's caches.
+_STEPS_PER_TURN = 5
+# The weight that a tenant is granted before it is the next one's turn.
+_QUANTUM = 1_000
 # The loop gives up the GIL at each system call, and gets it back from a worker after this many seconds (default: 5 ms).
 _SWITCH_INTERVAL = 0.0005
 # Allocations between collections while a large request runs. Its documents hold no cycles and are freed when it ends,
@@ -71,20 +75,24 @@ class _LoopState:
     spent: int = 0
     # By tenant; those that wait are in round-robin order.
     waiting: dict[str, deque[tuple[int, asyncio.Future[None]]]] = field(default_factory=dict)
+    # The task that is running in its turn, and the weight that is left of that.
+    holder: asyncio.Task[object] | None = None
+    credit: int = 0
     large: dict[str, _Gate] = field(default_factory=dict)
     working: dict[str, _Gate] = field(default_factory=dict)
 
     def next_iteration(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.spent = 0
+        self.spent, self.holder = 0, None
         while self.waiting and self.spent < _ITERATION_WEIGHT:
             tenant = next(iter(self.waiting))
-            queue = self.waiting.pop(tenant)
-            weight, turn = queue.popleft()
+            queue, limit = self.waiting.pop(tenant), min(self.spent + _QUANTUM, _ITERATION_WEIGHT)
+            while queue and self.spent < limit:
+                weight, turn = queue.popleft()
+                if not turn.done():
+                    self.spent += weight
+                    turn.set_result(None)
             if queue:
                 self.waiting[tenant] = queue
-            if not turn.done():
-                self.spent += weight
-                turn.set_result(None)
         if self.spent:
             loop.call_soon(self.next_iteration, loop)
 
@@ -198,6 +206,17 @@ async def pace(weight: int) -> None:
     state.spent += weight
 
 
+async def _step(weight: int) -> None:
+    """Like `pace`, for work that the same task's next steps usually follow at once."""
+    if weight <= _TRIVIAL_WEIGHT:
+        return
+    state, task = _state(asyncio.get_running_loop()), asyncio.current_task()
+    if state.holder is not task or state.credit <= 0:
+        await pace(weight * _STEPS_PER_TURN)
+        state.holder, state.credit = task, weight * _STEPS_PER_TURN
+    state.credit -= weight
+
+
 async def run(work: Callable[[], T], weight: int = 0) -> T:
     """The result of a function, whose weight is that of the current request plus `weight`.
 
@@ -206,7 +225,7 @@ async def run(work: Callable[[], T], weight: int = 0) -> T:
     current = _request.get()
     weight += current.weight
     if weight <= MAX_INLINE_WEIGHT:
-        await pace(weight)
+        await _step(weight)
         return work()
     loop = asyncio.get_running_loop()
     if isinstance(loop, VirtualTimeLoop):

@@ -81,3 +81,31 @@ async def test_large_requests_of_a_tenant_queue_and_then_get_429() -> None:
             await large("noisy")
         release.set()
     assert (gc.get_threshold(), sys.getswitchinterval()) == settings
+
+
+async def test_the_steps_of_a_write_run_in_one_turn_and_an_iteration_takes_few_writes() -> None:
+    steps: list[int] = []
+
+    async def write(number: int) -> None:
+        for _ in range(5):
+            await offload.run(lambda: steps.append(number), 500)
+
+    async with asyncio.TaskGroup() as group:
+        for number in range(30):
+            group.create_task(write(number))
+        while (before := len(steps)) < 150:
+            await asyncio.sleep(0)
+            assert len(steps) - before <= 20
+    assert steps == sorted(steps)
+
+
+async def test_tenants_get_equal_weight_not_equal_turns() -> None:
+    done: list[str] = []
+
+    async def work(tenant: str, weight: int) -> None:
+        offload.set_tenant(tenant)
+        await offload.pace(weight)
+        done.append(tenant)
+
+    await asyncio.gather(*[work("heavy", 1000) for _ in range(100)], *[work("light", 100) for _ in range(100)])
+    assert done[:125].count("light") == 100

@@ -21,7 +21,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
-from kybern import logs, stalls
+from kybern import huge_pages, logs, stalls
 from kybern.event_loop import EventLoop
 from kybern.tasks import spawn
 
@@ -179,7 +179,7 @@ def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str,
         await main(daemon)
 
     try:
-        with asyncio.Runner(loop_factory=EventLoop) as runner:
+        with huge_pages.collapsing(), asyncio.Runner(loop_factory=EventLoop) as runner:
             runner.run(supervise())
     except StartupError as error:
         return fail(name, error)

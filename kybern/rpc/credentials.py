@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any
 from urllib.parse import unquote
@@ -26,8 +27,10 @@ KEEPALIVE_OPTIONS: list[tuple[str, int]] = [
     ("grpc.http2.min_ping_interval_without_data_ms", 2_000),
     ("grpc.http2.max_ping_strikes", 0),
 ]
+# gRPC sizes its flow-control windows with pings, which turn the three packets of an occasional call into eight.
+FIXED_WINDOW_OPTIONS: list[tuple[str, int]] = [("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1 << 20)]
 # For either end of connections of which a master holds thousands, most of them idle.
-RARE_KEEPALIVE_OPTIONS: list[tuple[str, int]] = [("grpc.keepalive_time_ms", 60_000)]
+RARE_KEEPALIVE_OPTIONS: list[tuple[str, int]] = [("grpc.keepalive_time_ms", 60_000), *FIXED_WINDOW_OPTIONS]
 # A peer that comes back must be tried again soon; gRPC's own default waits up to two minutes.
 RECONNECT_OPTIONS: list[tuple[str, int]] = [
     ("grpc.initial_reconnect_backoff_ms", 200),
@@ -99,7 +102,12 @@ def open_channel(address: str, tls: Tls, options: list[tuple[str, Any]] | None =
 
 def peer_identity(context: grpc.aio.ServicerContext[Any, Any]) -> Identity:
     """The user and groups in the caller's certificate; empty without one."""
-    pem = next(iter(context.auth_context().get("x509_pem_cert", ())), b"")
+    return identity_in(context.auth_context())
+
+
+def identity_in(auth_context: Mapping[str, Iterable[bytes]]) -> Identity:
+    """The same from a call's `auth_context()`, which gRPC copies each time that it is asked for."""
+    pem = next(iter(auth_context.get("x509_pem_cert", ())), b"")
     return _identity(bytes(pem)) if pem else Identity("")
 
 

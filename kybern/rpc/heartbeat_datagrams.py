@@ -3,13 +3,14 @@
 A message on a gRPC stream costs the leader about ten times the CPU of a datagram, which at thousands of nodes is most
 of a core. So a stream of heartbeats, whose mTLS has identified the node, hands it a session for datagrams:
 
-    session id (8 bytes) | sequence number (8, big-endian) | kind (1) | HMAC-SHA256 of these, cut to 16 bytes
+    session id (8 bytes) | sequence number (8, big-endian) | kind (1) | keyed BLAKE2s of these (16)
 
 They hold no secret. An answer is as long as its heartbeat, so the port amplifies nothing.
 """
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 import secrets
 import struct
@@ -50,4 +51,5 @@ class Session:
         return sequence, kind
 
     def _mac(self, head: bytes) -> bytes:
-        return hmac.digest(self.key, head, "sha256")[:_MAC_BYTES]
+        # A MAC by design (RFC 7693), at a fraction of the cost of setting up OpenSSL's HMAC for each datagram.
+        return hashlib.blake2s(head, key=self.key, digest_size=_MAC_BYTES).digest()

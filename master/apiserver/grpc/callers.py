@@ -11,7 +11,7 @@ import grpc.aio
 
 from kybern.api import offload
 from kybern.api.errors import StatusError
-from kybern.rpc.credentials import peer_address, peer_identity
+from kybern.rpc.credentials import identity_in, peer_address
 from master import audit_annotations
 from master.apiserver.audit import AuditExchange, AuditLog
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
@@ -25,9 +25,10 @@ class Caller:
 
     def __init__(self, context: grpc.aio.ServicerContext[Any, Any], audit: AuditLog | None, queues: FairQueues) -> None:
         self._queues = queues
-        self.user = users.of_identity(peer_identity(context))
+        auth_context = context.auth_context()
+        self.user = users.of_identity(identity_in(auth_context))
         if users.node_name(self.user):
-            hosts = context.auth_context().get("x509_subject_alternative_name", ())
+            hosts = auth_context.get("x509_subject_alternative_name", ())
             self.user = replace(self.user, certified_hosts=tuple(bytes(host).decode() for host in hosts))
         offload.set_tenant(self.user.name)
         self._audit = audit

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 _SOCKETS, _BUFFER_BYTES = 16, 1 << 20
 # The sockets are emptied on a timer: waking up for each datagram would cost more than answering it, and a transport
 # reads only a few in an iteration of the loop, however long those take.
-_POLL_INTERVAL, _MAX_READS = 0.05, 600
+_POLL_INTERVAL, _MAX_READS = 0.1, 600
 
 
 @dataclass(slots=True)

@@ -18,6 +18,7 @@ from master.usage.rates import ResourceUsage
 # Maximum number of subjects.
 MAX_SUBJECTS = 16_000
 _FIRST_ROWS = 64
+_MAX_PENDING = 500
 
 _MINUTE = 60
 
@@ -92,21 +93,32 @@ class History:
         self.since = minute * _MINUTE
         # How many subjects found no room in the present minute.
         self.left_out = 0
+        # Points of the present minute that are not encoded yet: for a single node, numpy's overhead would be all.
+        self._pending: dict[int, ResourceUsage] = {}
 
     def record(self, uses: Iterable[tuple[Subject, ResourceUsage]], now: float) -> None:
         """Remember what subjects used during the minute that ends about now."""
         self._advance(int(now) // _MINUTE)
-        rows, values = [], []
         for subject, use in uses:
-            row = self._row(subject)
-            if row is None:
-                self.left_out += 1
-                continue
-            self._written[row] = self._minute
-            rows.append(row)
-            values.append([np.nan if v is None else v for v in use])
-        if rows:
-            self._codes[_FINEST][rows, self._minute % _FINEST.columns] = encode(np.array(values, np.float64))
+            if self.reserve(subject, now):
+                self._pending[self._rows[subject]] = use
+        if len(self._pending) >= _MAX_PENDING:
+            self._flush()
+
+    def reserve(self, subject: Subject, now: float) -> bool:
+        """Keep room for a subject's point, before it is computed. Without room (the result), it is `left_out`."""
+        self._advance(int(now) // _MINUTE)
+        if (row := self._row(subject)) is None:
+            self.left_out += 1
+            return False
+        self._written[row] = self._minute
+        return True
+
+    def _flush(self) -> None:
+        pending, self._pending = self._pending, {}
+        if pending:
+            values = np.array([[np.nan if v is None else v for v in use] for use in pending.values()], np.float64)
+            self._codes[_FINEST][list(pending), self._minute % _FINEST.columns] = encode(values)
 
     def _advance(self, minute: int) -> None:
         """Start a new minute: downsample, and drop the oldest points."""
@@ -115,6 +127,7 @@ class History:
             self._clear(minute)
         if minute <= self._minute:
             return
+        self._flush()
         for tier in _COARSER:
             ended, step = before // tier.minutes, minute // tier.minutes
             if step != ended:
@@ -144,6 +157,9 @@ class History:
         if not self._free and len(self._written) < self._max_subjects:
             self._grow()
         if not self._free:
+            if self.left_out:
+                # No row has aged since the last search, in the same minute.
+                return None
             oldest = int(self._written.argmin())
             if self._minute - self._written[oldest] < 3:
                 return None

@@ -5,7 +5,7 @@ Nodes report cumulative counters, which reset when a container restarts.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -93,11 +93,16 @@ class Span:
             else:
                 yield pod, PodUsage(window, tuple(uses)) if uses else None
 
-    def means(self) -> Iterator[tuple[tuple[str, str], ResourceUsage]]:
-        """Each pod's average usage over the span, by namespace and name."""
+    def means(
+        self, wanted: Callable[[str, str], bool] = lambda *_: True
+    ) -> Iterator[tuple[tuple[str, str], ResourceUsage]]:
+        """The average usage over the span of each wanted pod, by namespace and name."""
+        pods = [pod for pod in self._after.pods if wanted(pod.namespace, pod.pod)]
+        if not pods:
+            return
         earlier = self._containers()
         traffic = {p.pod_uid: p.network for p in self._before.pods if p.HasField("network")}
-        for pod in self._after.pods:
+        for pod in pods:
             spent = [self._spent(c, earlier.get((pod.pod_uid, c.name))) or 0 for c in pod.containers]
             memory = sum(c.usage.memory_working_set_bytes for c in pod.containers)
             after = pod.network if pod.HasField("network") else None

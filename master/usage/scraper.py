@@ -27,7 +27,7 @@ _FIRST_INTERVAL = 5.0
 # a minute without a reading would be a gap in the history, and close the connection.
 _READINGS_PER_SECOND, MAX_INTERVAL = 40, 50.0
 # The readings of this many seconds start together, because waking gRPC's threads costs more than a call.
-_BURST_INTERVAL = 0.5
+_BURST_INTERVAL = 1.0
 # Metrics older than this are not served; in a large cluster, older than three intervals.
 STALE_AFTER = 45.0
 _MINUTE = 60
@@ -132,7 +132,8 @@ class Scraper:
         if minute == node.minute:
             return
         if node.recorded is not None and (whole := Span(node.recorded, reading)).good:
-            uses = [(Subject("", name), whole.node())]
-            uses += [(Subject(*pod), use) for pod, use in whole.means()]
-            self.history.record(uses, now)
+            self.history.record([(Subject("", name), whole.node())], now)
+            # Most pods of a large cluster find no room.
+            means = whole.means(lambda *pod: self.history.reserve(Subject(*pod), now))
+            self.history.record([(Subject(*pod), use) for pod, use in means], now)
         node.recorded, node.minute = reading, minute

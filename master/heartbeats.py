@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from kybern.api.errors import StatusError
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE
 from kybern.clock import Clock
 from kybern.key import Key
 
@@ -21,8 +22,6 @@ ELECTION = Key("kube-system", "kybern-controllers")
 # Seconds between two renewals of the Lease of a node whose heartbeats are accepted: a kubelet's, and longer in a
 # cluster that would otherwise write more of them per second than this.
 MIN_LEASE_INTERVAL, MAX_LEASE_INTERVAL, _LEASES_PER_SECOND = 10.0, 200.0, 25
-# If more nodes than this all fell back on their Leases, the writes would delay the election that ends the fallback.
-LARGE_CLUSTER_SIZE = 250
 # A leader whose Lease has not changed for this share of its duration has missed a renewal, and judges no node.
 _OVERDUE_SHARE = 0.4
 # Seconds after which no leader is expected any more: another program may be reading the nodes' Leases.
@@ -109,6 +108,7 @@ class Heartbeats:
         interval = min(max(MIN_LEASE_INTERVAL, nodes / _LEASES_PER_SECOND), MAX_LEASE_INTERVAL)
         if self.receive(node):
             return Answer(True, interval, self._holder if large else "", datagrams=large)
+        # If all those nodes fell back on their Leases, the writes would delay the election that ends the fallback.
         if large and await self._electing(catch_up):
             return Answer(True, interval, "", datagrams=True)
         # The other masters' word on who leads counts only if it is current.

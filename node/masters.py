@@ -19,6 +19,7 @@ import msgspec
 from kybern import atomic_file
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE, coalesce
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.addresses import split, split_literal
@@ -100,6 +101,8 @@ class MasterDiscovery:
             except (StatusError, msgspec.MsgspecError, ValueError) as error:
                 log.debug("the API's own endpoints cannot be read now: %s", error)
             await asyncio.sleep(discovery_interval(self._count_nodes()))
+            if self._count_nodes() > LARGE_CLUSTER_SIZE:
+                await coalesce(self._clock)
 
     async def refresh(self) -> None:
         """Look once.

@@ -10,13 +10,14 @@ from typing_extensions import override
 
 from kybern.api import errors, resources
 from kybern.api.types import Lease, decode
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE
 from kybern.pb.v1 import heartbeats_pb2 as pb
 from kybern.pb.v1 import heartbeats_pb2_grpc
 from kybern.rpc.credentials import peer_identity
 from kybern.rpc.errors import abort
 from master.apiserver.grpc.heartbeat_datagrams import DatagramListener, Peer
 from master.auth import users
-from master.heartbeats import ELECTION, LARGE_CLUSTER_SIZE, Heartbeats
+from master.heartbeats import ELECTION, Heartbeats
 from master.storage.cache.cacher import MAX_ADMISSION_LAG, Cacher
 from master.storage.entry import Entry
 

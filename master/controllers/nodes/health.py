@@ -7,11 +7,12 @@ gives every node a full grace period.
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE
 from kybern.clock import Clock
-from master.heartbeats import LARGE_CLUSTER_SIZE
 
 # Nodes of a zone that are lost one after the other are given up at this rate (per second): a fault that spreads is
 # slowed down.
@@ -26,6 +27,11 @@ _MIN_UNHEALTHY_NODES = 2
 # The nodes of a large cluster try again within so many seconds (`kybern.client.masters`), and a master that has to
 # take them all back manages at least so many a second.
 _RECONNECT_DELAY, _RECONNECTS_PER_SECOND = 15.0, 50
+# A large cluster is congested for so many seconds after this share of its nodes, and at least this many, missed a
+# heartbeat and then sent one. Dead nodes send none, so they do not count. Silence then says little, and a node gets
+# as long as kube-controller-manager gives it. Lifeguard (Dadgar et al., 2018) adapts SWIM's timeouts in a similar way.
+_CONGESTION_WINDOW, _CONGESTED_SHARE, _MIN_CONGESTED_NODES = 20.0, 0.01, 10
+CONGESTED_GRACE_PERIOD = 50.0
 
 
 @dataclass
@@ -53,6 +59,9 @@ class NodeHealthTracker:
     _late: dict[str, float] = field(default_factory=dict)
     # By node: since when it has been expected to reconnect, after a change of leader or an outage.
     _awaited: dict[str, float] = field(default_factory=dict)
+    # By node, oldest first: when a heartbeat came late, within the congestion window.
+    _delayed: OrderedDict[str, float] = field(default_factory=OrderedDict)
+    _congested_until: float = 0.0
 
     def sign(self, node: str, sign: Hashable, now: float, lease: float = 0.0) -> bool:
         """The node's Lease (for `lease` seconds) and status say `sign`: if that is new (the result), it lives."""
@@ -70,9 +79,23 @@ class NodeHealthTracker:
         if node not in self._seen:
             return
         news = self.lost(node, now) or self.all_silent(now)
+        if len(self._seen) > LARGE_CLUSTER_SIZE and now - self._seen[node] >= 2 * self.interval:
+            self._note_delay(node, now)
         self._alive(node, now, self._leases.get(node, 0.0))
         if news:
             self._wake(node)
+
+    def _note_delay(self, node: str, now: float) -> None:
+        self._delayed[node] = now
+        self._delayed.move_to_end(node)
+        while now - next(iter(self._delayed.values())) > _CONGESTION_WINDOW:
+            self._delayed.popitem(last=False)
+        if len(self._delayed) >= max(_MIN_CONGESTED_NODES, _CONGESTED_SHARE * len(self._seen)):
+            self._congested_until = now + _CONGESTION_WINDOW
+
+    def _congestion_time(self, node: str, now: float) -> float:
+        """The seconds for which a node's silence may still be due to congestion."""
+        return max(0.0, min(self._congested_until - now, CONGESTED_GRACE_PERIOD - self.silence(node, now)))
 
     def _alive(self, node: str, now: float, lease: float) -> None:
         # Judged here and not by a timer, which does not run while this process is stopped or busy.
@@ -141,8 +164,9 @@ class NodeHealthTracker:
         return now - self._seen.get(node, now)
 
     def lost(self, node: str, now: float) -> bool:
-        """Whether it was silent for the whole grace period, and has had its time to reconnect."""
-        return self.silence(node, now) >= self.patience(node) and not self._reconnect_time(node, now)
+        """Whether it was silent for the whole grace period, and neither a reconnect nor congestion explains that."""
+        silent = self.silence(node, now) >= self.patience(node)
+        return silent and not self._reconnect_time(node, now) and not self._congestion_time(node, now)
 
     def _reconnect_time(self, node: str, now: float) -> float:
         """The seconds for which an awaited node of a large cluster is not judged yet."""
@@ -157,7 +181,10 @@ class NodeHealthTracker:
     def left(self, node: str, now: float) -> float | None:
         """Seconds until it would be lost; None when it need not be looked at again before somebody says so."""
         left = max(self.patience(node) - self.silence(node, now), self._reconnect_time(node, now))
-        return left if left <= self._notice else None
+        if left > self._notice:
+            return None
+        # `sweep` reports a node only once, so from here on the controller must keep its timer.
+        return max(left, min(self._congestion_time(node, now), self._notice))
 
     @property
     def _notice(self) -> float:

@@ -11,13 +11,13 @@ import grpc
 import grpc.aio
 
 from kybern.api.errors import Reason, StatusError
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE
 from kybern.config.models import Tls
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.credentials import RARE_KEEPALIVE_OPTIONS, open_channel
 from kybern.rpc.errors import from_rpc
 from kybern.tasks import spawn
-from master.heartbeats import LARGE_CLUSTER_SIZE
 from master.interface import PodLocation
 
 _CONNECT_TIMEOUT = 5.0

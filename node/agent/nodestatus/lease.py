@@ -12,6 +12,7 @@ from typing import Any
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import node_leases
+from kybern.client.coalescing import coalesce
 from kybern.client.heartbeats import HeartbeatClient, HeartbeatSender
 from kybern.client.interface import Client, WriteOptions
 from kybern.clock import Clock, rfc3339_micro
@@ -109,14 +110,16 @@ class NodeLease:
             self._renew_at = now + random.uniform(0, max(0.0, interval - _KUBELET_INTERVAL))  # noqa: S311
         outdated = (self._started() and not self._replaced) or self._uid() != self._owner
         if now >= self._renew_at or outdated:
-            await self._refresh(now, interval)
+            await self._refresh(now, interval, coalesced=interval > _KUBELET_INTERVAL and not outdated)
 
-    async def _refresh(self, now: float, interval: float) -> None:
+    async def _refresh(self, now: float, interval: float, *, coalesced: bool) -> None:
         """Renew the Lease for its other readers. A failure costs no sign of life."""
         first = not self._replaced
         self._replaced = self._started()
         # The first interval is of random length, so that nodes that start together do not write together.
         self._renew_at = now + (random.uniform(0, interval) if first and self._replaced else interval)  # noqa: S311
+        if coalesced:
+            await coalesce(self._clock)
         try:
             await self._renew(_INTERVALS_PER_LEASE * interval)
         except StatusError as error:

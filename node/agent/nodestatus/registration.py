@@ -19,6 +19,7 @@ from kybern.api.types.base import decode
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, SERVING, is_autostarted
 from kybern.api.types.network import PORT_ERRORS
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE, coalesce
 from kybern.client.informer import Informer
 from kybern.client.interface import Client, WriteOptions
 from kybern.clock import Clock
@@ -185,6 +186,9 @@ class NodeRegistration:
         changed = without_heartbeats(status) != self._written or self._differs_from_api(status)
         if not changed and now - self._written_at < write_interval(len(self._nodes)):
             return
+        if not changed and len(self._nodes) > LARGE_CLUSTER_SIZE:
+            await coalesce(self._clock)
+            status = self._status()
         response = await self._client.patch(
             resources.NODES, self._config.name, {"status": status}, subresource="status", options=_OPTIONS
         )

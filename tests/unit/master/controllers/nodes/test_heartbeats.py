@@ -17,7 +17,7 @@ from kybern.api import errors, resources
 from kybern.api.helpers import node_leases
 from kybern.api.resources import Resource
 from kybern.api.types import Lease
-from kybern.client import kinds
+from kybern.client import coalescing, kinds
 from kybern.client.heartbeats import Stream
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
@@ -433,3 +433,46 @@ def test_a_master_that_does_not_lead_accepts_a_datagram_only_while_nobody_judges
         assert heartbeats.accept_datagram("n1", fresh=fresh) is accepted
 
     run_virtual(main())
+
+
+def settled(late: int) -> NodeHealthTracker:
+    """At 1040, 300 nodes have long reconnected. n0 has been silent since 1034, and `late` others were until now."""
+    vitals = tracker(300)
+    for now in range(1002, 1041, 2):
+        for number in range(300):
+            if now <= 1034 or number > late or (number and now == 1040):
+                vitals.heard(f"n{number}", now)
+    return vitals
+
+
+@pytest.mark.parametrize(("late", "lost_at"), [(9, 1042), (10, 1060)])
+def test_late_heartbeats_of_many_nodes_suspend_judging_a_silent_one(late, lost_at):
+    vitals = settled(late)
+    assert [vitals.lost("n0", lost_at + offset) for offset in (-0.1, 0.1)] == [False, True]
+    # Without a timer, the controller would never look at it again.
+    assert all(0 < (vitals.left("n0", now) or 0) <= lost_at - now for now in range(1041, lost_at))
+
+
+def test_lasting_congestion_gives_a_node_no_more_than_kubernetes_does():
+    vitals = settled(10)
+    for now in range(1042, 1100, 2):
+        for number in range(1 if now % 4 == 0 else 11, 300):
+            vitals.heard(f"n{number}", now)
+        assert vitals.lost("n0", now) is (now >= 1034 + 50)
+
+
+def test_many_dead_nodes_are_no_congestion():
+    vitals = settled(0)
+    for now in range(1042, 1049, 2):
+        for number in range(100, 300):
+            vitals.heard(f"n{number}", now)
+    assert all(vitals.lost(f"n{number}", 1048.1) for number in range(100))
+
+
+def test_the_nodes_of_a_large_cluster_renew_their_leases_at_common_instants() -> None:
+    async def steps(cluster: Cluster) -> None:
+        await asyncio.sleep(210)
+        times = [datetime.fromisoformat(cluster.lease(node)["spec"]["renewTime"]).timestamp() for node in NODES]
+        assert [round(time, 2) % coalescing.PERIOD for time in times] == [0, 0, 0]
+
+    scenario(LARGE, steps)

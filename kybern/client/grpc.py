@@ -152,7 +152,8 @@ class GrpcClient(Client):
                 if not isinstance(message, pb.WatchResponse):
                     raise errors.unavailable("the API server has ended the watch")
                 if message.bookmark_interval_seconds:
-                    idle_timeout = _IDLE_TIMEOUT + message.bookmark_interval_seconds
+                    # Such a master is crowded. If all its nodes took a late bookmark for silence, it would stay so.
+                    idle_timeout = _IDLE_TIMEOUT + 2 * message.bookmark_interval_seconds
                 if message.events:
                     yield [_event(e) for e in message.events]
         except TimeoutError:

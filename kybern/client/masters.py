@@ -20,7 +20,7 @@ from kybern.backoff import Backoff
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
 from kybern.pb.v1 import objects_pb2_grpc
-from kybern.rpc.credentials import open_channel
+from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS, open_channel
 from kybern.tasks import spawn
 from kybern.tls import stamp
 
@@ -53,6 +53,7 @@ def _options(keepalive: float) -> list[tuple[str, Any]]:
     interval = round(1000 * random.uniform(*RECONNECT_INTERVALS))  # noqa: S311
     return [
         *options,
+        *FIXED_WINDOW_OPTIONS,
         ("grpc.initial_reconnect_backoff_ms", interval),
         ("grpc.max_reconnect_backoff_ms", interval),
         # A master that takes thousands of nodes back is slow. Giving up on a handshake or a ping would add to its work.

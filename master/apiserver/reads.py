@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import base64
+import itertools
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import dataclass
-from itertools import islice
 
 import msgspec
 
@@ -35,6 +35,7 @@ class Reader:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
+        self._watches = itertools.count()
 
     async def get(self, target: Target, resource_version: str) -> bytes:
         """One object, or its subresource."""
@@ -100,7 +101,7 @@ class Reader:
         fetch_limit = limit + 1 if limit else None
         remaining = None
         if selection.everything:
-            entries = list(islice(cache.candidates(selection, after), fetch_limit))
+            entries = list(itertools.islice(cache.candidates(selection, after), fetch_limit))
             if len(entries) == fetch_limit:
                 remaining = cache.count(selection, entries[-2].key)
         else:
@@ -202,7 +203,8 @@ class Reader:
             since = cacher.revision
             initial = list(cache.candidates(selection))
         watcher = cache.watch(selection, since, cacher.revision, skip_heartbeats=options.skip_heartbeats)
-        watcher.bookmark_every = options.bookmark_every
+        # Watches that start together, as after a restart, must not get their rare bookmarks together.
+        watcher.skip_bookmarks(options.bookmark_every, next(self._watches))
         try:
             yield []
             if not selection.everything:

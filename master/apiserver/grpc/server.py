@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from kybern.config.models import Tls
 from kybern.pb.v1 import heartbeats_pb2_grpc, objects_pb2_grpc
+from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS
 from kybern.rpc.server import RpcServer
 from master.apiserver.audit import AuditLog
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
@@ -17,7 +18,11 @@ from master.apiserver.handlers import ApiHandlers
 _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 # Clients do the pinging. The server's own pings only free the watches of those that are gone.
 # They are patient, because a master that drops connections for being slow itself gets them all back as handshakes.
-_OPTIONS = [("grpc.keepalive_time_ms", 1500 * heartbeats.KEEPALIVE), ("grpc.http2.ping_timeout_ms", 15_000)]
+_OPTIONS = [
+    ("grpc.keepalive_time_ms", 1500 * heartbeats.KEEPALIVE),
+    ("grpc.http2.ping_timeout_ms", 15_000),
+    *FIXED_WINDOW_OPTIONS,
+]
 
 
 def grpc_server(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from typing import Any, TypeVar
 
@@ -13,6 +13,7 @@ from typing_extensions import override
 
 from kybern.api import errors, offload, resources
 from kybern.api.errors import StatusError
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE
 from kybern.client.interface import EventType, Fence, PatchType, WatchEvent
 from kybern.pb.v1 import objects_pb2 as pb
 from kybern.pb.v1 import objects_pb2_grpc
@@ -23,6 +24,7 @@ from master.apiserver.audit import AuditLog
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
 from master.apiserver.grpc import conversion
 from master.apiserver.grpc.callers import Caller
+from master.apiserver.grpc.watch_responses import SharedEvents, watch_response
 from master.apiserver.grpc.write_stream import WriteStream
 from master.apiserver.handlers import ApiHandlers
 from master.auth.users import APISERVER, node_name
@@ -38,6 +40,7 @@ from master.storage.cache.watcher import MAX_BATCH_BYTES
 
 log = logging.getLogger(__name__)
 
+T = TypeVar("T")
 RequestT = TypeVar("RequestT")
 ResponseT = TypeVar("ResponseT")
 Context = grpc.aio.ServicerContext[Any, Any]
@@ -47,7 +50,7 @@ SERVICE_NAME = pb.DESCRIPTOR.services_by_name["Objects"].full_name
 # Bytes of JSON per message. gRPC's own bound is 4 MiB; a Struct takes up to twice the bytes of its JSON.
 _PAGE_BYTES = {pb.ENCODING_JSON: 2 << 20, pb.ENCODING_FIELDS: 1 << 20}
 _PAGE_ITEMS = 1000
-# Beyond this many open watches, nodes get only one bookmark in so many: sending them all would take most of a core.
+# Beyond this many watches, or in a large cluster, nodes get one bookmark in so many: all would take most of a core.
 # Their watch of Nodes gets more, because it is sent no other news of its revision, and its list is the longest.
 MANY_WATCHES, _RARE_BOOKMARKS, _RARE_NODE_BOOKMARKS = 500, 60, 12
 
@@ -61,12 +64,6 @@ _PATCH_TYPES = {
     pb.PATCH_TYPE_STRATEGIC: PatchType.STRATEGIC,
     pb.PATCH_TYPE_APPLY: PatchType.APPLY,
 }
-_EVENT_TYPES = {
-    EventType.ADDED: pb.WATCH_EVENT_TYPE_ADDED,
-    EventType.MODIFIED: pb.WATCH_EVENT_TYPE_MODIFIED,
-    EventType.DELETED: pb.WATCH_EVENT_TYPE_DELETED,
-    EventType.BOOKMARK: pb.WATCH_EVENT_TYPE_BOOKMARK,
-}
 
 
 class ObjectsServicer(objects_pb2_grpc.ObjectsServicer):
@@ -77,6 +74,7 @@ class ObjectsServicer(objects_pb2_grpc.ObjectsServicer):
         self._audit = audit
         self._handlers = handlers
         self._watches = 0
+        self._shared = SharedEvents()
 
     @override
     async def Get(self, request: pb.GetRequest, context: Context) -> pb.Object:
@@ -104,7 +102,7 @@ class ObjectsServicer(objects_pb2_grpc.ObjectsServicer):
                 peers = await peer_pods.is_peer_request(self._handlers, caller.user, target, options.fields)
                 listed = await self._handlers.list(APISERVER if peers else caller.user, target, options)
             documents = await peer_pods.reduce_pods(listed.items) if peers else listed.items
-            pages = list(_pages(documents, _PAGE_BYTES[request.encoding]))
+            pages = list(_pages(documents, map(len, documents), request.encoding))
             for number, page in enumerate(pages):
                 items = await conversion.encode_all(page, request.encoding)
                 response = pb.ListResponse(items=items, resource_version=str(listed.revision))
@@ -156,9 +154,12 @@ class ObjectsServicer(objects_pb2_grpc.ObjectsServicer):
             caller = Caller(context, self._audit, self._queues)
             by_node = bool(node_name(caller.user))
             if by_node:
-                # As tenants of their own, thousands of nodes would leave the controllers hardly a turn.
-                offload.set_tenant(GROUP_NODES)
-            rare = by_node and request.allow_rare_bookmarks and self._watches >= MANY_WATCHES
+                # As tenants of their own, thousands of nodes would leave the controllers hardly a turn. As a single
+                # one, they would learn of their pods only after all of them had been sent a change of a Service.
+                offload.set_tenant(f"{GROUP_NODES}/{target.resource.qualified}")
+            crowded = self._watches >= MANY_WATCHES or self._handlers.cacher.count(resources.NODES) > LARGE_CLUSTER_SIZE
+            rare = by_node and request.allow_rare_bookmarks and crowded
+            broadcast = rare and not request.field_selector
             every = _RARE_NODE_BOOKMARKS if target.resource == resources.NODES else _RARE_BOOKMARKS
             options = WatchOptions(
                 labels=request.label_selector,
@@ -179,9 +180,9 @@ class ObjectsServicer(objects_pb2_grpc.ObjectsServicer):
                             yield pb.WatchResponse(bookmark_interval_seconds=round(every * BOOKMARK_INTERVAL))
                             continue
                         events = await peer_pods.reduce_events(batch) if peers else batch
-                        for page in _event_pages(events, _PAGE_BYTES[request.encoding]):
-                            yield await _watch_response(page, request.encoding)
-                        if rare and not options.fields and _is_short_batch(events):
+                        for page in _pages(events, _event_lengths(events), request.encoding):
+                            yield await watch_response(page, request.encoding, self._shared if broadcast else None)
+                        if broadcast and _is_short_batch(events):
                             await asyncio.sleep(self._watches / _WATCHES_PER_SECOND)
 
     @asynccontextmanager
@@ -277,46 +278,22 @@ def _write_options(options: pb.WriteOptions) -> WriteOptions:
     return WriteOptions(options.dry_run, options.field_manager, options.field_validation, fence)
 
 
-async def _watch_response(events: Sequence[WatchEvent], encoding: pb.Encoding.ValueType) -> pb.WatchResponse:
-    if encoding == pb.ENCODING_JSON:
-        # Filled in place: a constructor would copy each object twice. The watcher has paced this work.
-        response = pb.WatchResponse()
-        for event in events:
-            response.events.add(type=_EVENT_TYPES[event.type], revision=event.revision).object.json = event.object
-        return response
-    objects = await conversion.encode_all([event.object for event in events], encoding)
-    pairs = zip(events, objects, strict=True)
-    return pb.WatchResponse(
-        events=[pb.WatchEvent(type=_EVENT_TYPES[e.type], revision=e.revision, object=shown) for e, shown in pairs]
-    )
-
-
 def _is_short_batch(events: Sequence[WatchEvent]) -> bool:
     """Whether it has changes, and too few for a backlog to be waiting behind them."""
     changes = bool(events) and events[0].type is not EventType.BOOKMARK
-    return changes and sum(len(event.object) for event in events) < MAX_BATCH_BYTES // 2
+    return changes and sum(_event_lengths(events)) < MAX_BATCH_BYTES // 2
 
 
-def _pages(items: Sequence[bytes], limit: int) -> Iterator[list[bytes]]:
-    """Cut a list into pages; one empty page when there is nothing."""
-    page: list[bytes] = []
-    size = 0
-    for raw in items:
-        if page and (size + len(raw) > limit or len(page) >= _PAGE_ITEMS):
-            yield page
-            page, size = [], 0
-        page.append(raw)
-        size += len(raw)
-    yield page
+def _event_lengths(events: Sequence[WatchEvent]) -> list[int]:
+    return [len(event.object) for event in events]
 
 
-def _event_pages(events: Sequence[WatchEvent], limit: int) -> Iterator[list[WatchEvent]]:
-    page: list[WatchEvent] = []
-    size = 0
-    for event in events:
-        if page and (size + len(event.object) > limit or len(page) >= _PAGE_ITEMS):
-            yield page
-            page, size = [], 0
-        page.append(event)
-        size += len(event.object)
-    yield page
+def _pages(items: Sequence[T], lengths: Iterable[int], encoding: pb.Encoding.ValueType) -> Iterator[Sequence[T]]:
+    """Cut items of so many bytes into pages; one empty page when there is nothing."""
+    limit, start, size = _PAGE_BYTES[encoding], 0, 0
+    for at, length in enumerate(lengths):
+        if at > start and (size + length > limit or at - start >= _PAGE_ITEMS):
+            yield items[start:at]
+            start, size = at, 0
+        size += length
+    yield items[start:]

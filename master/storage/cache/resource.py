@@ -232,13 +232,11 @@ class ResourceCache:
         self._reindex(key, old, new, *event.indexed)
         for listener in self.listeners:
             _notify(listener, old, new)
-        shared = event.unfiltered() if self._watchers else None
         for watcher in self._watchers:
-            watcher.offer(event, shared)
+            watcher.offer(event)
         if self._quiet_watchers and not event.only_heartbeat():
-            shared = event.unfiltered()
             for watcher in self._quiet_watchers:
-                watcher.offer(event, shared)
+                watcher.offer(event)
         if not self._watchers_at:
             return
         for value in {*event.indexed, _NAMED + (new or old).name}:  # type: ignore[union-attr]

@@ -11,6 +11,7 @@ from kybern.api import offload
 from kybern.api.errors import StatusError, expired
 from kybern.client.interface import EventType, WatchEvent
 from kybern.document import Document
+from master.storage.cache.packed import PackedEntry
 from master.storage.cache.selection import Selection
 from master.storage.entry import Entry
 
@@ -41,6 +42,7 @@ class CacheEvent:
     indexed: tuple[str, str] = ("", "")
     _gone: bytes = b""
     _heartbeat: bool | None = None
+    _unfiltered: WatchEvent | None = None
     # Bytes that only this change keeps in memory: the replaced version, and for a deletion its copy in `gone`.
     size: int = field(init=False)
     # Bytes of the object that a watcher gets.
@@ -65,10 +67,17 @@ class CacheEvent:
         return self._heartbeat
 
     def unfiltered(self) -> WatchEvent:
-        """The change as a watcher without selectors sees it."""
+        """The change as all watchers without selectors see it."""
+        if self._unfiltered is not None:
+            return self._unfiltered
         if self.new is None:
-            return WatchEvent(EventType.DELETED, self.gone(), self.revision)
-        return WatchEvent(EventType.ADDED if self.old is None else EventType.MODIFIED, self.new.raw, self.revision)
+            event = WatchEvent(EventType.DELETED, self.gone(), self.revision)
+        else:
+            event = WatchEvent(EventType.ADDED if self.old is None else EventType.MODIFIED, self.new.raw, self.revision)
+        # The history must not keep the document of a compressed entry.
+        if not isinstance(self.new, PackedEntry):
+            self._unfiltered = event
+        return event
 
 
 def _timeless(node: Entry) -> Document:
@@ -82,33 +91,38 @@ def _timeless(node: Entry) -> Document:
 class Watcher:
     """Filled by the cache, read by one task."""
 
+    # Together in memory: a change or a bookmark visits thousands of watchers.
+    __slots__ = (
+        "_backlog", "_backlog_bytes", "_bookmark_due", "_bookmark_every", "_ended", "_namespace", "_revision", "_since",
+        "_skipped_bookmarks", "_unfiltered", "_unread_bookmarks", "_wake", "selection",
+    )  # fmt: skip
+
     def __init__(self, selection: Selection, since: int, revision: int) -> None:
         self.selection = selection
-        self._unfiltered = selection.everything
+        self._namespace, self._unfiltered = selection.namespace, selection.everything
         self._since = since
         # Everything up to here has been offered.
         self._revision = revision
-        self._backlog: deque[tuple[CacheEvent, WatchEvent | None]] = deque()
+        self._backlog: deque[CacheEvent] = deque()
         self._backlog_bytes = 0
         self._unread_bookmarks = 0
         self._bookmark_due = False
         # The client gets one of this many bookmarks.
-        self.bookmark_every = 1
+        self._bookmark_every = 1
         self._skipped_bookmarks = 0
         self._wake = asyncio.Event()
         self._ended: StatusError | None = None
 
     # --- the cache's side
 
-    def offer(self, event: CacheEvent, shared: WatchEvent | None = None) -> None:
-        """Queue a change. `shared` is `event.unfiltered()`, built once for all watchers."""
+    def offer(self, event: CacheEvent) -> None:
+        """Queue a change. This runs for each of thousands of watchers, so it allocates nothing."""
         if event.revision <= self._since or self._ended is not None:
             return
-        namespace = self.selection.namespace
-        if namespace and (event.new or event.old).namespace != namespace:  # type: ignore[union-attr]
+        if self._namespace and (event.new or event.old).namespace != self._namespace:  # type: ignore[union-attr]
             return
         waiting = self._backlog
-        waiting.append((event, shared if self._unfiltered else None))
+        waiting.append(event)
         self._backlog_bytes += event.size
         if len(waiting) == 1:
             self._wake.set()
@@ -117,11 +131,15 @@ class Watcher:
         elif self._backlog_bytes > MAX_BACKLOG_BYTES:
             self.end(expired(f"the watch is too slow: more than {MAX_BACKLOG_BYTES >> 20} MiB are pending; list again"))
 
+    def skip_bookmarks(self, every: int, skipped: int) -> None:
+        """Send only one of so many bookmarks, as if `skipped` had been skipped already."""
+        self._bookmark_every, self._skipped_bookmarks = every, skipped % every
+
     def bookmark(self, revision: int) -> None:
         """Schedule a bookmark: every change up to `revision` has been offered."""
         self._revision = revision
         self._skipped_bookmarks += 1
-        if self._skipped_bookmarks >= self.bookmark_every:
+        if self._skipped_bookmarks >= self._bookmark_every:
             self._skipped_bookmarks = 0
             self._bookmark_due = True
             self._wake.set()
@@ -150,7 +168,7 @@ class Watcher:
             await self._wake.wait()
             self._unread_bookmarks = 0
             # One change, or a bookmark, wakes every watcher of its resource in the same iteration of the loop.
-            length = min(self._backlog[0][0].length * len(self._backlog), MAX_BATCH_BYTES) if self._backlog else 0
+            length = min(self._backlog[0].length * len(self._backlog), MAX_BATCH_BYTES) if self._backlog else 0
             await offload.pace(_SEND_WEIGHT + length // 256)
             if self._ended is not None:
                 raise self._ended
@@ -168,16 +186,14 @@ class Watcher:
         """The next batch of the backlog, as the client sees it."""
         waiting, events, taken = self._backlog, [], 0
         while waiting and taken < MAX_BATCH_BYTES:
-            event, shared = waiting.popleft()
+            event = waiting.popleft()
             self._backlog_bytes -= event.size
             taken += event.length
-            if (visible := shared or self._filter(event)) is not None:
+            if (visible := event.unfiltered() if self._unfiltered else self._filter(event)) is not None:
                 events.append(visible)
         return events
 
     def _filter(self, event: CacheEvent) -> WatchEvent | None:
-        if self._unfiltered:
-            return event.unfiltered()
         was = event.old is not None and self.selection.matches(event.old)
         now = event.new is not None and self.selection.matches(event.new)
         if now:

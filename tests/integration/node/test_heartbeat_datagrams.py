@@ -17,7 +17,10 @@ from kybern.client.heartbeats import HeartbeatSender
 from kybern.client.interface import EventType
 from kybern.client.memory_store import MemoryStore
 from kybern.config.addresses import split
+from kybern.pb.v1 import objects_pb2 as pb
+from kybern.pb.v1 import objects_pb2_grpc
 from kybern.rpc.heartbeat_datagrams import Kind, Session
+from kybern.rpc.objects import resource_message
 from master.apiserver.grpc.heartbeat_datagrams import DatagramListener
 from master.heartbeats import Heartbeats
 from tests.integration.apiserver.certificates import Certificates, free_address
@@ -167,3 +170,19 @@ async def test_a_blocked_port_is_tried_only_now_and_then(caplog):
         sender.close()
     assert sender.sequence == 3 + 2
     assert caplog.text.count("does not answer over UDP") == 1
+
+
+@pytest.mark.parametrize(("size", "interval"), [(1, 0), (0, 300)])
+async def test_bookmarks_are_rare_from_a_large_clusters_first_watch_on(large, monkeypatch, size, interval):
+    monkeypatch.setattr("master.apiserver.grpc.service.LARGE_CLUSTER_SIZE", size)
+    await large.client.create(resources.NODES, {"metadata": {"name": "n1"}})
+    request = pb.WatchRequest(resource=resource_message(resources.SERVICES), allow_rare_bookmarks=True)
+
+    async def first_message(channel):
+        call = objects_pb2_grpc.ObjectsStub(channel).Watch(request)
+        try:
+            return await call.read()
+        finally:
+            call.cancel()
+
+    assert (await large.client.read_from(first_message)).bookmark_interval_seconds == interval

@@ -33,12 +33,13 @@ import aiohttp
 import grpc.aio
 import msgspec
 
-from kybern import daemon, pki
+from kybern import daemon, huge_pages, pki
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
 from kybern.backoff import Backoff
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE, coalesce
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import EventType, PatchType
 from kybern.clock import SystemClock, rfc3339, rfc3339_micro
@@ -73,6 +74,7 @@ class HollowNode(ABC):
     # What it watches in the whole cluster, besides EndpointSlices.
     watched: tuple[Resource, ...] = ()
     status_interval = KUBELET_STATUS_INTERVAL
+    coalesced = False
 
     def __init__(self, number: int, tls: Tls, options: argparse.Namespace) -> None:
         self.number, self.name, self.tls = number, f"n{number}", tls
@@ -132,6 +134,7 @@ class HollowNode(ABC):
         await every(
             self.status_interval,
             lambda: self.patch(resources.NODES, self.name, {"status": self.status()}, "", "status"),
+            coalesced=self.coalesced,
         )
 
     def start_watches(self, revision: int) -> None:
@@ -193,6 +196,7 @@ class Agent(HollowNode):
 
     def __init__(self, number: int, tls: Tls, options: argparse.Namespace) -> None:
         super().__init__(number, tls, options)
+        self.coalesced = options.nodes > LARGE_CLUSTER_SIZE
         self.status_interval = registration.write_interval(options.nodes)
         self._discovery_interval = discovery_interval(options.nodes)
         masters = [f"{HOST}:6444"]
@@ -224,8 +228,9 @@ class Agent(HollowNode):
     def chores(self) -> list[Callable[[], Awaitable[None]]]:
         """Heartbeats, and the look for new masters."""
         signs = lease.NodeLease(self._config, self._client, _CLOCK, lambda: "", lambda: True)
-        look = partial(self._client.get, resources.ENDPOINTS, "kubernetes", "default")
-        return [signs.run, lambda: every(self._discovery_interval, look)]
+        # The agent reads the Endpoints of this Service, but a master on loopback has none.
+        look = partial(self._client.get, resources.SERVICES, "kubernetes", "default")
+        return [signs.run, lambda: every(self._discovery_interval, look, coalesced=self.coalesced)]
 
     async def stats(self, *_: object) -> node_agent_pb2.StatsResponse:
         """Answer a master's call for statistics."""
@@ -301,11 +306,13 @@ def _path(kind: Resource, namespace: str) -> str:
     return f"{root}/namespaces/{namespace}/{kind.plural}" if namespace else f"{root}/{kind.plural}"
 
 
-async def every(interval: float, call: Callable[[], Awaitable[object]]) -> None:
+async def every(interval: float, call: Callable[[], Awaitable[object]], *, coalesced: bool = False) -> None:
     """Make a call regularly, from a random moment on, whether it fails or not."""
     await asyncio.sleep(random.uniform(0, interval))
     while True:
         began = time.monotonic()
+        if coalesced:
+            await coalesce(_CLOCK)
         with contextlib.suppress(*_FAILURES):
             await call()
         await asyncio.sleep(max(0.0, began + interval - time.monotonic()))
@@ -395,7 +402,7 @@ def main() -> None:
     # Thousands of nodes would say the same.
     logging.disable(logging.WARNING)
     daemon.tune_gc()
-    with asyncio.Runner(loop_factory=EventLoop) as runner:
+    with huge_pages.collapsing(), asyncio.Runner(loop_factory=EventLoop) as runner:
         runner.run(run(parser.parse_args()))
 
 

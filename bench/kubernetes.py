@@ -200,6 +200,7 @@ class Cluster:
         self._plane = plane
         self.processes: list[asyncio.subprocess.Process] = []
         self.lost: set[str] = set()
+        self.silenced: set[str] = set()
 
     async def join(self, options: Options) -> None:
         """Start the nodes, a process at a time, and then their watches."""
@@ -263,6 +264,7 @@ async def lose_node(plane: Plane, cluster: Cluster) -> None:
     """Silence a node."""
     began = time.monotonic()
     await cluster.tell(cluster.processes[0], "lose\n")
+    cluster.silenced.add("n0")
     while "n0" not in cluster.lost and time.monotonic() - began < 120:  # noqa: ASYNC110 - a set has no event
         await asyncio.sleep(0.05)
     plane.say("a lost node is noticed: s", time.monotonic() - began)
@@ -334,23 +336,31 @@ async def restart(plane: Plane, options: Options) -> None:
     await asyncio.sleep(options.seconds)
 
 
+async def run_part(plane: Plane, part: Callable[[Plane, Options], Awaitable[None]], options: Options) -> None:
+    """Run one part; if it fails, the others still run."""
+    try:
+        await part(plane, options)
+    except (RequestError, TimeoutError, aiohttp.ClientError) as error:
+        print(f"{plane.name} did not finish {part.__name__}: {error!r:.300}", file=sys.stderr)
+
+
 async def run_parts(plane: Plane, parts: Sequence[str], options: Options) -> None:
     """Run some parts of one group."""
-    table = {part.__name__: part for part in (idle, writes, reads, lists, custom, nodes, rollout, restart)}
+    table = {part.__name__: part for part in (idle, writes, reads, lists, custom, nodes, rollout)}
     async with contextlib.AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(hollow_nodes(plane, options)) if parts[0] in GROUPS[1] else None
-        for part in parts:
-            try:
-                await table[part](plane, options)
-            except (RequestError, TimeoutError, aiohttp.ClientError) as error:
-                print(f"{plane.name} did not finish {part}: {error!r:.300}", file=sys.stderr)
-        if cluster is not None:
-            plane.say("healthy nodes declared lost", len(cluster.lost))
-            if "restart" in parts:
-                expired = [int(await cluster.tell(process, "count\n")) for process in cluster.processes]
-                plane.say("expired watches of Nodes", sum(expired))
-            if "nodes" in parts and chosen(options, "a lost node is noticed"):
+        for part in (part for part in parts if part != "restart"):
+            await run_part(plane, table[part], options)
+            if cluster is not None and part == "nodes" and chosen(options, "a lost node is noticed"):
                 await lose_node(plane, cluster)
+        if cluster is not None:
+            plane.say("healthy nodes declared lost", len(cluster.lost - cluster.silenced))
+            if "restart" in parts:
+                before = len(cluster.lost)
+                await run_part(plane, restart, options)
+                plane.say("restart: healthy nodes declared lost", len(cluster.lost) - before)
+                expired = [int(await cluster.tell(process, "count\n")) for process in cluster.processes]
+                plane.say("restart: expired watches of Nodes", sum(expired))
     logs = "".join(log.read_text() for log in plane.control.folder.glob("*.log")).lower()
     lost = logs.count("could not renew kube-system/") + logs.count("leaderelection lost")
     plane.say(f"{'+'.join(parts)}: leadership lost", lost)

@@ -6,10 +6,12 @@ Admission charges for new objects; this releases deleted ones and counts those t
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -42,6 +44,8 @@ _IN_FLIGHT = 0.5
 _BATCH_DELAY = 0.2
 # Objects are counted in steps of this many bytes, between which other tasks run.
 _COUNT_STEP_BYTES = 1 << 18
+# What an object that need not be decoded adds to a step.
+_KNOWN_OBJECT_BYTES = 64
 
 
 class Quota(Object):
@@ -49,6 +53,25 @@ class Quota(Object):
 
     spec: dict[str, Any] = {}
     status: dict[str, Any] = {}
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _ObjectUsage:
+    """Compared by identity, which makes counting a namespace's replicas cheap."""
+
+    amounts: tuple[tuple[str, Decimal], ...]
+
+
+_shared_usage = lru_cache(maxsize=256)(_ObjectUsage)
+
+
+@dataclass(slots=True)
+class _Counted:
+    """What the last count of a quota with this spec found, so that the next decodes only what has changed."""
+
+    spec: dict[str, Any]
+    # By the hash of an object's JSON, which has 64 bits and a key that tenants do not know.
+    by_resource: dict[str, dict[int, _ObjectUsage]] = field(default_factory=dict)
 
 
 def resources_in(hard: Mapping[str, Any], served: Iterable[Resource]) -> list[Resource]:
@@ -84,6 +107,7 @@ class ResourceQuotaController(Controller):
     def __init__(self, context: ControllerContext, registry: Registry) -> None:
         super().__init__(context)
         self._registry = registry
+        self._counted: dict[Key, _Counted] = {}
         self._quotas = self.watch(Kind(RESOURCE_QUOTAS, Quota), facts=lambda q: (q.spec, q.status))
         indices.by_namespace(self._quotas)
         self._definitions = context.informers.of(kinds.CUSTOM_RESOURCE_DEFINITIONS)
@@ -104,6 +128,7 @@ class ResourceQuotaController(Controller):
         """Recount usage and update the status if it differs."""
         quota = self._quotas.get(key)
         if quota is None or quota.deleting:
+            self._counted.pop(key, None)
             return None
         hard = quota.spec.get("hard") or {}
         used, again = await self._count(quota)
@@ -153,19 +178,38 @@ class ResourceQuotaController(Controller):
         return used, min(waits, default=None)
 
     async def _count_kind(self, quota: Quota, resource: Resource, used: Usage, waits: list[float]) -> None:
-        size = 0
+        if quota.key not in self._counted or self._counted[quota.key].spec != quota.spec:
+            self._counted[quota.key] = _Counted(quota.spec)
+        by_resource = self._counted[quota.key].by_resource
+        before, known = by_resource.get(resource.qualified, {}), dict[int, _ObjectUsage]()
+        counts, size = Counter[_ObjectUsage](), 0
         # Custom objects are only counted, so their version does not matter.
         listed = replace(resource, unconverted=True) if resource.defined_by else resource
         for item in (await self.client.list(listed, quota.namespace)).items:
-            if (size := size + len(item)) > _COUNT_STEP_BYTES:
+            usage = before.get(hash(item))
+            if (size := size + (_KNOWN_OBJECT_BYTES if usage else len(item))) > _COUNT_STEP_BYTES:
                 size = 0
                 await asyncio.sleep(0)
-            document: Document = msgspec.json.decode(item)
-            if resource == resources.PODS and (deadline := document["metadata"].get("deletionTimestamp")):
-                # Past its grace period it counts as ended, or a lost node's pods could not be replaced.
-                if (left := seconds_until(datetime.fromisoformat(deadline), self.clock)) > 0:
-                    waits.append(left)
-                else:
-                    document["status"] = {"phase": "Failed"}
-            if matches_scopes(quota.spec, resource, document):
-                used |= {k: used[k] + amount for k, amount in usage_of(resource, document).items() if k in used}
+            left = 0.0
+            if usage is None:
+                usage, left = self._usage(quota, resource, item)
+            if left > 0:
+                waits.append(left)
+            else:
+                known[hash(item)] = usage
+            counts[usage] += 1
+        by_resource[resource.qualified] = known
+        for usage, count in counts.items():
+            used |= {name: used[name] + amount * count for name, amount in usage.amounts if name in used}
+
+    def _usage(self, quota: Quota, resource: Resource, item: bytes) -> tuple[_ObjectUsage, float]:
+        """What an object uses, and the seconds after which that changes by itself; not positive if it never does."""
+        document: Document = msgspec.json.decode(item)
+        left = 0.0
+        if resource == resources.PODS and (deadline := document["metadata"].get("deletionTimestamp")):
+            left = seconds_until(datetime.fromisoformat(deadline), self.clock)
+            # Past its grace period it counts as ended, or a lost node's pods could not be replaced.
+            if left <= 0:
+                document["status"] = {"phase": "Failed"}
+        amounts = usage_of(resource, document) if matches_scopes(quota.spec, resource, document) else {}
+        return _shared_usage(tuple(amounts.items())), left

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from kybern.api.types import Node, Pod
 from kybern.client.informer import Informer
 from kybern.key import Key
-from master.controllers.util.volumes import Item, claims_of
+from master.controllers.util import indices
+from master.controllers.util.volumes import Item
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +21,9 @@ class ClusterCaches:
     nodes: Informer[Node]
     pods: Informer[Pod]
 
+    def __post_init__(self) -> None:
+        indices.by_claim(self.pods)
+
     def volume_of(self, claim: Item) -> Item | None:
         """The volume that names the claim as the claim names it. A tenant can write any name into a claim."""
         volume = self.volumes.get(Key("", claim.spec.get("volumeName") or ""))
@@ -27,5 +31,4 @@ class ClusterCaches:
 
     def pods_of(self, claim: Key) -> list[Pod]:
         """The pods that use a claim or wait for it."""
-        pods = (pod for pod in self.pods.all() if pod.namespace == claim.namespace and not pod.finished)
-        return [pod for pod in pods if claim in claims_of(pod)]
+        return [pod for pod in indices.with_claim(self.pods, claim) if not pod.finished]

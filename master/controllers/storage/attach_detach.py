@@ -20,13 +20,14 @@ from kybern.client.controller import Controller, ControllerContext
 from kybern.client.kinds import Kind
 from kybern.key import Key
 from master.controllers.nodes.taints import OUT_OF_SERVICE
+from master.controllers.util import indices
 from master.controllers.util.volumes import Item, claims_of
 
 # Seconds between checks of a volume attached elsewhere, and until an unobserved creation is forgotten.
 _RETRY, _CACHE_LAG = 5.0, 300.0
 # Seconds after which a volume is detached from a node that is not ready, although it has not unmounted it.
 FORCE_DETACH = 360.0
-_BY_CLAIM, _BY_NODE = "attached-claim", "attaching-node"
+_BY_NODE = "attaching-node"
 
 
 def attachment(volume: Item, node: str) -> dict[str, Any]:
@@ -58,7 +59,7 @@ class AttachDetachController(Controller):
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
         self._pods = self.watch(kinds.PODS, _node_of, facts=lambda p: (p.uid, p.spec.node_name, p.finished))
-        self._pods.index(_BY_CLAIM, lambda pod: map(str, claims_of(pod)) if pod.spec.node_name else ())
+        indices.by_claim(self._pods)
         self._pods.index(_BY_NODE, lambda pod: (key.name for key in _node_of(pod)))
         self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), lambda claim: self._nodes_of(str(claim.key)))
         self._volumes = self.watch(Kind(PERSISTENT_VOLUMES, Item), lambda volume: self._nodes_of(claim_key(volume)))
@@ -76,7 +77,7 @@ class AttachDetachController(Controller):
         return [Key("", attached.spec.get("nodeName", ""))]
 
     def _nodes_of(self, claim: str) -> Iterable[Key]:
-        return {Key("", pod.spec.node_name) for pod in self._pods.indexed(_BY_CLAIM, claim)}
+        return {Key("", pod.spec.node_name) for pod in indices.with_claim(self._pods, claim) if pod.spec.node_name}
 
     def _all(self) -> Iterable[Key]:
         return {Key("", pod.spec.node_name) for pod in self._pods.all() if pod.spec.node_name}

@@ -14,6 +14,7 @@ from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.kinds import Kind
 from kybern.key import Key
+from master.controllers.util import indices
 from master.controllers.util.volumes import Item, claims_of
 
 CLAIM_FINALIZER = CLAIM_PROTECTION
@@ -55,13 +56,15 @@ class ClaimProtectionController(_Protection):
         super().__init__(context)
         self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item))
         self._pods = self.watch(kinds.PODS, _claims, facts=lambda p: (p.uid, p.spec.node_name, p.finished))
+        indices.by_claim(self._pods)
 
     async def reconcile(self, key: Key) -> float | None:
         """Finalize a deleted claim once no pod uses it."""
         claim = self._claims.get(key)
         if claim is None:
             return None
-        used = claim.deleting and (any(uses(p, key) for p in self._pods.all()) or await self._used(key))
+        pods = indices.with_claim(self._pods, key)
+        used = claim.deleting and (any(uses(pod, key) for pod in pods) or await self._used(key))
         await self._keep(PERSISTENT_VOLUME_CLAIMS, claim, used=used)
         return None
 

@@ -8,11 +8,14 @@ from typing import TypeVar
 from kybern.api.selectors import Operator, Selector
 from kybern.api.types import Object, Pod
 from kybern.client.informer import Informer
+from kybern.key import Key
+from master.controllers.util.volumes import claims_of
 
 T = TypeVar("T", bound=Object)
 
 _CONTROLLER = "controller"
 _NODE = "node"
+_CLAIM = "claim"
 _NAMESPACE = "namespace"
 _LABEL = "label"
 _SELECTOR = "selector"
@@ -51,6 +54,16 @@ def by_node(pods: Informer[Pod]) -> None:
 def on_node(pods: Informer[Pod], node: str) -> Collection[Pod]:
     """The pods that are bound to a node."""
     return pods.indexed(_NODE, node)
+
+
+def by_claim(pods: Informer[Pod]) -> None:
+    """Keep an index of pods by their claims."""
+    pods.index(_CLAIM, lambda pod: map(str, claims_of(pod)))
+
+
+def with_claim(pods: Informer[Pod], claim: Key | str) -> Collection[Pod]:
+    """The pods that name a claim, whatever their state."""
+    return pods.indexed(_CLAIM, str(claim))
 
 
 def by_namespace(informer: Informer[T]) -> None:

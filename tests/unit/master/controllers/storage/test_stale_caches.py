@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 import pytest
 
@@ -17,7 +17,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES as VOLUMES
 from kybern.api.kinds.storage import CSI_DRIVERS, VOLUME_ATTACHMENTS
 from kybern.api.wellknown import FINALIZER_PVC_PROTECTION, LABEL_HOSTNAME
 from kybern.client.controller import Controller, ControllerContext
-from kybern.client.informer import Informers
+from kybern.client.informer import Informer, Informers
 from kybern.clock import run_virtual
 from kybern.document import Document
 from kybern.key import Key
@@ -32,7 +32,7 @@ CLAIM_REF = {"namespace": NAMESPACE, "name": "data", "uid": "claim-uid"}
 
 
 @contextlib.asynccontextmanager
-async def frozen(world: World, controller_type: type[Controller]) -> AsyncIterator[Controller]:
+async def frozen(world: World, controller_type: Callable[[ControllerContext], Controller]) -> AsyncIterator[Controller]:
     """A controller whose caches hold what is stored now, and see no later change."""
     context = ControllerContext(world.client, Informers(world.client), world.cluster, world.clock, random.Random(1))
     controller = controller_type(context)
@@ -199,5 +199,19 @@ def test_multi_attach_is_decided_before_the_cache_shows_the_first_attachment(
             for node in ("n1", "n2", "n1"):
                 await controller.reconcile(Key("", node))
             assert len(world.client.all(VOLUME_ATTACHMENTS)) == attachments
+
+    run_virtual(scenario())
+
+
+def test_claim_protection_reads_only_the_pods_of_the_claim(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        world = World()
+        put_claim(world)
+        await world.client.create(resources.PODS, user("p", "n1"), NAMESPACE)
+        await world.client.delete(CLAIMS, "data", NAMESPACE)
+        async with frozen(world, ClaimProtectionController) as controller:
+            monkeypatch.delattr(Informer, "all")
+            await controller.reconcile(Key(NAMESPACE, "data"))
+            assert world.client.all(CLAIMS)
 
     run_virtual(scenario())

@@ -397,8 +397,9 @@ def main() -> None:
     parser.add_argument("--url", help="of kube-apiserver; without it, the nodes are Kybern's")
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    # Real nodes take no CPU from the control plane.
+    # Real nodes take no CPU from the control plane, so these yield to it and leave it one core.
     os.nice(5)
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[1:] or os.sched_getaffinity(0))
     # Thousands of nodes would say the same.
     logging.disable(logging.WARNING)
     daemon.tune_gc()

@@ -76,8 +76,8 @@ class KeySpace:
         live_count = _between(self.live, start, end)
         return live_count + _between(self.dead, start, end) if dead else live_count
 
-    def find_at(self, start: bytes, end: bytes, revision: int) -> list[Record]:
-        """The keys of a range in order, as of a revision that is kept."""
+    def find_at(self, start: bytes, end: bytes, revision: int, *, limit: int = 0) -> list[Record]:
+        """The keys of a range in order, as of a revision that is kept; at most `limit` of them (0: all)."""
         if not end:
             heads: Iterator[Record | None] = iter((self.live.get(start) or self.dead.get(start),))
         else:
@@ -89,7 +89,24 @@ class KeySpace:
                 record = record.previous
             if record is not None and record.version:
                 records.append(record)
+                if len(records) == limit:
+                    break
         return records
+
+    def count_at(self, start: bytes, end: bytes, revision: int) -> int:
+        """How many keys a range had at a revision that is kept. The cost is that of the changes since."""
+        if not end:
+            return len(self.find_at(start, end, revision))
+        count, unbounded = self.count(start, end), end == NO_BOUND
+        for record in self.log.slice(self.log.position(revision + 1), len(self.log)):
+            if record.version <= 1 and start <= record.key and (unbounded or record.key < end):
+                # Undo a creation or a deletion.
+                count += -1 if record.version else 1
+        return count
+
+    def detours(self, start: bytes, end: bytes, revision: int) -> int:
+        """At most how many records `find_at` and `count_at` look at besides those that they find."""
+        return len(self.log) - self.log.position(revision + 1) + _between(self.dead, start, end)
 
     def changes(self, key: bytes, first: int, last: int, *, limit: int) -> list[Record] | None:
         """The changes of one key in the revisions from `first` to `last`, which are kept; None: more than `limit`.

@@ -13,6 +13,9 @@ from store.mvcc.records import Record
 
 _Request = kv_pb2.RangeRequest
 
+# Twice the default history. A page of the past that would look at more records is read in slices.
+MAX_DETOURS = 20_000
+
 _SORT_KEYS: dict[int, Callable[[Record], Any]] = {
     _Request.KEY: lambda r: r.key,
     _Request.VERSION: lambda r: r.version,
@@ -49,11 +52,15 @@ def read_range(keys: KeySpace, request: _Request, *, revision: int) -> RangeOutc
         return RangeOutcome(revision, (), False, keys.count(request.key, request.range_end), False)
     ordered, bounded = is_ordered(request), is_bounded(request)
     limit = max(0, request.limit)
-    if request.revision > 0 and request.revision != revision:
+    past, paged = request.revision > 0 and request.revision != revision, limit and not ordered and not bounded
+    # A page fetches one extra key to see whether there are more.
+    if past and paged:
+        records = keys.find_at(request.key, request.range_end, request.revision, limit=limit + 1)
+        count = keys.count_at(request.key, request.range_end, request.revision)
+    elif past:
         records = keys.find_at(request.key, request.range_end, request.revision)
         count = len(records)
-    elif limit and not ordered and not bounded:
-        # Fetch one extra key to see whether there are more.
+    elif paged:
         records = keys.find(request.key, request.range_end, limit=limit + 1)
         count = keys.count(request.key, request.range_end)
     else:
@@ -75,7 +82,9 @@ def may_be_large(keys: KeySpace, request: _Request, max_keys: int) -> bool:
     past = 0 < request.revision != keys.revision
     if not end or (request.count_only and not past):
         return False
-    if 0 < request.limit <= max_keys and not (past or is_ordered(request) or is_bounded(request)):
+    # Scanning the rest of the range for each page would make a paginated list quadratic.
+    paged = 0 < request.limit <= max_keys and not (is_ordered(request) or is_bounded(request))
+    if paged and (not past or keys.detours(start, end, request.revision) <= MAX_DETOURS):
         return False
     return keys.count(start, end, dead=past) > max_keys
 

@@ -8,7 +8,7 @@ import pytest
 
 from kybern.pb.etcd import kv_pb2
 from kybern.pb.v1.store_pipe_pb2 import PipeCall, PipeRequest, StoreBatch, StoreCommand
-from store.mvcc import errors, sessions
+from store.mvcc import errors, ranges, sessions
 from store.mvcc.dump import dump, load
 from store.mvcc.errors import StoreError
 from store.mvcc.outcomes import DeleteOutcome, PutOutcome, RangeOutcome, TxnOutcome
@@ -341,3 +341,25 @@ def test_bulk_delete_equals_single_deletes(start: bytes, end: bytes) -> None:
         store.revoke(7)
     assert at_once.items() == in_turn.items()
     assert at_once.machine.leases.leases == in_turn.machine.leases.leases
+
+
+def test_a_page_of_a_past_revision_does_not_walk_the_rest_of_the_range(store: Driver, monkeypatch) -> None:
+    store.do(txn(*(put(b"k%03d" % number) for number in range(100))))
+    store.do(txn(put(b"a"), put(b"k000x"), put(b"k002", b"new"), delete(b"k001"), delete(b"k050"), put(b"z")))
+    keys, walked = store.machine.keys, []
+    heads = keys._heads
+
+    def noting(start, end):
+        for head in heads(start, end):
+            walked.append(head)
+            yield head
+
+    monkeypatch.setattr(keys, "_heads", noting)
+    request = kv_pb2.RangeRequest(key=b"k", range_end=b"l", limit=3, revision=2)
+    assert not ranges.may_be_large(keys, request, 10)
+    page = store.machine.range(request)
+    assert isinstance(page, RangeOutcome)
+    assert [(record.key, record.mod) for record in page.records] == [(b"k000", 2), (b"k001", 2), (b"k002", 2)]
+    assert (page.count, page.more, len(walked)) == (100, True, 5)
+    monkeypatch.setattr(ranges, "MAX_DETOURS", 5)
+    assert ranges.may_be_large(keys, request, 10)

@@ -8,6 +8,7 @@ their outcome is unknown, and the caller's retry reaches another master. Watches
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -44,6 +45,8 @@ T = TypeVar("T")
 
 # Seconds for a single call.
 _CALL_TIMEOUT = 15.0
+# For a list, and in a large cluster for the start of a watch.
+_LIST_TIMEOUT = 60.0
 # Longest silence of a watch; bookmarks come at least every ten seconds, unless the master says otherwise.
 _IDLE_TIMEOUT = 20.0
 # Seconds for which a call is repeated while the masters are not synced.
@@ -119,13 +122,14 @@ class GrpcClient(Client):
         async def read(master: Master) -> ListResult:
             items: list[bytes] = []
             revision = 0
-            async for page in master.stub.List(request, timeout=_CALL_TIMEOUT * 4):
+            async for page in master.stub.List(request, timeout=_LIST_TIMEOUT):
                 items += [o.json for o in page.items]
                 revision = int(page.resource_version)
             return ListResult(items, revision)
 
-        await self._masters.pause()
-        return await self._call(read, again=True)
+        async with self._masters.starting():
+            await self._masters.pause()
+            return await self._call(read, again=True)
 
     @override
     async def watch(
@@ -142,27 +146,40 @@ class GrpcClient(Client):
             encoding=pb.ENCODING_JSON,
         )
         master = await self._masters.wait()
-        call = master.stub.Watch(request)
-        idle_timeout = _IDLE_TIMEOUT
-        try:
+        with contextlib.ExitStack() as stack:
+            async with self._masters.starting():
+                if self._masters.crowded:
+                    # The calls before it may have found that master overloaded or gone.
+                    await self._masters.pause()
+                    master = await self._masters.pick()
+                call = master.stub.Watch(request)
+                stack.callback(call.cancel)
+                message = await self._read(master, call, _LIST_TIMEOUT if self._masters.crowded else _IDLE_TIMEOUT)
+            idle_timeout = _IDLE_TIMEOUT
             while True:
-                async with asyncio.timeout(idle_timeout):
-                    with master.closing_as_error():
-                        message = await call.read()
-                if not isinstance(message, pb.WatchResponse):
-                    raise errors.unavailable("the API server has ended the watch")
                 if message.bookmark_interval_seconds:
                     # Such a master is crowded. If all its nodes took a late bookmark for silence, it would stay so.
                     idle_timeout = _IDLE_TIMEOUT + 2 * message.bookmark_interval_seconds
                 if message.events:
                     yield [_event(e) for e in message.events]
+                message = await self._read(master, call, idle_timeout)
+
+    async def _read(
+        self, master: Master, call: grpc.aio.UnaryStreamCall[pb.WatchRequest, pb.WatchResponse], patience: float
+    ) -> pb.WatchResponse:
+        """A watch's next message, within so many seconds. Raises StatusError."""
+        try:
+            async with asyncio.timeout(patience):
+                with master.closing_as_error():
+                    message = await call.read()
         except TimeoutError:
             self._masters.failed(master)
             raise errors.unavailable(f"the API server {master.address} has fallen silent") from None
         except grpc.aio.AioRpcError as error:
             raise self._failed(master, error) from error
-        finally:
-            call.cancel()
+        if not isinstance(message, pb.WatchResponse):
+            raise errors.unavailable("the API server has ended the watch")
+        return message
 
     @override
     async def create(

@@ -118,11 +118,24 @@ class Masters:
         self._pauses = Backoff(base=_MIN_PAUSE, cap=_MAX_PAUSE, jitter=1.0)
         # Loop time until which no watch or list starts.
         self._paused_until = -math.inf
+        self._starting = asyncio.Lock()
         # Clients that start together do not begin with the same master.
         self._turn = itertools.count(random.randrange(len(addresses)))  # noqa: S311
 
     def __len__(self) -> int:
         return len(self._addresses)
+
+    @property
+    def crowded(self) -> bool:
+        """Whether the masters have said that the cluster is large."""
+        return self._keepalive > _KEEPALIVE
+
+    def starting(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """The block in which a list is read or a watch starts. In a large cluster they take turns.
+
+        After a restart, the calls of all nodes would otherwise wait at the master until their callers have given up.
+        """
+        return self._starting if self.crowded else contextlib.nullcontext()
 
     def _open(self, address: str) -> Master:
         return Master(address, self._tls, self._keepalive)
@@ -224,7 +237,7 @@ class Masters:
         master.cool_until = now + _COOLDOWN
         # A master that is connected and does not answer is starting or overloaded. Being cut off causes no pause.
         refusing = master.connected and all(m.cool_until > now for m in self._masters if m.connected)
-        if refusing and self._keepalive > _KEEPALIVE and now >= self._paused_until:
+        if refusing and self.crowded and now >= self._paused_until:
             if now > self._paused_until + _MAX_PAUSE:
                 self._pauses.reset()
             self._paused_until = now + self._pauses.next()

@@ -22,6 +22,7 @@ from kybern.pb.v1 import objects_pb2_grpc
 from kybern.rpc.heartbeat_datagrams import Kind, Session
 from kybern.rpc.objects import resource_message
 from master.apiserver.grpc.heartbeat_datagrams import DatagramListener
+from master.apiserver.handlers import ApiHandlers
 from master.heartbeats import Heartbeats
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
@@ -186,3 +187,26 @@ async def test_bookmarks_are_rare_from_a_large_clusters_first_watch_on(large, mo
             call.cancel()
 
     assert (await large.client.read_from(first_message)).bookmark_interval_seconds == interval
+
+
+async def test_a_node_of_a_large_cluster_starts_one_list_or_watch_at_a_time(large, monkeypatch):
+    running, most, resolve = [], [], ApiHandlers.resolve
+
+    async def slowly(*arguments):
+        running.append(1)
+        most.append(len(running))
+        await asyncio.sleep(0.05)
+        running.pop()
+        return await resolve(*arguments)
+
+    async def first_events():
+        async with contextlib.aclosing(large.client.watch(resources.NODES, since=0)) as watch:
+            await anext(watch)
+            # An open watch holds up nothing.
+            await large.client.list(resources.SERVICES)
+
+    await large.client.create(resources.NODES, {"metadata": {"name": "n1"}})
+    await large.sender.send()
+    monkeypatch.setattr(ApiHandlers, "resolve", slowly)
+    await asyncio.gather(first_events(), first_events(), large.client.list(resources.NODES))
+    assert most == [1] * 5

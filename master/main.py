@@ -42,6 +42,7 @@ from master.rest.aggregation.availability import AvailabilityController
 from master.rest.aggregation.namespace_cleanup import sweep
 from master.rest.server import RestServer
 from master.scheduler.profile import check_profiles
+from master.storage.cluster_size import has_large_cluster
 from master.store_members import follow_members
 from master.workers.pool import worker_pool
 
@@ -121,7 +122,10 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     rpc = grpc_server(server.handlers, config.grpc_address, config.tls, further, api.audit, rest.queues)
     images.serve(rpc)
     joining.serve_members(rpc)
-    await rpc.start()
+    # Thousands of nodes that connect only to be turned away would make filling the watch cache take minutes.
+    listen_late = await has_large_cluster(store)
+    if not listen_late:
+        await rpc.start()
     stack.push_async_callback(rpc.stop)
     await rest.start()
     stack.push_async_callback(rest.stop)
@@ -131,6 +135,8 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     async def announce() -> None:
         async with process.waiting(f"the store at {', '.join(config.store)}"):
             await follower.synced.wait()
+            if listen_late:
+                await rpc.start()
             if pool is not None:
                 await pool.ready.wait()
         await rpc.serving(True)
@@ -148,7 +154,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
         joining.run(),
         after(server.synced, supervise("pushed images", images.run)),
         after(follower.synced.wait, restart_on_change(server.settings, ["virtual_address"], keep_address)),
-        server.scraper.run(rest.nodes.stats),
+        after(server.synced, server.scraper.run(rest.nodes.stats)),
     ]
     if pool is not None:
         parts.append(pool.run())

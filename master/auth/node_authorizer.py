@@ -120,8 +120,9 @@ class NodeAuthorizer:
         return ALLOWED
 
     async def _pod_is_on(self, node: str, namespace: str, name: str) -> bool:
+        cached = self._lookup.cached(resources.PODS, namespace, name)
         # The index spares decoding the pod.
-        if self._lookup.cached(resources.PODS, namespace, name) in self._lookup.pods_of_node(node):
+        if cached is not None and cached in self._lookup.pods_of_node(node):
             return True
         fresh = await self._lookup.fresh(resources.PODS, namespace, name)
         # A pod that is gone has nothing to hide: the request's own answer is the clearer one.

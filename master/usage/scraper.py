@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from kybern.api.errors import StatusError
+from kybern.client.coalescing import LARGE_CLUSTER_SIZE
 from kybern.clock import Clock
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.interface import PodLocation
@@ -28,6 +29,9 @@ _FIRST_INTERVAL = 5.0
 _READINGS_PER_SECOND, MAX_INTERVAL = 40, 50.0
 # The readings of this many seconds start together, because waking gRPC's threads costs more than a call.
 _BURST_INTERVAL = 1.0
+# A master that starts in a large cluster first takes its nodes back, at about this rate. Connecting to each of them as
+# well would prolong that.
+_RETURNING_NODES_PER_SECOND = 25
 # Metrics older than this are not served; in a large cluster, older than three intervals.
 STALE_AFTER = 45.0
 _MINUTE = 60
@@ -85,7 +89,9 @@ class Scraper:
             self._nodes.setdefault(name, _Node(location)).location = location
 
     async def run(self, fetch_stats: FetchStats) -> None:
-        """Poll until cancelled."""
+        """Poll until cancelled; call it once the nodes are known."""
+        if (count := len(self._locations())) > LARGE_CLUSTER_SIZE:
+            await asyncio.sleep(count / _RETURNING_NODES_PER_SECOND)
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self.follow()

@@ -95,7 +95,9 @@ class NodeHealthTracker:
 
     def _congestion_time(self, node: str, now: float) -> float:
         """The seconds for which a node's silence may still be due to congestion."""
-        return max(0.0, min(self._congested_until - now, CONGESTED_GRACE_PERIOD - self.silence(node, now)))
+        # One that is awaited may be queued behind the others that are still coming back.
+        limit = _MAX_LEASE_DURATION if node in self._awaited else CONGESTED_GRACE_PERIOD
+        return max(0.0, min(self._congested_until - now, limit - self.silence(node, now)))
 
     def _alive(self, node: str, now: float, lease: float) -> None:
         # Judged here and not by a timer, which does not run while this process is stopped or busy.

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 from kybern.api import resources
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
+from kybern.api.quota_usage import usage_of
 from kybern.api.resources import Registry
 from kybern.clock import rfc3339, run_virtual
 from kybern.key import Key
@@ -44,7 +45,7 @@ def with_quota(steps):
 
 
 def test_a_recount_decodes_only_changed_objects(monkeypatch):
-    decoded, usage_of = [], resource_quota.usage_of
+    decoded = []
 
     def noting(resource, document):
         decoded.append(document["metadata"]["name"])

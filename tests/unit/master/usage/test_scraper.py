@@ -94,3 +94,15 @@ def test_the_history_has_a_point_per_minute() -> None:
         assert pod.values["cpu"][-7:] == pytest.approx([0.5] * 7, rel=1e-2)
 
     run_virtual(scenario())
+
+
+def test_a_master_that_starts_in_a_large_cluster_lets_its_nodes_reconnect_first() -> None:
+    async def scenario() -> None:
+        nodes = Nodes(*(f"n{number}" for number in range(500)))
+        async with nodes.running():
+            await asyncio.sleep(19)
+            assert not nodes.asked
+            await asyncio.sleep(2)
+            assert nodes.asked
+
+    run_virtual(scenario())

@@ -476,3 +476,11 @@ def test_the_nodes_of_a_large_cluster_renew_their_leases_at_common_instants() ->
         assert [round(time, 2) % coalescing.PERIOD for time in times] == [0, 0, 0]
 
     scenario(LARGE, steps)
+
+
+def test_a_new_leader_keeps_waiting_while_nodes_are_still_coming_back():
+    vitals = tracker(3000)
+    for now in range(1002, 1400, 2):
+        for number in range(1, 5 * (now - 1000)):
+            vitals.heard(f"n{number}", now)
+        assert vitals.lost("n0", now) is (now >= 1300)

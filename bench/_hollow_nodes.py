@@ -18,6 +18,7 @@ import itertools
 import logging
 import os
 import random
+import re
 import resource
 import ssl
 import sys
@@ -64,6 +65,7 @@ KUBELET_LEASE_INTERVAL, KUBELET_STATUS_INTERVAL = 10.0, 300.0
 _AT_ONCE, _WATCH_PAUSE = 10, 0.1
 _FAILURES = (StatusError, aiohttp.ClientError, TimeoutError)
 _CLOCK = SystemClock()
+_REVISION = re.compile(rb'"resourceVersion":"(\d+)"')
 # By resource: the lists that real nodes would have made after their first.
 _EXPIRED = Counter[str]()
 
@@ -97,6 +99,10 @@ class HollowNode(ABC):
     @abstractmethod
     async def own_pods(self) -> tuple[list[Document], int]:
         """The node's pods, and the revision."""
+
+    async def relist(self, _kind: Resource) -> tuple[list[Document], int]:
+        """Stands in for the list after an expired watch: for pods the node's own, and a revision to watch from."""
+        return await self.own_pods()
 
     @abstractmethod
     def watch(self, kind: Resource, namespace: str, fields: str, since: int) -> AsyncIterator[Document]:
@@ -154,7 +160,7 @@ class HollowNode(ABC):
         while True:
             try:
                 if not self.revisions[kind]:
-                    pods, since = await self.own_pods()
+                    pods, since = await self.relist(kind)
                     for pod in pods if kind == resources.PODS else ():
                         await self._run(pod)
                     self.revisions[kind] = since
@@ -162,7 +168,7 @@ class HollowNode(ABC):
                     await self._run(pod)
                     backoff.reset()
             except _FAILURES as error:
-                if not isinstance(error, StatusError) or error.code == 410:
+                if isinstance(error, StatusError) and error.code == 410:
                     _EXPIRED[kind.plural] += 1
                     self.revisions[kind] = 0
                 await asyncio.sleep(backoff.next())
@@ -271,7 +277,15 @@ class Kubelet(HollowNode):
 
     async def own_pods(self) -> tuple[list[Document], int]:
         """The node's pods, and the revision."""
-        path = f"{_path(resources.PODS, '')}?fieldSelector={self.selector(resources.PODS)}"
+        return await self._list(f"{_path(resources.PODS, '')}?fieldSelector={self.selector(resources.PODS)}")
+
+    async def relist(self, kind: Resource) -> tuple[list[Document], int]:
+        """Like a reflector, it spares etcd: from there, each node's list would read all pods."""
+        if kind != resources.PODS:
+            return await self._list(f"{_path(resources.NAMESPACES, '')}?limit=1")
+        return await self._list(f"{_path(kind, '')}?fieldSelector={self.selector(kind)}&resourceVersion=0")
+
+    async def _list(self, path: str) -> tuple[list[Document], int]:
         listed = msgspec.json.decode(await self._call("GET", path))
         return listed["items"], int(listed["metadata"]["resourceVersion"])
 
@@ -284,8 +298,13 @@ class Kubelet(HollowNode):
         query = {"watch": "1", "allowWatchBookmarks": "true", "resourceVersion": str(since), "fieldSelector": fields}
         async with self._http.get(_path(kind, namespace), params=query) as response:
             async for line in response.content:
+                if line.startswith(b'{"type":"ERROR"'):
+                    status = msgspec.json.decode(line)["object"]
+                    raise StatusError(status["code"], status.get("reason", ""), status.get("message", ""))
                 if kind == resources.PODS and line.startswith(b'{"type":"ADDED"'):
                     yield msgspec.json.decode(line)["object"]
+                if revision := _REVISION.search(line):
+                    self.revisions[kind] = int(revision[1])
 
     def chores(self) -> list[Callable[[], Awaitable[None]]]:
         """The Lease."""

@@ -50,7 +50,7 @@ class UnreadableError(StatusError):
 class Entry:
     """One object as of one revision. Immutable but for what it computes when first asked."""
 
-    __slots__ = ("_fields", "_labels", "key", "length", "name", "namespace", "notes", "raw", "revision")
+    __slots__ = ("_fields", "_labels", "indexed_fields", "key", "length", "name", "namespace", "notes", "raw", "revision")
 
     def __init__(
         self, key: bytes, namespace: str, name: str, raw: bytes, revision: int, labels: Mapping[str, str] | None = None
@@ -64,6 +64,8 @@ class Entry:
         self.revision = revision
         # For readers that keep something computed from the document (the node authorizer does).
         self.notes: Any = None
+        # Those that the watch cache has an index of, once it has read them.
+        self.indexed_fields: Mapping[str, str] | None = None
         self._labels = labels
         # The paths, then their values. Compact, because one list with a field selector fills it in for all objects.
         self._fields: tuple[Any, ...] | None = None

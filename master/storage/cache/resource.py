@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import heapq
 import logging
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
 
-import msgspec
 from sortedcontainers import SortedDict
 
 from kybern.api import errors
-from kybern.api.resources import EVENTS, Resource
+from kybern.api.resources import EVENTS, PODS, Resource
 from kybern.client.store import prefix_end
 from master.storage import keys
+from master.storage.cache import pod_fields
 from master.storage.cache.history import History
 from master.storage.cache.label_index import LabelIndex
 from master.storage.cache.selection import Selection
@@ -25,28 +24,14 @@ from master.storage.entry import Entry, UnreadableError
 log = logging.getLogger(__name__)
 
 
-class _NodeSpec(msgspec.Struct, rename="camel"):
-    node_name: str = ""
-
-
-class _OnNode(msgspec.Struct):
-    spec: _NodeSpec = msgspec.field(default_factory=_NodeSpec)
-
-
-_decode_on_node = msgspec.json.Decoder(_OnNode).decode
-
-
 def _node_name(entry: Entry) -> str:
-    try:
-        return _decode_on_node(entry.raw).spec.node_name
-    except msgspec.ValidationError:
-        return ""
+    return pod_fields.of(entry)[pod_fields.NODE_NAME]
 
 
 # The field that many watchers select a part of the resource by, with a quick way to read it. Without it each of 5,000
 # nodes would look at every change of every pod.
 _INDEXED: dict[tuple[str, str], tuple[str, Callable[[Entry], str]]] = {
-    ("", "Pod"): ("spec.nodeName", _node_name),
+    ("", "Pod"): (pod_fields.NODE_NAME, _node_name),
 }
 
 # No node's name begins so. Each kubelet watches its own Node by name.
@@ -87,6 +72,7 @@ class ResourceCache:
         self._watchers_at: dict[str, set[Watcher]] = {}
         # Events are kept compressed, and hardly ever have labels.
         self._labels = LabelIndex() if resource != EVENTS else None
+        self._phases = pod_fields.PhaseIndex() if resource == PODS else None
         self._entries_at: dict[str, dict[bytes, Entry]] = {}
 
     # --- reading
@@ -150,7 +136,9 @@ class ResourceCache:
             return None
         prefix = keys.namespace_prefix(self.resource, selection.namespace)
         # Sorting a large share of them would take longer than reading all in order.
-        return self._labels.candidates(selection.labels, self.count(selection, prefix) // 4)
+        limit = self.count(selection, prefix) // 4
+        found = self._labels.candidates(selection.labels, limit)
+        return self._phases.candidates(selection.fields, limit) if found is None and self._phases else found
 
     # --- watching
 
@@ -216,7 +204,7 @@ class ResourceCache:
         return CacheEvent(revision, old, new, seen, (self._indexed_value(old), self._indexed_value(new)))
 
     def _indexed_value(self, entry: Entry | None) -> str:
-        return sys.intern(self._indexed[1](entry)) if self._indexed is not None and entry is not None else ""
+        return self._indexed[1](entry) if self._indexed is not None and entry is not None else ""
 
     def apply(self, key: bytes, new: Entry | None, revision: int, seen: float = 0.0) -> None:
         """Take in a change: the object after it, or None when it is gone, and when it was seen."""
@@ -246,6 +234,8 @@ class ResourceCache:
     def _reindex(self, key: bytes, old: Entry | None, new: Entry | None, before: str, after: str) -> None:
         if self._labels is not None:
             self._labels.update(key, old.labels if old else {}, new.labels if new else {})
+        if self._phases is not None:
+            self._phases.update(key, old, new)
         if before and before != after and (bucket := self._entries_at.get(before)) is not None:
             bucket.pop(key, None)
             if not bucket:
@@ -260,6 +250,7 @@ class ResourceCache:
         before, self.entries = self.entries, SortedDict((e.key, e) for e in entries)
         self._entries_at.clear()
         self._labels = self._labels and LabelIndex()
+        self._phases = self._phases and pod_fields.PhaseIndex()
         for entry in self.entries.values():
             self._reindex(entry.key, None, entry, "", self._indexed_value(entry))
         for listener in self.listeners:

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from kybern.api import errors, field_selectors, offload, selectors
-from kybern.api.resources import EVENTS, Resource
+from kybern.api.resources import EVENTS, PODS, Resource
 from kybern.api.selectors import EVERYTHING, Operator, Selector
+from master.storage.cache import pod_fields
 from master.storage.entry import Entry
 
 # Each takes a pass over the JSON; more passes would cost as much as decoding it.
@@ -25,11 +26,15 @@ class Selection:
     fields: Selector = EVERYTHING
     # For each path of a short field selector, if each can be read without decoding the object.
     _readers: list[tuple[str, Callable[[bytes], str]]] | None = field(default=None, init=False, compare=False)
+    # Whether the field selector names only fields that the cache has read already.
+    _indexed: bool = field(default=False, init=False, compare=False)
 
     def __post_init__(self) -> None:
         paths = {requirement.key for requirement in self.fields.requirements}
+        if paths <= pod_fields.PATHS and self.resource == PODS:
+            object.__setattr__(self, "_indexed", True)
         # Events are kept compressed.
-        if 0 < len(paths) <= _MAX_PATHS_READ_SINGLY and self.resource != EVENTS:
+        elif 0 < len(paths) <= _MAX_PATHS_READ_SINGLY and self.resource != EVENTS:
             readers = [(p, read) for p in paths if (read := field_selectors.json_reader(self.resource, p))]
             object.__setattr__(self, "_readers", readers if len(readers) == len(paths) else None)
 
@@ -47,6 +52,8 @@ class Selection:
         return self.labels.empty or self.labels.matches(entry.labels)
 
     def _fields_of(self, entry: Entry) -> Mapping[str, str]:
+        if self._indexed:
+            return pod_fields.of(entry)
         requirements = self.fields.requirements
         if len(requirements) == 1 and requirements[0].key == "metadata.name":
             # The commonest selector needs no decoding.
@@ -63,7 +70,7 @@ class Selection:
             weight += sum(entry.length for entry in entries if not entry.labels_decoded) // 512
         if self._readers is not None:
             weight += sum(entry.length for entry in entries) // 512
-        elif not self.fields.empty:
+        elif not (self.fields.empty or self._indexed):
             weight += sum(entry.length for entry in entries if not entry.fields_decoded) // offload.BYTES_PER_WEIGHT
         return await offload.run(lambda: list(islice(filter(self.matches, entries), limit)), weight)
 

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.api import resources, selectors
+from kybern.api.field_selectors import selectable
 from kybern.client import kinds
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer
@@ -82,3 +83,39 @@ def test_controllers_select_like_a_scan(changes: Changes, text: str) -> None:
         assert {k for k in matching if k.namespace == pod.namespace} <= {
             s.key for s in indices.may_select(services, pod)
         }
+
+
+PHASES = st.sampled_from(["Pending", "Running", "Failed", None, 7])
+POD_CHANGES = st.lists(st.tuples(NAMESPACES, st.sampled_from("pqrs"), st.booleans(), st.sampled_from("nm"), PHASES))
+FIELD_TERMS = [
+    "status.phase=Failed", "status.phase!=Running", "status.phase!=Failed", "status.phase=", "status.phase=7",
+    "spec.nodeName=n", "spec.nodeName!=n", "spec.nodeName=", "metadata.name!=p",
+]  # fmt: skip
+RUNNING = [(namespace, name, True, "other", "Running") for namespace, name, _ in OTHERS]
+
+
+def cache_of_pods(changes):
+    cache = ResourceCache(resources.PODS)
+    for revision, (namespace, name, exists, node, phase) in enumerate(changes, 1):
+        key = keys.object_key(resources.PODS, namespace, name)
+        raw = document(namespace, name, {}, spec={"nodeName": node}, status={"phase": phase} if phase else None)
+        cache.apply(key, Entry(key, namespace, name, raw, revision) if exists else None, revision)
+    return cache
+
+
+@given(POD_CHANGES, st.sampled_from(["", "a"]), st.lists(st.sampled_from(FIELD_TERMS), max_size=3), st.booleans())
+def test_pod_fields_select_like_the_decoded_documents(changes, namespace, terms, reset):
+    cache, selection = cache_of_pods(RUNNING + changes), select(resources.PODS, namespace, "", ",".join(terms))
+    if reset:
+        cache.reset(list(cache.entries.values())[:-1], 1000)
+    assert list(cache.select(selection)) == [
+        entry
+        for entry in cache.entries.values()
+        if namespace in ("", entry.namespace) and selection.fields.matches(selectable(resources.PODS, entry.document()))
+    ]
+
+
+def test_a_phase_selector_reads_no_pod_in_another_phase():
+    cache = cache_of_pods([*RUNNING, ("a", "p", True, "n", "Failed"), ("a", "q", True, "n", "Pending")])
+    for fields, names in {"status.phase=Failed": ["p"], "status.phase!=Running": ["p", "q"]}.items():
+        assert [entry.name for entry in cache.candidates(select(resources.PODS, "", "", fields))] == names

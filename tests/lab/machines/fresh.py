@@ -48,6 +48,8 @@ def bootstrap(suite: str) -> Path:
     """A minimal system, kept for the next run."""
     root = kybern_home() / "systems" / suite
     if not root.exists():
+        if shutil.which("mmdebstrap") is None:
+            sys.exit("install mmdebstrap first: apt-get install mmdebstrap")
         partly = root.with_suffix(".new")
         subprocess.run(["rm", "-rf", "--one-file-system", partly], check=True)
         partly.mkdir(parents=True)

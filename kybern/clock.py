@@ -15,6 +15,9 @@ from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 
+# uvloop rounds its timers to milliseconds, so one may fire this much before its time.
+_TIMER_SLACK = 0.002
+
 
 class Clock(Protocol):
     """A source of time. `monotonic` is for intervals, `now` for what people and other hosts read."""
@@ -53,6 +56,14 @@ class LoopClock:
     def monotonic(self) -> float:
         """The loop's time in seconds."""
         return asyncio.get_running_loop().time()
+
+
+def until_tick(period: float) -> float:
+    """Seconds until the running loop's time is the next multiple of `period`.
+
+    Waking up is most of what an idle daemon costs. Periodic tasks that sleep this long wake up together.
+    """
+    return period + _TIMER_SLACK - (asyncio.get_running_loop().time() + _TIMER_SLACK) % period
 
 
 class _JumpingSelector(selectors.SelectSelector):

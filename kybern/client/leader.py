@@ -21,7 +21,7 @@ from kybern.api.types import Lease
 from kybern.api.types.base import decode
 from kybern.client.fenced import LeadershipLostError
 from kybern.client.interface import Client, Fence
-from kybern.clock import Clock, rfc3339_micro
+from kybern.clock import Clock, rfc3339_micro, until_tick
 from kybern.key import Key
 
 log = logging.getLogger(__name__)
@@ -140,7 +140,7 @@ class LeaderElector:
     async def _renew_loop(self, leadership: Leadership) -> None:
         """Keep renewing; return when renewals have failed for too long."""
         while True:
-            await asyncio.sleep(min(self._renew, max(leadership.remaining, 0.0)))
+            await asyncio.sleep(min(until_tick(self._renew), max(leadership.remaining, 0.0)))
             if leadership.remaining <= 0:
                 log.warning("%s could not renew %s in time", self._identity, self._lease)
                 return

@@ -50,7 +50,18 @@ class UnreadableError(StatusError):
 class Entry:
     """One object as of one revision. Immutable but for what it computes when first asked."""
 
-    __slots__ = ("_fields", "_labels", "indexed_fields", "key", "length", "name", "namespace", "notes", "raw", "revision")
+    __slots__ = (
+        "_fields",
+        "_labels",
+        "indexed_fields",
+        "key",
+        "length",
+        "name",
+        "namespace",
+        "notes",
+        "raw",
+        "revision",
+    )
 
     def __init__(
         self, key: bytes, namespace: str, name: str, raw: bytes, revision: int, labels: Mapping[str, str] | None = None

@@ -14,7 +14,7 @@ import os
 import secrets
 from collections.abc import Callable, Mapping
 
-from kybern.clock import Clock, SystemClock
+from kybern.clock import Clock, SystemClock, until_tick
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError, data_dir_error
 from kybern.logs import RateLimitedLevel
@@ -374,7 +374,8 @@ class RaftNode:
         if self._running and self._loop is not None:
             # A leader without peers sends no heartbeats, so it can wake up less often.
             sole = self.is_leader and len(self._configurations.current.members) == 1
-            interval = self._config.heartbeat_interval * (2.5 if sole else 0.5)
+            heartbeat = self._config.heartbeat_interval
+            interval = until_tick(heartbeat * 2.5) if sole else heartbeat / 2
             self._timer = self._loop.call_later(interval, self._on_timer)
             if self._disk is not None:
                 self._disk.waited(interval)

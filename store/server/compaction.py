@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections import deque
 
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.pb.etcd.kv_pb2 import CompactionRequest
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.outcomes import CompactOutcome
@@ -61,7 +61,7 @@ class Compactor:
     async def run(self) -> None:
         """Check periodically until cancelled."""
         while True:
-            await asyncio.sleep(_INTERVAL)
+            await asyncio.sleep(until_tick(_INTERVAL))
             target = self.choose()
             if target and self._core.raft.is_leader:
                 # Refused: a client compacted further meanwhile. Unavailable: the next leader will do it.

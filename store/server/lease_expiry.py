@@ -12,7 +12,7 @@ import logging
 
 from typing_extensions import override
 
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand, StoreLeaseRevoke
 from store.mvcc.outcomes import LeaseOutcome
 from store.mvcc.state_machine import LeaseObserver
@@ -70,7 +70,7 @@ class LeaseClock(LeaseObserver):
         if self._core.raft.is_leader:
             self._leadership(True)
         while True:
-            await asyncio.sleep(_INTERVAL)
+            await asyncio.sleep(until_tick(_INTERVAL))
             overdue = self.overdue()
             if overdue and self._leads:
                 # Renewals are counted now: one that is applied before the proposal is made saves the lease.

@@ -7,7 +7,7 @@ import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Self
 
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.config.models import StoreConfig
 from kybern.rpc.server import RpcServer
 from store.mvcc.state_machine import StoreMachine
@@ -143,7 +143,7 @@ class StoreMember:
                 reported = leads
                 await self.server.serving(leads)
                 log.info("a leader is known" if leads else status.trouble or "there is no leader")
-            await asyncio.sleep(_HEALTH_INTERVAL)
+            await asyncio.sleep(until_tick(_HEALTH_INTERVAL))
 
 
 def _backups(config: StoreConfig, core: Core, clock: Clock) -> Backups | None:

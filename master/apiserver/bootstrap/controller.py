@@ -24,6 +24,7 @@ from kybern.api.resources import Resource
 from kybern.backoff import Backoff
 from kybern.client.interface import Client, WriteOptions
 from kybern.client.store import StoreClient, StoreRefusedError, StoreUnavailableError
+from kybern.clock import until_tick
 from kybern.config.models import Cluster
 from kybern.document import Document
 from master.apiserver.bootstrap import default_classes, flowcontrol_defaults
@@ -66,7 +67,7 @@ class BootstrapController:
             await self.authorized.wait()
             while True:
                 await _retry(self.reconcile)
-                await asyncio.sleep(_INTERVAL)
+                await asyncio.sleep(until_tick(_INTERVAL))
 
     async def make(self) -> None:
         """Create missing namespaces, roles and Services, and upgrade the roles of an older version.

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from kybern.client.store import Put, StoreClient, StoreRefusedError, StoreUnavailableError, prefix_end
+from kybern.clock import until_tick
 from master.storage import keys
 
 log = logging.getLogger(__name__)
@@ -43,7 +44,7 @@ class MasterLease:
                 except (StoreUnavailableError, StoreRefusedError) as error:
                     log.warning("cannot renew this master's registration: %s", error)
                     self._lease = 0
-                await asyncio.sleep(RENEW_INTERVAL)
+                await asyncio.sleep(until_tick(RENEW_INTERVAL))
         finally:
             await self._leave()
 

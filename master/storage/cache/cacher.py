@@ -14,7 +14,7 @@ from kybern.api.errors import Cause, StatusError
 from kybern.api.resources import EVENTS, NODES, Registry, Resource
 from kybern.backoff import Backoff
 from kybern.client.store import Change, CompactedError, StoreUnavailableError, prefix_end
-from kybern.clock import Clock, SystemClock
+from kybern.clock import Clock, SystemClock, until_tick
 from master.storage import keys, paging
 from master.storage.cache import history
 from master.storage.cache.backfill import backfill
@@ -184,7 +184,7 @@ class Cacher:
         loop = asyncio.get_running_loop()
         failing_since = -math.inf
         while True:
-            await asyncio.sleep(_SYNC_CHECK_INTERVAL)
+            await asyncio.sleep(until_tick(_SYNC_CHECK_INTERVAL))
             if self.fresh_within(_SYNC_CHECK_INTERVAL / 2):
                 continue
             began = loop.time()

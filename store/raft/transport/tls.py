@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from kybern.backoff import Backoff
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
 from kybern.logs import RateLimitedLevel
@@ -373,7 +373,7 @@ class TlsTransport:
     async def _watch(self) -> None:
         """Ping all that are connected, and close dead connections."""
         while True:
-            await asyncio.sleep(self._ping_every / 2)
+            await asyncio.sleep(until_tick(self._ping_every / 2))
             now = self._now()
             for connection in list(self._all):
                 if connection.peer:

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterable
 from typing import Any
 
+from kybern.clock import until_tick
 from kybern.pb.etcd import watch_pb2
 from store.mvcc.errors import COMPACTED, NO_LEADER
 from store.mvcc.records import NO_BOUND
@@ -146,7 +147,7 @@ class WatchStream:
         """
         missed = 0.0
         while True:
-            await asyncio.sleep(_LEADER_INTERVAL)
+            await asyncio.sleep(until_tick(_LEADER_INTERVAL))
             missed = 0.0 if self._core.raft.status().leader is not None else missed + _LEADER_INTERVAL
             if missed >= _NO_LEADER_TIMEOUT:
                 raise RequestError(NO_LEADER)

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from kybern.clock import run_virtual
+from kybern.clock import run_virtual, until_tick
 
 
 def test_virtual_time_stands_still_during_work_for_a_thread() -> None:
@@ -20,3 +20,18 @@ def test_virtual_time_stands_still_during_work_for_a_thread() -> None:
         return asyncio.get_running_loop().time()
 
     assert run_virtual(main()) == 0
+
+
+def test_periodic_tasks_wake_up_together_once_per_period():
+    async def ticks(start, period, early=0.0):
+        await asyncio.sleep(start)
+        times = []
+        for _ in range(3):
+            await asyncio.sleep(until_tick(period) - early)
+            times.append(round(asyncio.get_running_loop().time(), 2))
+        return times
+
+    async def main():
+        return await asyncio.gather(ticks(0.3, 1.0), ticks(0.9, 0.5), ticks(0.7, 1.0, early=0.001))
+
+    assert run_virtual(main()) == [[1.0, 2.0, 3.0], [1.0, 1.5, 2.0], [1.0, 2.0, 3.0]]

@@ -19,11 +19,13 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import compileall
 import contextlib
 import itertools
 import math
 import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -394,6 +396,15 @@ def print_table(figures: Figures) -> None:
         print(f"{row:66}{ours:10.2f}{theirs:12.2f}{ours / theirs if theirs else math.nan:8.2f}")
 
 
+def warn_of_old_etcd(tools: Path) -> None:
+    """kube-apiserver serves consistent lists from its watch cache only with etcd 3.4.31, 3.5.13 or later."""
+    program = tools / "etcd" if (tools / "etcd").exists() else "etcd"
+    text = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout.split()[2]
+    version = tuple(int(part) for part in text.partition("-")[0].split("."))
+    if version < (3, 4, 31) or (3, 5) <= version < (3, 5, 13):
+        print(f"etcd {text} slows Kubernetes' lists down; put 3.5.13 or later into {tools}", file=sys.stderr)
+
+
 def main() -> None:
     """Measure, and print the table."""
     known = [part for group in GROUPS for part in group]
@@ -423,6 +434,11 @@ def main() -> None:
         print(f"measuring only Kybern: {error}", file=sys.stderr)
         names = ["kybern"]
     control_planes.isolate()
+    if "kubernetes" in names:
+        warn_of_old_etcd(options.kubernetes)
+    # As pip does. With PYTHONDONTWRITEBYTECODE, each start would compile the source, which also takes memory.
+    for package in ("kybern", "master", "store"):
+        compileall.compile_dir(control_planes.ROOT / package, quiet=1)
     figures: Figures = {}
     for group in GROUPS * options.rounds:
         for name in names if (parts := [part for part in group if part in options.parts]) else ():

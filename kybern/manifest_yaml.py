@@ -116,6 +116,7 @@ def dump(documents: Iterable[object], *, sort_keys: bool = False) -> str:
     return stream.getvalue()
 
 
+_MAX_CACHED_STRINGS = 4096
 _MAPPING = yaml.MappingStartEvent(None, None, True, flow_style=False), yaml.MappingEndEvent()
 _SEQUENCE = yaml.SequenceStartEvent(None, None, True, flow_style=False), yaml.SequenceEndEvent()
 
@@ -137,7 +138,9 @@ class _Dumper(yaml.CSafeDumper):
             start: yaml.Event
             end: yaml.Event
             start, end = _MAPPING
-            items: Iterable[Any] = chain.from_iterable(sorted(value.items()) if self.sort_keys else value.items())
+            # Sorting holds the GIL, and keys alone are sorted several times as fast as pairs.
+            keys = sorted(value) if self.sort_keys else value
+            items: Iterable[Any] = chain.from_iterable(zip(keys, map(value.__getitem__, keys), strict=True))
         elif isinstance(value, list | tuple):
             (start, end), items = _SEQUENCE, value
         else:
@@ -146,6 +149,8 @@ class _Dumper(yaml.CSafeDumper):
         emit(start)
         for item in items:
             if type(item) is str:
+                if len(strings) > _MAX_CACHED_STRINGS:
+                    strings.clear()
                 emit(strings.get(item) or strings.setdefault(item, self._scalar(item)))
             else:
                 self.emit_value(item)

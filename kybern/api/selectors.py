@@ -40,7 +40,7 @@ class Requirement:
         value = labels.get(self.key)
         match self.operator:
             case Operator.IN:
-                return value is not None and value in self.values
+                return value in self.values
             case Operator.NOT_IN:
                 return value is None or value not in self.values
             case Operator.EXISTS:
@@ -69,7 +69,10 @@ class Selector:
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Whether a set of labels (or fields) meets every requirement."""
         if len(self.requirements) <= _FEW:
-            return all(r.matches(labels) for r in self.requirements)
+            for requirement in self.requirements:  # noqa: SIM110 - a generator would take twice as long
+                if not requirement.matches(labels):
+                    return False
+            return True
         # Most objects fail at once, and many selectors are matched too seldom to be worth an index.
         if not all(r.matches(labels) for r in self.requirements[:_FEW]):
             return False

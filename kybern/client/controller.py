@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, ClassVar, TypeVar
 
+from kybern.api import offload
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types.base import Object
 from kybern.client.events import WARNING, EventRecorder
@@ -34,6 +35,7 @@ from kybern.key import Key
 log = logging.getLogger(__name__)
 
 T = TypeVar("T", bound=Object)
+R = TypeVar("R")
 
 # Maximum wait for a cache to see the controller's own writes. It may never do so: the written object can be outside
 # what the informer watches.
@@ -48,6 +50,9 @@ _MAX_IMMEDIATE_BACKOFF = 5.0
 _TIME_SLICE, _KEYS_PER_SLICE = 0.005, 64
 # Seconds between two checks of a key whose objects cannot be decoded.
 _UNDECODABLE_RETRY = 30.0
+# A key with more objects than this is large. Each reconciliation reads them all, so its changes are batched for a
+# second longer for each so many, up to a limit.
+_LARGE_KEY, _OBJECTS_PER_SECOND, _MAX_BATCH_PERIOD = 1000, 10_000, 5.0
 
 
 @dataclass
@@ -95,6 +100,8 @@ class Controller(ABC):
         )
         self._informers: list[Informer[Any]] = []
         self._endings: list[Callable[[], None]] = []
+        # The extra seconds for which changes of large keys are batched.
+        self._batch_periods: dict[Key, float] = {}
         # Reconciled whenever the cluster's settings change.
         self.settings_key: Key | None = None
 
@@ -122,7 +129,7 @@ class Controller(ABC):
             for state in (old, new):
                 if state is not None:
                     for key in concerned(state):
-                        self.queue.add_after(key, delay)
+                        self.queue.add_after(key, delay + self._batch_periods.get(key, 0.0))
 
         self._endings.append(informer.on_change(on_change))
         if required:
@@ -134,6 +141,17 @@ class Controller(ABC):
         informer = self.context.informers.of(kind)
         self._informers.append(informer)
         return informer
+
+    async def decide(self, key: Key, count: int, work: Callable[[], R]) -> R:
+        """The result of a pure function over `count` objects of a key, which must not read a cache's live views.
+
+        For a large key it runs in a worker thread, and the key's next changes are batched.
+        """
+        if count <= _LARGE_KEY:
+            return work()
+        self._batch_periods[key] = min(count / _OBJECTS_PER_SECOND, _MAX_BATCH_PERIOD)
+        async with offload.request(key.namespace, 0):
+            return await offload.run(work, count * offload.MAX_INLINE_WEIGHT // _LARGE_KEY)
 
     @abstractmethod
     async def reconcile(self, key: Key) -> float | None:
@@ -182,6 +200,7 @@ class Controller(ABC):
     async def _process(self, key: Key) -> None:
         try:
             await self._caught_up(key)
+            self._batch_periods.pop(key, None)
             self._requeue(key, _UNDECODABLE_RETRY if self._has_undecodable(key) else await self.reconcile(key))
         except LeadershipLostError:
             # Leadership is lost; this task is about to be cancelled.

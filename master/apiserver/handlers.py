@@ -292,6 +292,8 @@ class ApiHandlers(Handlers):
         bodies.check_options(options.write)
         await self._context.cacher.fresh()
         gone = await self._deleter.delete_all(user, conversion.stored(target), chosen, options)
+        if target.resource.conversion is None:
+            return gone
         documents = await conversion.to_version(target.resource, [d.document for d in gone])
         return [replace(d, document=raw) for d, raw in zip(gone, documents, strict=True)]
 

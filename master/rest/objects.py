@@ -172,7 +172,8 @@ class ObjectHandler:
         with call.writing(request_options.write):
             deleted = await self._handlers.delete_collection(call.user, call.target, selection, request_options)
         items = [deletion.document for deletion in deleted]
-        listed = Listed(items, max(map(revision_of, items), default=0))
+        weight = sum(map(len, items)) // 512
+        listed = Listed(items, await offload.run(lambda: max([revision_of(item) for item in items], default=0), weight))
         response = await respond_list(call.request, listed, call.resource, shape, self._clock.now())
         return warn(response, request_options.write.warnings)
 

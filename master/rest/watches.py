@@ -5,6 +5,7 @@ On a WebSocket, which browsers and the Java client fabric8 ask for, each frame i
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 
@@ -26,6 +27,8 @@ from master.rest.objects import ResourceRequest
 log = logging.getLogger(__name__)
 
 _HEADS = {kind: f'{{"type":"{kind}","object":'.encode() for kind in EventType}
+# Writing waits only for a slow client, and encrypting this many slices takes about a millisecond.
+_SLICES_PER_ITERATION = 4
 _ERROR_HEAD = b'{"type":"ERROR","object":'
 
 
@@ -70,8 +73,10 @@ async def _pump(events: AsyncIterator[Sequence[WatchEvent]], frames: WatchEncode
                     await deferred.write(b"".join(await frames.encode((event,))))
             else:
                 # A large object is written as it is, so that stalled watches share its bytes.
-                for parts in offload.batches(await frames.encode(batch), len, SLICE_BYTES):
+                for number, parts in enumerate(offload.batches(await frames.encode(batch), len, SLICE_BYTES), 1):
                     await deferred.write(b"".join(parts))
+                    if number % _SLICES_PER_ITERATION == 0:
+                        await asyncio.sleep(0)
     except StatusError as error:
         # Clients look for these in the stream, also when the watch could not even start.
         if not deferred.begun and error.code not in (410, 504):

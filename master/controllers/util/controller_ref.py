@@ -39,7 +39,9 @@ def plan(owner: Object, selector: Selector, owned: Collection[T], orphans: Colle
     return Claim(
         owned=matching,
         adopt=tuple(o for o in orphans if not o.deleting and selector.matches(o.metadata.labels)),
-        release=tuple(o for o in owned if not selector.matches(o.metadata.labels)),
+        release=tuple(o for o in owned if not selector.matches(o.metadata.labels))
+        if len(matching) < len(owned)
+        else (),
     )
 
 

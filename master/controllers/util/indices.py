@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import chain
 from typing import TypeVar
 
 from kybern.api.selectors import Operator, Selector
@@ -43,7 +44,8 @@ def controlled(informer: Informer[T], uid: str) -> Collection[T]:
 def orphans(informer: Informer[T], namespace: str, selector: Selector) -> list[T]:
     """The selected objects of a namespace that nobody controls."""
     scope = _orphans_of(namespace)
-    return _matching(informer, _CONTROLLER, scope, selector, informer.indexed(_CONTROLLER, scope))
+    found = _candidates(informer, _CONTROLLER, scope, selector, informer.indexed(_CONTROLLER, scope))
+    return matching(found, selector)
 
 
 def by_node(pods: Informer[Pod]) -> None:
@@ -84,7 +86,17 @@ def by_label(informer: Informer[T]) -> None:
 
 def selected(informer: Informer[T], namespace: str, selector: Selector) -> list[T]:
     """The objects of a namespace that a selector matches."""
-    return _matching(informer, _LABEL, namespace, selector, in_namespace(informer, namespace))
+    return matching(candidates(informer, namespace, selector), selector)
+
+
+def candidates(informer: Informer[T], namespace: str, selector: Selector) -> list[T]:
+    """The objects of a namespace that a selector may match. None of them is read."""
+    return _candidates(informer, _LABEL, namespace, selector, in_namespace(informer, namespace))
+
+
+def matching(items: Iterable[T], selector: Selector) -> list[T]:
+    """Those that a selector matches."""
+    return [item for item in items if selector.matches(item.metadata.labels)]
 
 
 def by_selector(informer: Informer[T], required: Callable[[T], Mapping[str, str]]) -> None:
@@ -117,16 +129,18 @@ def _label_values(scope: str, item: Object) -> list[str]:
     return [f"{scope} {key}={value}" for key, value in labels.items()]
 
 
-def _matching(informer: Informer[T], index: str, scope: str, selector: Selector, everything: Collection[T]) -> list[T]:
-    """Check only the candidates of the requirement that has the fewest."""
+def _candidates(
+    informer: Informer[T], index: str, scope: str, selector: Selector, everything: Collection[T]
+) -> list[T]:
+    """The candidates of the requirement that has the fewest."""
     groups, fewest = [everything], len(everything)
     for requirement in selector.requirements:
         if fewest and requirement.operator is Operator.IN:
             labels = ["*", *(f"{requirement.key}={value}" for value in sorted(requirement.values))]
-            candidates = [informer.indexed(index, f"{scope} {label}") for label in labels]
-            if (count := sum(map(len, candidates))) < fewest:
-                groups, fewest = candidates, count
-    return [item for group in groups for item in group if selector.matches(item.metadata.labels)]
+            found = [informer.indexed(index, f"{scope} {label}") for label in labels]
+            if (count := sum(map(len, found))) < fewest:
+                groups, fewest = found, count
+    return list(chain.from_iterable(groups))
 
 
 def _orphans_of(namespace: str) -> str:

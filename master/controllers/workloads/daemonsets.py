@@ -214,14 +214,17 @@ class DaemonSetController(Controller):
         todo = controller_revisions.plan(owner, owner.spec.template, revisions, used, owner.spec.revision_history_limit)
         await controller_revisions.keep(self.client, owner, todo)
         now = self.clock.now()
-        where = placement(owner, owned, list(self._nodes.all()))
-        step = plan(owner, where, todo.name, now)
+        nodes = list(self._nodes.all())
+        where = await self.decide(key, len(nodes), partial(placement, owner, owned, nodes))
+        step = await self.decide(key, len(nodes), partial(plan, owner, where, todo.name, now))
         waits = {p.uid: self._failure_backoff(owner, p) for p in step.delete[:BURST] if p.finished}
         refused = await self._pod_control.delete(owner, [p for p in step.delete[:BURST] if not waits.get(p.uid)])
         if not refused:
-            nodes = step.create[: burst(owner.spec.template)] if step.create else ()
-            refused = await self._pod_control.create(owner, [new_pod(owner, n, todo.name) for n in nodes])
-        await self._update_status(owner, status(owner, where, todo.name, now))
+            first = step.create[: burst(owner.spec.template)] if step.create else ()
+            refused = await self._pod_control.create(owner, [new_pod(owner, n, todo.name) for n in first])
+        await self._update_status(
+            owner, await self.decide(key, len(nodes), partial(status, owner, where, todo.name, now))
+        )
         if refused:
             raise refused[0]
         available_in = pods.next_available(owned, owner.spec.min_ready_seconds, now)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -104,8 +105,10 @@ class DisruptionController(Controller):
         budget = self._budgets.get(key)
         if budget is None or budget.deleting:
             return None
-        selector = _selector(budget)
-        pods = list(indices.selected(self._pods, budget.namespace, selector)) if selector is not None else []
+        pods: list[Pod] = []
+        if (selector := _selector(budget)) is not None:
+            found = indices.candidates(self._pods, budget.namespace, selector)
+            pods = await self.decide(key, len(found), partial(indices.matching, found, selector))
         if not pods:
             self.events.record(budget, "NoPods", "No matching pods found")
         now = self.clock.now()

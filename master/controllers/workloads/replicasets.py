@@ -6,6 +6,7 @@ a lost node held is replaced without its word.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -203,7 +204,8 @@ class ReplicaSetController(Controller):
         refused: list[StatusError] = []
         creating, wait = True, 0.0
         if not changed and not owner.deleting:
-            step = plan(owner.spec.replicas, owned, self._neighbours(owner), now)
+            family = self._pods_of_family(owner)
+            step = await self.decide(key, len(owned), lambda: plan(owner.spec.replicas, owned, _by_node(family), now))
             creating = step.create > 0
             if creating and (wait := pause(owner, owned, now)):
                 step = Plan()
@@ -214,7 +216,7 @@ class ReplicaSetController(Controller):
             evictions = (taint_eviction.evict(self.client, self.events, self.clock, pod) for pod in step.evict)
             refused += await batches.gather_bounded(evictions)
         failure = _failure(refused, owner, creating) if refused else None
-        await self._update_status(owner, status(owner, owned, failure, now))
+        await self._update_status(owner, await self.decide(key, len(owned), lambda: status(owner, owned, failure, now)))
         if refused:
             raise refused[0]
         available = pods.next_available([p for p in owned if pods.live(p)], owner.spec.min_ready_seconds, now)
@@ -229,16 +231,16 @@ class ReplicaSetController(Controller):
                 if error.reason != Reason.NOT_FOUND:
                     raise
 
-    def _neighbours(self, owner: ReplicaSet) -> Mapping[str, int]:
-        """Live pods by node, of this set and of its siblings under the same Deployment."""
+    def _pods_of_family(self, owner: ReplicaSet) -> list[Pod]:
+        """The pods of this set and of its siblings under the same Deployment."""
         above = owner.controller
         family = indices.controlled(self._sets, above.uid) if above is not None else (owner,)
-        counts: dict[str, int] = {}
-        for member in family:
-            for pod in indices.controlled(self._pods, member.uid):
-                if pod.spec.node_name and pods.live(pod):
-                    counts[pod.spec.node_name] = counts.get(pod.spec.node_name, 0) + 1
-        return counts
+        return [pod for member in family for pod in indices.controlled(self._pods, member.uid)]
+
+
+def _by_node(family: Iterable[Pod]) -> Mapping[str, int]:
+    """How many live pods each node has."""
+    return Counter(pod.spec.node_name for pod in family if pod.spec.node_name and pods.live(pod))
 
 
 def _failure(refused: Sequence[StatusError], owner: ReplicaSet, creating: bool) -> Condition:

@@ -328,11 +328,13 @@ class StatefulSetController(Controller):
         await controller_revisions.keep(self.client, owner, todo)
         now = self.clock.now()
         current = owner.status.current_revision or todo.name
-        step = plan(owner, owned, current, todo.name, now)
+        step = await self.decide(key, len(owned), partial(plan, owner, owned, current, todo.name, now))
         # Before any pod is deleted, so that its claims go with it even if this process does not get further.
         await self._apply_retention(owner, owned)
         refused = await self._create(owner, step, owned, revisions) + await self._pod_control.delete(owner, step.delete)
-        await self._update_status(owner, status(owner, owned, todo.name, now))
+        await self._update_status(
+            owner, await self.decide(key, len(owned), partial(status, owner, owned, todo.name, now))
+        )
         if refused:
             raise refused[0]
         return pods.next_available(owned, owner.spec.min_ready_seconds, now)

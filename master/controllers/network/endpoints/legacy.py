@@ -140,7 +140,8 @@ class EndpointsController(Controller):
             return None
         if service.deleting or not service.spec.selector or service.spec.type == "ExternalName":
             return None
-        desired, truncated = subsets(service, slices.selected(self._pods, service))
+        pods = slices.candidates(self._pods, service)
+        desired, truncated = await self.decide(key, len(pods), lambda: subsets(service, slices.selected(pods, service)))
         labels = {**service.metadata.labels, MANAGED_BY: MANAGER}
         if service.spec.headless:
             labels[slices.HEADLESS] = ""

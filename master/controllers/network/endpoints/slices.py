@@ -29,12 +29,16 @@ def services_of(services: Informer[Service], pod: Pod) -> Iterable[Key]:
     return [s.key for s in indices.may_select(services, pod) if s.spec.selector and s.spec.selector.items() <= labels]
 
 
-def selected(pods: Informer[Pod], service: Service) -> list[Pod]:
-    """The pods that a Service selects."""
+def candidates(pods: Informer[Pod], service: Service) -> list[Pod]:
+    """The pods that a Service may select."""
     selector = selectors.from_mapping(service.spec.selector)
-    if selector is None:
-        return []
-    return indices.selected(pods, service.namespace, selector)
+    return indices.candidates(pods, service.namespace, selector) if selector is not None else []
+
+
+def selected(pods: Iterable[Pod], service: Service) -> list[Pod]:
+    """Those that a Service selects."""
+    required = service.spec.selector.items()
+    return [pod for pod in pods if required <= pod.metadata.labels.items()]
 
 
 def labels_of(service: Service) -> dict[str, str]:
@@ -71,7 +75,11 @@ class EndpointSliceController(Controller):
             return None  # the garbage collector takes the slices of a deleted Service
         if service.spec.type == "ExternalName":
             return None
-        desired = pod_endpoints.resolve(service, selected(self._pods, service), self._zone)
+        pods = candidates(self._pods, service)
+        zones = {node: self._zone(node) for node in {pod.spec.node_name for pod in pods}}
+        desired = await self.decide(
+            key, len(pods), lambda: pod_endpoints.resolve(service, selected(pods, service), zones.get)
+        )
         existing = self._slices.indexed("service", str(key))
         await writer.sync_slices(self.client, writer.Source(service, labels_of(service)), existing, desired)
         return None

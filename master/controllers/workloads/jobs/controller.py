@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -118,7 +119,7 @@ class JobController(Controller):
         owned, changed = await controller_ref.claim(self.client, JOBS, job, selector, self._pods)
         if changed:
             return None
-        counts = plan.tally(job, owned)
+        counts = await self.decide(key, len(owned), partial(plan.tally, job, owned))
         if job.finished:
             await self._release(owned)
             return await self._expire(job, now)

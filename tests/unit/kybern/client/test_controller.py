@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any
@@ -257,3 +258,43 @@ def test_watch_that_keeps_expiring_backs_off() -> None:
             assert informer.error is not None
 
     run_virtual(main())
+
+
+class Selecting(Controller):
+    """One key, which selects so many pods that it changes all the time."""
+
+    name = "selecting"
+
+    def __init__(self, context, count):
+        super().__init__(context)
+        self.count, self.threads = count, []
+        self.watch(kinds.CONFIG_MAPS, lambda _: [Key("a", "all")])
+
+    async def reconcile(self, key):
+        self.threads.append(await self.decide(key, self.count, threading.get_ident))
+
+
+@pytest.mark.parametrize(("count", "reconciles"), [(100, range(95, 102)), (10_000, range(9, 13))])
+def test_changes_of_a_key_with_many_objects_are_batched(count, reconciles):
+    async def main():
+        client = FakeClient(LoopClock())
+        context = ControllerContext(client, Informers(client), clock=LoopClock())
+        controller = Selecting(context, count)
+        async with background(controller.run, context.informers.run):
+            for number in range(100):
+                await client.create(resources.CONFIG_MAPS, named(f"c{number}"), "a")
+                await asyncio.sleep(0.1)
+        return len(controller.threads)
+
+    assert run_virtual(main()) in reconciles
+
+
+@pytest.mark.parametrize(("count", "on_the_loop"), [(100, True), (10_000, False)])
+def test_a_decision_about_many_objects_leaves_the_loop_free(count, on_the_loop):
+    async def main():
+        client = FakeClient(LoopClock())
+        controller = Selecting(ControllerContext(client, Informers(client)), count)
+        await controller.reconcile(Key("a", "all"))
+        return controller.threads
+
+    assert (asyncio.run(main()) == [threading.get_ident()]) is on_the_loop

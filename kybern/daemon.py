@@ -38,7 +38,7 @@ EXIT_FAILURE = 1
 # Seconds after which a daemon that is waiting for its peers reports that it has started.
 _WAITING_NOTICE_DELAY = 5.0
 # CPU seconds from which a full collection counts as long, and seconds after which frozen objects are walked again.
-_LONG_COLLECTION, _THAW_INTERVAL = 0.1, 86_400.0
+_LONG_COLLECTION, _THAW_INTERVAL = 0.02, 86_400.0
 # File errors that are temporary, or go away once space is freed.
 _TRANSIENT_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE})
 
@@ -126,8 +126,8 @@ def tune_gc() -> None:
     """
     gc.freeze()
     # Above what some hundred requests in flight hold, so that their objects are freed before they are ever walked.
-    # The other two are low, so that no collection has to walk much more than the last one.
-    gc.set_threshold(50_000, 1, 1)
+    # The other two are 0, so that no collection has to walk much more than the last one.
+    gc.set_threshold(20_000, 0, 0)
     gc.callbacks.append(_long_collections.observe)
 
 

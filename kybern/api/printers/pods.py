@@ -9,8 +9,8 @@ from datetime import datetime
 import msgspec
 
 from kybern.api.printers.base import AGE, NAME, NONE, Cell, Column, Printer, Row, age, wide
-from kybern.api.types.base import decode
-from kybern.api.types.pods import ContainerState, ContainerStatus, Pod, PodStatus
+from kybern.api.types.base import View, decode
+from kybern.api.types.pods import ContainerState, ContainerStatus, Pod, PodStatus, ReadinessGate
 
 _COLUMNS = (
     NAME,
@@ -30,12 +30,22 @@ _ENDED: Mapping[str, tuple[Mapping[str, str], ...]] = {
 }
 
 
-class _Status(PodStatus):
-    nominated_node_name: str = ""
+class _Container(View):
+    name: str
+    restart_policy: str | None = None
+
+
+class _Spec(View):
+    """What the table shows of a spec. Decoding all of it would take half of a row's time."""
+
+    node_name: str = ""
+    containers: tuple[_Container, ...] = ()
+    init_containers: tuple[_Container, ...] = ()
+    readiness_gates: tuple[ReadinessGate, ...] = ()
 
 
 class _Pod(Pod):
-    status: _Status = msgspec.field(default_factory=_Status)
+    spec: _Spec = msgspec.field(default_factory=_Spec)  # type: ignore[assignment]
 
 
 @dataclass(slots=True)

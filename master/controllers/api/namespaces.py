@@ -149,11 +149,15 @@ class NamespaceController(Controller):
     async def _empty_kind(self, resource: Resource, namespace: str, refused: list[StatusError]) -> list[Object]:
         """Delete the objects of one kind; returns those that remain, and adds rejections to `refused`."""
         # Use a live read: a cache could miss objects created at the last moment.
-        items = [decode(item, Object) for item in (await self.client.list(resource, namespace)).items]
+        items = await self._list(resource, namespace)
         if all(item.deleting for item in items):
             return items
         refused += await batches.gather_bounded(self._delete(resource, item) for item in items if not item.deleting)
-        return [decode(item, Object) for item in (await self.client.list(resource, namespace)).items]
+        return await self._list(resource, namespace)
+
+    async def _list(self, resource: Resource, namespace: str) -> list[Object]:
+        items = (await self.client.list(resource, namespace)).items
+        return await self.decide(Key("", namespace), len(items), lambda: [decode(item, Object) for item in items])
 
     async def _delete(self, resource: Resource, victim: Object) -> None:
         try:

@@ -13,20 +13,25 @@ MAX_PARALLEL = 64
 
 async def gather_bounded(acts: Iterable[Awaitable[object]]) -> list[StatusError]:
     """Run writes with bounded concurrency; returns the rejections. Other errors are raised at the end."""
-    gate = asyncio.Semaphore(MAX_PARALLEL)
-
-    async def one(act: Awaitable[object]) -> None:
-        async with gate:
-            await act
-
     writes = list(acts)
+    waiting = enumerate(writes)
+    errors: dict[int, Exception] = {}
+
+    async def work() -> None:
+        for index, write in waiting:
+            try:
+                await write
+            except Exception as error:
+                errors[index] = error
+
     try:
-        results = await asyncio.gather(*map(one, writes), return_exceptions=True)
+        # A task for each of thousands of writes would stall the loop.
+        ends = await asyncio.gather(*(work() for _ in writes[:MAX_PARALLEL]), return_exceptions=True)
     finally:
         # After a cancellation, Python would warn of each one that has not begun.
         for write in filter(asyncio.iscoroutine, writes):
             write.close()
-    failed = [r for r in results if isinstance(r, BaseException)]
+    failed = [*(end for end in ends if end is not None), *(errors[index] for index in sorted(errors))]
     for error in failed:
         if not isinstance(error, StatusError):
             raise error

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, TypeVar
 
 from kybern.api import offload, selectors
@@ -28,6 +29,8 @@ Result = TypeVar("Result")
 View = TypeVar("View", bound=Object)
 
 _WORKLOADS = frozenset(r.qualified for r in (DEPLOYMENTS, REPLICA_SETS, STATEFUL_SETS, DAEMON_SETS))
+# The work for one pod (see `kybern.api.offload`).
+_POD_WEIGHT = 10
 _LEASES = Target(LEASES, "kube-node-lease")
 _OF_REVISION = "controller-revision-hash"
 # Clocks that differ by less are said to agree.
@@ -57,7 +60,8 @@ class TimelineBuilder:
         else:
             change = await self._of_workload(user, resource, subject)
         began = datetime.fromtimestamp(change.asked or change.stored, UTC)
-        return timeline(change, self._clock.now().timestamp(), rfc3339_micro(began))
+        work = partial(timeline, change, self._clock.now().timestamp(), rfc3339_micro(began))
+        return await offload.run(work, _POD_WEIGHT * len(change.pods))
 
     async def _of_pod(self, user: User, pod: Pod) -> Change:
         target = Target(PODS, pod.namespace)
@@ -133,12 +137,14 @@ class TimelineBuilder:
         events = await self._events(user, notes, target.namespace, {p.uid_on_node for p in pods})
         here = {p.uid: served[p.uid] for p in pods if p.uid in served}
         routed = await self._propagation.since(target.namespace, here, clock_offsets, notes)
-        times = []
-        for pod in pods:
+
+        def times_of(pod: Pod) -> PodTimes:
             offset, moment = clock_offsets.get(pod.spec.node_name, 0.0), here.get(pod.uid)
             since = moment.seen if moment is not None else None
             changes = pod_history.get(pod.uid, ())
-            times.append(pod_times(pod, changes, events.get(pod.uid_on_node, ()), offset, since, routed.get(pod.uid)))
+            return pod_times(pod, changes, events.get(pod.uid_on_node, ()), offset, since, routed.get(pod.uid))
+
+        times = await offload.run(lambda: [times_of(pod) for pod in pods], _POD_WEIGHT * len(pods))
         notes += _clocks({p.spec.node_name: clock_offsets.get(p.spec.node_name, 0.0) for p in pods if p.spec.node_name})
         return times, notes
 

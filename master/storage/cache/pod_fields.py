@@ -59,7 +59,7 @@ class PhaseIndex:
 
     def update(self, key: bytes, old: Entry | None, new: Entry | None) -> None:
         """A pod has changed; None is one that does not exist."""
-        before, after = old and of(old)[PHASE], new and of(new)[PHASE]
+        before, after = (None if entry is None else of(entry)[PHASE] for entry in (old, new))
         if before == after:
             return
         if before is not None:

@@ -148,7 +148,7 @@ class JobController(Controller):
     async def _run(self, job: Job, counts: Tally, owned: Collection[Pod], now: datetime) -> float | None:
         held = plan.awaiting_successor(job, counts, owned)
         await self._release(p for p in counts.release if p.uid not in held)
-        if surplus := plan.surplus(job, counts, owned):
+        if surplus := await self.decide(job.key, len(owned), partial(plan.surplus, job, counts, owned)):
             refused = await self._stop(job, surplus)
         else:
             # Adopted pods, and those that were about to be stopped and are needed after all.

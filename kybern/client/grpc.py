@@ -307,7 +307,11 @@ class GrpcClient(Client):
                     continue
                 attempts -= 1
                 if attempts <= 0 or failure.code != 503 or failure.not_synced:
-                    raise failure from error
+                    try:
+                        raise failure from error
+                    finally:
+                        # A cycle through this frame would keep the call, and a call keeps a closed channel connected.
+                        del failure
                 log.debug("%s could not answer (%s), asking another master", master.address, failure)
 
     def _failed(self, master: Master, error: grpc.aio.AioRpcError) -> StatusError:

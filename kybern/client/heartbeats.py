@@ -96,6 +96,14 @@ class GrpcStream:
             self._datagrams.close()
 
 
+async def _beat(stream: Stream, patience: float) -> _Outcome:
+    # No method: its traceback would form a cycle with the peer, and a call keeps a closed channel connected.
+    try:
+        return await stream.beat(patience)
+    except StatusError as error:
+        return error
+
+
 class _Peer:
     """A stream with at most one heartbeat under way."""
 
@@ -104,19 +112,13 @@ class _Peer:
         self._stream, self._patience = stream, patience
         self.leader = ""
         self.timeouts = 0
-        self.pending = asyncio.ensure_future(self._beat())
-
-    async def _beat(self) -> _Outcome:
-        try:
-            return await self._stream.beat(self._patience)
-        except StatusError as error:
-            return error
+        self.pending = asyncio.ensure_future(_beat(self._stream, self._patience))
 
     def beat(self) -> None:
         # An answer that came late is dropped: it says nothing about who leads now.
         if self.pending.done():
             self.timeouts = 0
-            self.pending = asyncio.ensure_future(self._beat())
+            self.pending = asyncio.ensure_future(_beat(self._stream, self._patience))
 
     @property
     def outcome(self) -> _Outcome | None:

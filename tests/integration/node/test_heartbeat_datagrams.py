@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import socket
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -94,6 +96,30 @@ async def test_a_watch_on_a_channel_with_frequent_pings_ends_with_a_transient_er
     assert caught.value.transient
     await eventually_async(large.sender.send, "heartbeats go on over the new channel")
     assert await large.client.get(resources.NODES, "n1")
+
+
+def connections_to(address):
+    """The local ports of established TCP connections."""
+    port = f":{split(address)[1]:04X}"
+    rows = [line.split() for name in ("tcp", "tcp6") for line in Path("/proc/net", name).read_text().splitlines()]
+    return {row[1] for row in rows if row[2].endswith(port) and row[3] == "01"}
+
+
+async def test_a_replaced_channel_disconnects_without_a_garbage_collection(large, monkeypatch, request):
+    monkeypatch.setattr("kybern.client.masters._DRAIN_SECONDS", 0)
+    gc.disable()
+    request.addfinalizer(gc.enable)
+    with contextlib.suppress(StatusError):
+        await large.client.get(resources.NODES, "n1")
+    (old,) = connections_to(large.address)
+
+    async def replaced():
+        with contextlib.suppress(StatusError):
+            await large.sender.send()
+        now = connections_to(large.address)
+        return now and old not in now
+
+    await eventually_async(replaced, "only the new channel is connected")
 
 
 async def test_a_node_of_a_crowded_master_gets_later_changes_in_one_batch(tmp_path, monkeypatch):

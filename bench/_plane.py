@@ -77,9 +77,9 @@ class Plane:
             raise RequestError(f"{method} {path}: {response.status} {text[:300]!r}")
         return text
 
-    async def drain(self, path: str, accept: str = JSON) -> None:
+    async def drain(self, path: str, accept: str = JSON, method: str = "GET") -> None:
         """Read a large response without keeping it, which would delay this process's other requests."""
-        async with self.http.get(path, headers={"Accept": accept}, raise_for_status=True) as response:
+        async with self.http.request(method, path, headers={"Accept": accept}, raise_for_status=True) as response:
             async for _ in response.content.iter_any():
                 await asyncio.sleep(0)
 

@@ -8,6 +8,7 @@ line of JSON for each figure, then a table of medians. Without Kubernetes' progr
 - `reads`: gets of those pods, by the CPU time of the busiest process, which bounds their rate given enough cores
 - `lists`: heavy reads of those pods, and how long a small request waits meanwhile
 - `custom`: large CustomResourceDefinitions and their objects
+- `delete`: deleting all those pods in one request while a Service selects them, if it is named
 - `nodes`: idle hollow nodes (`bench/_hollow_nodes.py`), and the loss of one
 - `rollout`: Deployments of 100 pods with a Service each, on those nodes
 - `restart`: killing the API server after that, if it is named
@@ -45,7 +46,8 @@ from tests.compare import control_planes
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
 PODS = "/api/v1/namespaces/default/pods"
 # The parts that share a control plane.
-GROUPS = (("idle", "writes", "reads", "lists", "custom"), ("nodes", "rollout", "restart"))
+GROUPS = (("idle", "writes", "reads", "lists", "custom", "delete"), ("nodes", "rollout", "restart"))
+ONLY_IF_NAMED = ("delete", "restart")
 NODES_PER_PROCESS, REPLICAS = 1000, 100
 # Seconds between two reports of a long rollout.
 PROGRESS_INTERVAL = 60
@@ -141,6 +143,16 @@ async def kubectl(plane: Plane, *words: str) -> None:
         raise RequestError(f"kubectl {' '.join(words)} failed")
 
 
+async def initial_events(plane: Plane, count: int) -> None:
+    """Watch the pods until each has been sent."""
+    async with plane.http.get(f"{PODS}?watch=1", raise_for_status=True) as response:
+        async for data in response.content.iter_any():
+            if (count := count - data.count(b"\n")) <= 0:
+                return
+            await asyncio.sleep(0)
+    raise RequestError(f"the watch has ended {count} pods early")
+
+
 async def lists(plane: Plane, options: Options) -> None:
     """Heavy reads."""
     if not {"writes", "reads"} & set(options.parts):
@@ -149,6 +161,7 @@ async def lists(plane: Plane, options: Options) -> None:
     rows: dict[str, Callable[[], Awaitable[None]]] = {
         "list all pods": lambda: plane.drain(PODS),
         "list by field": lambda: plane.drain(f"{PODS}?fieldSelector=status.phase%3DFailed"),
+        "watch all pods": lambda: initial_events(plane, options.pods),
         "table of all pods": lambda: plane.drain(PODS, TABLE),
         "all pods as YAML": lambda: plane.drain(PODS, "application/yaml"),
         "kubectl get pods": lambda: kubectl(plane, "get", "pods"),
@@ -193,6 +206,15 @@ async def custom(plane: Plane, options: Options) -> None:
     await plane.beside("OpenAPI v2 after that", plane.drain("/openapi/v2"))
     await plane.many("create a custom object", min(1000, options.pods), create)
     plane.say("with the definitions: MB", plane.megabytes())
+
+
+async def delete(plane: Plane, options: Options) -> None:
+    """A heavy write, which also keeps the controllers busy."""
+    if not {"writes", "reads", "lists"} & set(options.parts):
+        await create_pods(plane, options, "")
+    service = {"metadata": {"name": "all"}, "spec": {"selector": {"tier": "web"}, "ports": [{"port": 80}]}}
+    await plane.call("POST", "/api/v1/namespaces/default/services", service)
+    await plane.beside("delete all pods", plane.drain(PODS, method="DELETE"))
 
 
 class Cluster:
@@ -348,7 +370,7 @@ async def run_part(plane: Plane, part: Callable[[Plane, Options], Awaitable[None
 
 async def run_parts(plane: Plane, parts: Sequence[str], options: Options) -> None:
     """Run some parts of one group."""
-    table = {part.__name__: part for part in (idle, writes, reads, lists, custom, nodes, rollout)}
+    table = {part.__name__: part for part in (idle, writes, reads, lists, custom, delete, nodes, rollout)}
     async with contextlib.AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(hollow_nodes(plane, options)) if parts[0] in GROUPS[1] else None
         for part in (part for part in parts if part != "restart"):
@@ -409,7 +431,9 @@ def main() -> None:
     """Measure, and print the table."""
     known = [part for group in GROUPS for part in group]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("parts", nargs="*", default=known[:-1], metavar="PART")
+    parser.add_argument(
+        "parts", nargs="*", default=[part for part in known if part not in ONLY_IF_NAMED], metavar="PART"
+    )
     parser.add_argument("--kubernetes", type=Path, help="the folder of its programs; default: from conda-forge")
     parser.add_argument("--only", choices=["kybern", "kubernetes"])
     parser.add_argument("--nodes", type=int, default=500)

@@ -138,9 +138,7 @@ class _Dumper(yaml.CSafeDumper):
             start: yaml.Event
             end: yaml.Event
             start, end = _MAPPING
-            # Sorting holds the GIL, and keys alone are sorted several times as fast as pairs.
-            keys = sorted(value) if self.sort_keys else value
-            items: Iterable[Any] = chain.from_iterable(zip(keys, map(value.__getitem__, keys), strict=True))
+            items: Iterable[Any] = chain.from_iterable(sorted(value.items()) if self.sort_keys else value.items())
         elif isinstance(value, list | tuple):
             (start, end), items = _SEQUENCE, value
         else:
@@ -149,12 +147,15 @@ class _Dumper(yaml.CSafeDumper):
         emit(start)
         for item in items:
             if type(item) is str:
-                if len(strings) > _MAX_CACHED_STRINGS:
-                    strings.clear()
-                emit(strings.get(item) or strings.setdefault(item, self._scalar(item)))
+                emit(strings.get(item) or self._new_string(item))
             else:
                 self.emit_value(item)
         emit(end)
+
+    def _new_string(self, text: str) -> yaml.ScalarEvent:
+        if len(self._strings) >= _MAX_CACHED_STRINGS:
+            self._strings.clear()
+        return self._strings.setdefault(text, self._scalar(text))
 
     def _scalar(self, value: object) -> yaml.ScalarEvent:
         node: Any = self.represent_data(value)

@@ -24,6 +24,9 @@ from master.rest.http.responses import JSON_HEADERS, OutputFormat, encode_list, 
 
 # A list of up to this many bytes is sent at once, and a longer one in pieces of the second size.
 MAX_WHOLE_BYTES, CHUNK_BYTES = 1 << 20, 256 << 10
+# The bytes and the number of objects whose rows are light enough for the loop. In a worker thread they would take
+# twice as long, and several times while it competes with a busy loop for the GIL.
+_SLICE = 96 << 10, 40
 # Seconds within which a client must take one piece.
 WRITE_TIMEOUT = 60.0
 
@@ -45,7 +48,8 @@ async def respond_list(
         for number, batch in enumerate(offload.batches(listed.items, len, CHUNK_BYTES)):
             if number and not as_yaml:
                 yield b","
-            data = await _run(partial(encode, batch), sum(map(len, batch)), shape, len(batch))
+            slices = [batch] if shape.accepted.form is Form.WHOLE else offload.batches(batch, len, *_SLICE)
+            data = b",".join([await _run(partial(encode, s), sum(map(len, s)), shape, len(s)) for s in slices])
             if as_yaml:
                 yield await offload.run(partial(_yaml_items, data), len(data))
             elif shape.pretty:

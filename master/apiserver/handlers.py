@@ -36,6 +36,7 @@ from master.apiserver.writes.tokens import TokenIssuer
 from master.apiserver.writes.update import Updater
 from master.auth.attributes import AccessRequest
 from master.auth.users import APISERVER
+from master.connected_nodes import ConnectedNodes
 from master.heartbeats import Heartbeats, lease_extension
 from master.interface import (
     Backend,
@@ -64,6 +65,7 @@ class ApiHandlers(Handlers):
         self.cacher = context.cacher
         count = context.cacher.count
         self.heartbeats = Heartbeats(context.clock, lambda: lease_extension(count(NODES), count(PODS)))
+        self.connected_nodes = ConnectedNodes()
         committer = Committer(context)
         self._reader = Reader(context)
         self._resource_metrics = ResourceMetrics(context)

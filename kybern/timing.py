@@ -1,0 +1,52 @@
+"""The pace of a cluster's periodic work, as a continuous function of its size. No other code compares sizes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kybern.config.models import Cluster
+
+# Up to this many nodes, the settings hold as they are. Beyond, the masters get no more heartbeats than from so many.
+_NODES_AT_FULL_PACE = 500
+# With these, a loss is noticed within the 50 s that Kubernetes takes.
+_MAX_HEARTBEAT_INTERVAL, _MAX_GRACE_PERIOD = 15.0, 45.0
+# What one master is asked to take in a second.
+_CONNECTIONS_PER_SECOND, _LEASES_PER_SECOND, _REFRESHES_PER_SECOND = 250, 10, 5
+# An idle cluster should hardly write. The second is the kubelet's interval for an unchanged status.
+_MIN_LEASE_INTERVAL, _MIN_REFRESH_INTERVAL = 120.0, 300.0
+# The leader's Lease lasts a second longer for each so many nodes or pods beyond the first few such steps.
+_NODES_PER_SECOND, _PODS_PER_SECOND, _FREE_SECONDS, _MAX_EXTENSION = 200, 6000, 5, 20
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """Seconds; `kybern.v1.TimingProfile` describes the fields."""
+
+    heartbeat_interval: float
+    grace_period: float
+    reconnect_window: float
+    lease_interval: float
+    refresh_interval: float
+
+
+def timing(cluster: Cluster, nodes: int) -> Timing:
+    """The profile of a cluster with these settings and so many nodes."""
+    stretch = max(1.0, nodes / _NODES_AT_FULL_PACE)
+    interval, grace = cluster.node_lease_interval, cluster.node_grace_period
+    stretched_grace = max(grace, min(grace * stretch, _MAX_GRACE_PERIOD))
+    return Timing(
+        heartbeat_interval=max(interval, min(interval * stretch, _MAX_HEARTBEAT_INTERVAL, stretched_grace / 3)),
+        grace_period=stretched_grace,
+        reconnect_window=nodes / _CONNECTIONS_PER_SECOND,
+        lease_interval=max(_MIN_LEASE_INTERVAL, nodes / _LEASES_PER_SECOND),
+        refresh_interval=max(_MIN_REFRESH_INTERVAL, nodes / _REFRESHES_PER_SECOND),
+    )
+
+
+def leader_lease_extension(nodes: int, pods: int) -> float:
+    """Seconds that the leader of a cluster of this size adds to its Lease.
+
+    A new leader lists everything again. In a large cluster that costs more than waiting for a slow leader, and would
+    make the new one late too.
+    """
+    return min(max(0.0, max(nodes / _NODES_PER_SECOND, pods / _PODS_PER_SECOND) - _FREE_SECONDS), _MAX_EXTENSION)

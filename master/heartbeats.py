@@ -15,7 +15,9 @@ from typing import Protocol
 from kybern.api.errors import StatusError
 from kybern.client.coalescing import LARGE_CLUSTER_SIZE
 from kybern.clock import Clock
+from kybern.config.models import Cluster
 from kybern.key import Key
+from kybern.timing import Timing, timing
 
 # The Lease whose holder runs the controllers.
 ELECTION = Key("kube-system", "kybern-controllers")
@@ -26,17 +28,6 @@ MIN_LEASE_INTERVAL, MAX_LEASE_INTERVAL, _LEASES_PER_SECOND = 10.0, 200.0, 25
 _OVERDUE_SHARE = 0.4
 # Seconds after which no leader is expected any more: another program may be reading the nodes' Leases.
 _ELECTION_TIMEOUT = 20.0
-# The leader's Lease lasts a second longer for each so many nodes or pods beyond the first few such steps.
-_NODES_PER_SECOND, _PODS_PER_SECOND, _FREE_SECONDS, _MAX_EXTENSION = 200, 6000, 5, 20
-
-
-def lease_extension(nodes: int, pods: int) -> int:
-    """Seconds that the leader of a cluster of this size adds to its Lease.
-
-    A new leader lists everything again. In a large cluster that costs more than waiting for a slow leader, and would
-    make the new one late too.
-    """
-    return min(max(0, max(nodes // _NODES_PER_SECOND, pods // _PODS_PER_SECOND) - _FREE_SECONDS), _MAX_EXTENSION)
 
 
 class Term(Protocol):
@@ -61,9 +52,15 @@ class Answer:
 class Heartbeats:
     """The API server tells it of heartbeats and of the election; the leader takes the heartbeats."""
 
-    def __init__(self, clock: Clock, extension: Callable[[], float] = lambda: 0.0) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        extension: Callable[[], float] = lambda: 0.0,
+        profile: Callable[[], Timing] = lambda: timing(Cluster(), 0),
+    ) -> None:
+        self.timing = profile
         self._clock = clock
-        # What this master adds to its Lease when it leads (`lease_extension`).
+        # What this master adds to its Lease when it leads (`leader_lease_extension`).
         self.extension = extension
         # The setting `leader_lease`, if this master is a candidate. An extended Lease is renewed as often as that one.
         self.leader_lease = math.inf

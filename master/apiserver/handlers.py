@@ -16,6 +16,7 @@ from kybern.api.kinds.core.objects import BINDINGS, COMPONENT_STATUSES, NODES, P
 from kybern.api.resources import Registry, Resource
 from kybern.api.schema import load
 from kybern.client.interface import Past, PatchType, WatchEvent
+from kybern.timing import leader_lease_extension, timing
 from master.admission.attributes import AdmissionRequest, Operation
 from master.admission.webhook import versioned_attributes
 from master.apiserver import bodies
@@ -37,7 +38,7 @@ from master.apiserver.writes.update import Updater
 from master.auth.attributes import AccessRequest
 from master.auth.users import APISERVER
 from master.connected_nodes import ConnectedNodes
-from master.heartbeats import Heartbeats, lease_extension
+from master.heartbeats import Heartbeats
 from master.interface import (
     Backend,
     Body,
@@ -64,7 +65,11 @@ class ApiHandlers(Handlers):
         self._context = context
         self.cacher = context.cacher
         count = context.cacher.count
-        self.heartbeats = Heartbeats(context.clock, lambda: lease_extension(count(NODES), count(PODS)))
+        self.heartbeats = Heartbeats(
+            context.clock,
+            lambda: leader_lease_extension(count(NODES), count(PODS)),
+            lambda: timing(context.settings.current, count(NODES)),
+        )
         self.connected_nodes = ConnectedNodes()
         committer = Committer(context)
         self._reader = Reader(context)

@@ -88,6 +88,7 @@ class ApiServer:
             signer=signer,
             scraper=self.scraper,
             cluster=self.cluster,
+            settings=self.settings,
             clock=self.clock,
             rng=rng,
         )

@@ -8,6 +8,7 @@ from random import Random
 from kybern.api import errors
 from kybern.api.resources import Registry
 from kybern.clock import Clock
+from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
 from master.admission.chain import Chain
 from master.apiserver.crd_handler import CrdHandler
@@ -42,6 +43,7 @@ class ServerContext:
     signer: TokenSigner
     scraper: Scraper
     cluster: Cluster
+    settings: LiveSettings
     clock: Clock
     rng: Random
 

@@ -24,9 +24,10 @@ from kybern.client.interface import Client
 from kybern.clock import rfc3339_micro, run_virtual
 from kybern.config.models import ControllersConfig, NodeConfig, Tls
 from kybern.pb.v1 import heartbeats_pb2 as pb
+from kybern.timing import leader_lease_extension
 from master.controllers.main import TABLE
 from master.controllers.nodes.health import NodeHealthTracker
-from master.heartbeats import ELECTION, Heartbeats, lease_extension
+from master.heartbeats import ELECTION, Heartbeats
 from master.leader_election import CONTROLLERS, LeaderElectedComponents
 from node.agent.nodestatus.lease import NodeLease
 from tests.unit.master.cluster import CA, LEASES, World
@@ -326,7 +327,7 @@ def test_a_large_cluster_asks_starting_masters_rarely(size, counts):
     ("nodes", "pods", "seconds"), [(3, 100, 0), (1000, 30_000, 0), (2000, 0, 5), (5000, 0, 20), (1500, 10**6, 20)]
 )
 def test_the_lease_extension_grows_with_the_cluster(nodes, pods, seconds):
-    assert lease_extension(nodes, pods) == seconds
+    assert leader_lease_extension(nodes, pods) == seconds
 
 
 @pytest.mark.parametrize(("pause", "leader"), [(15, "m1"), (40, "m2")])

@@ -78,12 +78,12 @@ def check(config: StoreConfig) -> None:
 async def serve(config: StoreConfig, process: daemon.Daemon) -> None:
     """Run a member until the process is asked to stop."""
     # Imported lazily: the services are tested without Raft.
-    from store.raft.node import RaftNode  # noqa: PLC0415
+    from store.epoch import EpochNode  # noqa: PLC0415
     from store.raft.storage.datadir import is_joining  # noqa: PLC0415
 
     if is_joining(config.data_dir):
         config = msgspec.structs.replace(config, initial_state="existing")  # type: ignore[type-var] # it is a struct
-    raft = RaftNode(config)
+    raft = EpochNode(config)
     member = StoreMember.create(config, raft, SystemClock())
     # The key containers are permanent, and scanning them costs the collector about 60 ms with 500,000 keys. Installing
     # a snapshot creates new ones.

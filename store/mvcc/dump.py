@@ -48,6 +48,7 @@ class MachineState(Protocol):
     alarms: AlarmTable
     now_ms: int
     applied_index: int
+    restored: bool
 
     def replace_leases(self, leases: dict[int, Lease]) -> None:
         """Finish a load: take these leases and notify the observers."""
@@ -106,6 +107,7 @@ class Dump:
                 for client, session in machine.sessions.sessions.items()
             ],
             "alarms": machine.alarms.matching(),
+            "restored": [True] if machine.restored else [],
         }
         self._frames = self._generate(tables)
 
@@ -196,6 +198,7 @@ class Loader:
         self._grants: dict[int, int] = {}
         self._sessions: dict[int, Session] = {}
         self._alarms: list[tuple[int, int]] = []
+        self._restored = False
         self._ended = False
 
     def feed(self, part: bytes) -> None:
@@ -229,7 +232,7 @@ class Loader:
         if self._head is None or not self._ended:
             raise InvalidDumpError("the dump ends early")
         head, machine = self._head, self._machine
-        machine.level = head.level
+        machine.level, machine.restored = head.level, self._restored
         machine.keys.adopt(self._keys, head.revision, head.compacted)
         machine.applied_index, machine.now_ms = head.applied_index, head.now_ms
         for lease in self._leases:
@@ -267,6 +270,8 @@ class Loader:
                     session.outcomes.update((number, _unpack(outcome)) for number, outcome in stored)
             case "alarms":
                 self._alarms += [(member, alarm) for member, alarm in rows]
+            case "restored":
+                self._restored = True
             case "end":
                 if self._count != rows[0]:
                     raise InvalidDumpError(f"the dump has {self._count} records instead of {rows[0]}")

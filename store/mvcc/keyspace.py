@@ -286,6 +286,18 @@ class KeySpace:
         self._trimmed = compacted
         self.generation += 1
 
+    def renumber(self, first: int) -> None:
+        """Forget all history, and give the keys new revisions from `first` on, in the order of their last changes.
+
+        A client that has seen a later version of a key would otherwise drop the restored one as stale.
+        """
+        mods = {mod: new for new, mod in enumerate(sorted({record.mod for record in self.live.values()}), first)}
+        other = KeySpace()
+        other.load_base(
+            [Record(r.key, r.value, r.create, mods[r.mod], r.version, r.lease, None) for r in self.live.values()]
+        )
+        self.adopt(other, first + len(mods), first + len(mods))
+
     # --- internals
 
     def _free(self) -> bool:

@@ -87,6 +87,10 @@ class StoreMachine:
         # The leader's clock as of the last command, in milliseconds since the epoch.
         self.now_ms = 0
         self.applied_index = 0
+        # Whether the state comes from a restore and still waits for its epoch; part of the replicated state.
+        self.restored = False
+        # The revision of the last epoch that this process has applied; 0 for none.
+        self.new_epoch = 0
         self.lease_observer: LeaseObserver = _NoObserver()
         self._wakers: list[Callable[[], None]] = []
         self._loaded: list[Callable[[], None]] = []
@@ -96,12 +100,12 @@ class StoreMachine:
         self._wakers.append(waker)
 
     def on_loaded(self, handler: Callable[[], None]) -> None:
-        """Call `handler` after the whole state was replaced by that of a snapshot."""
+        """Call `handler` after the whole state was replaced by that of a snapshot, or a new epoch has begun."""
         self._loaded.append(handler)
 
     # --- StateMachine
 
-    def apply(self, command: bytes, applied: Applied) -> Outcome:
+    def apply(self, command: bytes, applied: Applied) -> Outcome:  # noqa: C901, PLR0912 - one case per command
         """Apply one command.
 
         Raises:
@@ -135,6 +139,8 @@ class StoreMachine:
                 return self._renew(message.lease_renew.ID)
             case "alarm":
                 return self._alarm(message.alarm)
+            case "epoch":
+                return self._begin_epoch(message.epoch)
             case _:
                 # Another version would apply this command, so continuing would make the states diverge.
                 raise UnknownCommandError(_UNKNOWN.format(applied.index))
@@ -252,6 +258,21 @@ class StoreMachine:
         self.caught_up()
         self.keys.compact(revision)
         return CompactOutcome(self.keys.revision)
+
+    def _begin_epoch(self, epoch: store_pipe_pb2.StoreEpoch) -> CompactOutcome:
+        keys = self.keys
+        if epoch.restored == self.restored:
+            self.caught_up()
+            first = max(epoch.revision, keys.revision + 1)
+            if self.restored:
+                keys.renumber(first)
+            else:
+                keys.revision = first
+                keys.compact(first)
+            self.restored, self.new_epoch = False, keys.revision
+            for handler in self._loaded:
+                handler()
+        return CompactOutcome(keys.revision)
 
     def _grant(self, request: lease_pb2.LeaseGrantRequest) -> LeaseOutcome | StoreError:
         if request.ID == 0:

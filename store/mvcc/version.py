@@ -5,6 +5,9 @@ All members apply the same log. Any difference between versions in applying a co
 reached its level. This covers new fields too, since older members pass clients' messages into the log unchanged.
 `store.raft.membership.cluster_version` raises the level.
 
+The command `epoch` needs no level: only a sole member proposes it, or the members of a group whose identity says that
+all were restored by a version that knows it. A snapshot follows, which any version of that level can load.
+
 1   the initial level, assumed for logs, snapshots and dumps that have none
 """
 

@@ -15,13 +15,14 @@ from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
 from store.ops.recover import MemberSummary, Survivor
 from store.ops.restore import RestoreOptions, restore
-from store.ops.state import DEFAULT_BUMP, MAX_BUMP
+from store.ops.state import MAX_BUMP
 from store.raft import failpoints
 from store.raft.storage.datadir import prepare_to_join
 
 _CONFIG = Path("/etc/kybern/store.yaml")
 # The conventional exit code for Ctrl-C.
 _INTERRUPTED = 130
+_NEW_EPOCH = "When the group starts, it begins a new epoch: the revision jumps ahead, and watchers start over."
 
 
 def main(program: str, arguments: Sequence[str]) -> int:
@@ -98,10 +99,9 @@ def _add_bump(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--bump-revision",
         type=int,
-        default=DEFAULT_BUMP,
         metavar="N",
-        help="skip this many revisions and compact the earlier ones, so that watches that saw lost revisions "
-        "start over; 0 for none (default: %(default)s)",
+        help="skip exactly this many revisions and compact the earlier ones, instead of beginning a new epoch; "
+        "0 for none. Revisions may then fall",
     )
 
 
@@ -114,6 +114,8 @@ def _restore(options: argparse.Namespace) -> None:
         f"{restore_options.data_dir}: the data directory of {restore_options.name} in a new group of {names}: "
         f"revision {done.revision}, {done.keys} keys, {done.leases} leases; group {done.group}"
     )
+    if restore_options.bump is None:
+        print(_NEW_EPOCH)
     print(format_members(restore_options, "--member" if options.member else str(options.config)))
     print("Next: run this on the other members' hosts, with the same file; then start all of them.")
 
@@ -137,7 +139,7 @@ def format_members(options: RestoreOptions, source: str) -> str:
 
 def _restore_options(options: argparse.Namespace) -> RestoreOptions:
     bump = _bump(options)
-    if options.mark_compacted and not bump:
+    if options.mark_compacted and bump == 0:
         raise StartupError("--mark-compacted needs a --bump-revision of more than 0")
     members: dict[str, str] = {}
     for pair in options.member:
@@ -165,9 +167,9 @@ def _of(config: StoreConfig | None) -> StoreConfig:
     return config
 
 
-def _bump(options: argparse.Namespace) -> int:
-    bump: int = options.bump_revision
-    if not 0 <= bump <= MAX_BUMP:
+def _bump(options: argparse.Namespace) -> int | None:
+    bump: int | None = options.bump_revision
+    if bump is not None and not 0 <= bump <= MAX_BUMP:
         raise StartupError(f"--bump-revision {bump}: must be from 0 to {MAX_BUMP}")
     return bump
 
@@ -216,13 +218,17 @@ def format_summary(config: StoreConfig, summary: MemberSummary) -> str:
     return "\n".join(lines)
 
 
-def format_warning(config: StoreConfig, summary: MemberSummary, bump: int) -> str:
+def format_warning(config: StoreConfig, summary: MemberSummary, bump: int | None) -> str:
     """The warning shown before recovery."""
-    name, revision = config.name, summary.revision + bump
+    name = config.name
     others = " and ".join(m.name or m.peer_address for m in summary.others) or "the others"
-    history = "history before is compacted, so that watchers start over."
-    if not bump:
-        history = "that may be a step BACK. Restart all clients that watch the store."
+    history = f"The revision goes on at {summary.revision + (bump or 0)}; "
+    if bump is None:
+        history = _NEW_EPOCH
+    elif bump:
+        history += "history before is compacted, so that watchers start over."
+    else:
+        history += "that may be a step BACK. Restart all clients that watch the store."
     return f"""
 WARNING: this makes {name} the only member of a new group. Do it only when the majority is lost for good: if enough
 members can be started again with their disks, start those instead.
@@ -233,7 +239,7 @@ members can be started again with their disks, start those instead.
   were reported as failed may take effect.
 - {others} must not be started with their data again: this group does not let them in, but a majority of them
   would serve clients as the old group.
-- The revision goes on at {revision}; {history}
+- {history}
 """
 
 

@@ -112,8 +112,8 @@ class Survivor:
             leases=len(self.machine.leases.leases),
         )
 
-    def recover(self, now: datetime, bump: int) -> tuple[Path, int]:
-        """Make this the only member of a new group; returns the old data's path and the new revision.
+    def recover(self, now: datetime, bump: int | None) -> tuple[Path, int]:
+        """Make this the only member of a new group; returns the old data's path and the state's revision.
 
         Args:
             now: Names the folder for the old data.
@@ -231,7 +231,7 @@ class Survivor:
                 for path in sorted((root / folder).iterdir()):
                     _link(path, temporary / folder / path.name)
                 sync_directory(temporary / folder)
-        for name in ("identity.json", "vote", "id", "directory_id"):
+        for name in ("identity.json", "vote", "id", "directory_id", "host"):
             if (root / name).exists():
                 _link(root / name, temporary / name)
         sync_directory(temporary)

@@ -46,7 +46,7 @@ class RestoreOptions:
     cluster: str = "kybern"
     check: bool = True
     # Revisions to skip; see `skip_revisions`.
-    bump: int = 0
+    bump: int | None = 0
     # Distinguishes groups restored from the same file with the same members.
     token: str = ""
 
@@ -67,7 +67,7 @@ class _Seed(Frozen, array_like=True):
     file: str
     cluster: str
     members: tuple[tuple[str, str], ...]
-    bump: int
+    bump: int | None
     token: str
 
 

@@ -13,9 +13,6 @@ from store.mvcc.dump import InvalidDumpError, Loader, UnsupportedDumpLevelError,
 from store.mvcc.state_machine import StoreMachine
 from store.raft.snapshot.files import PART_BYTES, Header, SnapshotFile, SnapshotWriter
 
-# Revisions skipped by default: more than any store writes after a backup, so that clients never mistake new revisions
-# for lost ones.
-DEFAULT_BUMP = 1_000_000_000
 MAX_BUMP = 1 << 50
 
 
@@ -49,11 +46,13 @@ def read_file(path: Path, *, check: bool) -> tuple[StoreMachine, str]:
     return machine, digest.hexdigest()
 
 
-def skip_revisions(machine: StoreMachine, count: int) -> None:
+def skip_revisions(machine: StoreMachine, count: int | None) -> None:
     """Skip `count` revisions and compact all earlier history; 0 does nothing.
 
-    Watches that resume from an earlier revision get a compaction error and start over.
+    Watches that resume from an earlier revision get a compaction error and start over. With None, the group chooses
+    the revision when it starts (`store.epoch`).
     """
+    machine.restored = count is None
     if count:
         machine.keys.revision += count
         machine.keys.compact(machine.keys.revision)

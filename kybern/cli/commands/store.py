@@ -42,7 +42,7 @@ BumpOption = Annotated[
     int | None,
     typer.Option(
         metavar="N",
-        help="Skip this many revisions and compact earlier ones, so that watchers start over. Default: 1000000000.",
+        help="Skip exactly this many revisions instead of beginning a new epoch. Revisions may then fall.",
     ),
 ]
 FileArgument = Annotated[Path, typer.Argument(help="A snapshot file.")]

@@ -5,17 +5,20 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from store.epoch import MAX_CLOCK
+from store.mvcc.state_machine import StoreMachine
 from tests.conformance.store.group import Group, three_members
-from tests.integration.store.members import NAMES
+from tests.integration.store.members import NAMES, configure_all
+from tests.integration.store.serving import Certificates
+from tests.unit.store.ops.test_restore import sealed
 from tests.waiting import eventually
-
-BUMP = 1_000_000_000
 
 
 @pytest.fixture
@@ -28,6 +31,10 @@ def old(tmp_path: Path) -> Iterator[Group]:
 
 def items(group: Group, prefix: str) -> list[dict[str, Any]]:
     return list(group.json("get", "--prefix", prefix)["kvs"])
+
+
+def contents(group: Group, prefix: str) -> list[dict[str, Any]]:
+    return [kv | {"mod_revision": 0} for kv in items(group, prefix)]
 
 
 def successor(old: Group, folder: Path) -> Group:
@@ -70,13 +77,14 @@ def save(old: Group, file: Path) -> int:
 def test_three_members_restore_a_snapshot_and_reject_old_members(old: Group, tmp_path: Path) -> None:
     file = tmp_path / "copy"
     revision = save(old, file)
-    before = [kv for kv in items(old, "k/") if base64.b64decode(kv["key"]) != b"k/later"]
+    before = [kv for kv in contents(old, "k/") if base64.b64decode(kv["key"]) != b"k/later"]
     old.kill(*NAMES)
     new = successor(old, tmp_path / "new")
     for name in NAMES:
-        assert f"revision {revision + BUMP}, 7 keys, 1 leases" in new.kybern("snapshot", "restore", str(file), of=name)
+        assert f"revision {revision}, 7 keys, 1 leases" in new.kybern("snapshot", "restore", str(file), of=name)
     with running(new):
-        assert items(new, "k/") == before
+        assert contents(new, "k/") == before
+        assert min(kv["mod_revision"] for kv in items(new, "k/")) > revision + 5
         (lease,) = [kv["lease"] for kv in before if "lease" in kv]
         ttl_output = new.etcdctl("lease", "timetolive", f"{lease:x}", "--keys")
         assert "granted with TTL(600s)" in ttl_output
@@ -85,7 +93,7 @@ def test_three_members_restore_a_snapshot_and_reject_old_members(old: Group, tmp
         for seen in (revision, revision + 5):
             code, out, err = new.try_etcdctl("watch", "k/", f"--rev={seen}")
             assert "compacted" in out + err, (code, out, err)
-        assert new.json("put", "k/new", "1")["header"]["revision"] == revision + BUMP + 1
+        latest = new.json("put", "k/new", "1")["header"]["revision"]
         new.until_caught_up()
         hashes = new.json("endpoint", "hashkv")
         assert len({row["HashKV"]["hash"] for row in hashes}) == 1
@@ -103,6 +111,45 @@ def test_three_members_restore_a_snapshot_and_reject_old_members(old: Group, tmp
         new.start("s3")
         new.until_ready("s3")
         assert new.etcdctl("get", "k/new", "--print-value-only", endpoints=[new.clients["s3"]]) == "2"
+    # The same file again, on a machine that knows nothing of the first restore.
+    fresh = successor(old, tmp_path / "fresh")
+    restore_alone(fresh, file)
+    assert latest + 1 < revision_after_start(fresh) < 2**53
+
+
+def restore_alone(group: Group, file: Path, *options: str) -> None:
+    group.add("s1", members={"s1": group.configs["s1"].peer_address}, clients={"s1": group.clients["s1"]})
+    group.kybern("snapshot", "restore", str(file), *options)
+
+
+def revision_after_start(group: Group) -> int:
+    """Run s1 for one write."""
+    (group.folder / "s1.ready").unlink(missing_ok=True)
+    group.start("s1")
+    try:
+        group.until_ready("s1")
+        return int(group.json("put", "k/new", "1", endpoints=[group.clients["s1"]])["header"]["revision"])
+    finally:
+        group.kill("s1")
+
+
+def test_sole_member_begins_an_epoch_when_a_copy_is_put_back_but_not_when_it_restarts(tmp_path: Path) -> None:
+    file, certificates = tmp_path / "file", Certificates(tmp_path)
+    file.write_bytes(sealed(StoreMachine()))
+    group = Group(tmp_path, certificates, configure_all(tmp_path, certificates), certificates.master())
+    restore_alone(group, file, "--bump-revision=1000")
+    data = group.configs["s1"].data_dir
+    assert revision_after_start(group) == 1002
+    shutil.copytree(data, tmp_path / "copy")
+    assert revision_after_start(group) == 1003
+    shutil.rmtree(data)
+    shutil.copytree(tmp_path / "copy", data)
+    assert revision_after_start(group) > 1003
+    # As if the clock had been far ahead then.
+    (tmp_path / "s1.epoch").write_text(str(MAX_CLOCK))
+    shutil.rmtree(data)
+    group.kybern("snapshot", "restore", str(file))
+    assert revision_after_start(group) > MAX_CLOCK
 
 
 def _statuses(group: Group) -> list[dict[str, Any]]:

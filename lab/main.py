@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 import time
 from typing import Annotated
@@ -13,11 +14,12 @@ import typer
 from kybern.cli.util.exit_codes import invoke
 from kybern.cli.util.options import global_options
 from lab import demo, environment
-from lab.cluster import daemons, faults, lifecycle, state, status
+from lab.cluster import daemons, faults, lifecycle, new_hosts, provision, state, status
 from lab.cluster.leaders import LEADER, find_leader, leaders
 from lab.cluster.state import Lab
 from lab.errors import LabError
 from lab.host import names, network
+from lab.host.packet_filter import Flow
 from lab.progress import Progress, require_root
 
 app = typer.Typer(
@@ -103,10 +105,57 @@ def env(name: NameOption = names.DEFAULT) -> None:
 
 
 @app.command()
-def cut(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
-    """Disconnect a host from the network."""
-    faults.cut(_open(name, "cutting a host off"), host)
-    typer.echo(f"{host} is cut off; `kybern-lab heal {host}` reconnects it")
+def add(
+    node: Annotated[
+        str, typer.Option("--as", help="Join under this name, even if it is taken. Default: its own.")
+    ] = "",
+    clone: Annotated[str, typer.Option(help="Copy this node's disk and machine ID instead of joining.")] = "",
+    join: Annotated[bool, typer.Option(help="With --no-join, print the options for your own `kybern join`.")] = True,
+    start: Annotated[bool, typer.Option(help="Start its agent, without waiting until that serves.")] = True,
+    name: NameOption = names.DEFAULT,
+) -> None:
+    """Add a host with a container runtime to a running lab, and make it a node."""
+    if sum((bool(node), bool(clone), not join)) > 1:
+        raise LabError("--as, --clone and --no-join exclude each other")
+    lab = _open(name, "adding a host")
+    host = new_hosts.add(lab, clone)
+    typer.echo(f"{host} has the address {lab.subnet.host(host)}")
+    if not join:
+        typer.echo(f"`kybern join node` on it needs --no-start {shlex.join(provision.node_options(lab, host))}")
+    elif not clone:
+        provision.join_node(lab, host, node or host)
+    if join and start:
+        daemons.start(lab, host, "node")
+    else:
+        typer.echo(f"`kybern-lab start {host} node` starts its agent")
+
+
+@app.command()
+def cut(
+    host: HostArgument,
+    *,
+    to: Annotated[str, typer.Option(help="Drop only what it sends to these: m1,m2, machine, or all.")] = "",
+    from_: Annotated[str, typer.Option("--from", help="Drop only what these send to it; likewise.")] = "",
+    port: Annotated[int | None, typer.Option(help="Only packets to this port.", min=1, max=65535)] = None,
+    source_port: Annotated[int | None, typer.Option(help="Only packets from this port.", min=1, max=65535)] = None,
+    new: Annotated[bool, typer.Option("--new", help="Only attempts to open a TCP connection.")] = False,
+    name: NameOption = names.DEFAULT,
+) -> None:
+    """Disconnect a host from the network, or drop its packets in one direction. Cuts add up until `heal`.
+
+    `cut n1 --to m1,m2 --port 6444` keeps n1's packets from two masters' gRPC port. After `cut n1 --from all --new`, n1
+    accepts no connection, as behind NAT.
+    """
+    lab = _open(name, "cutting a host off")
+    if not to and not from_:
+        if port or source_port or new:
+            raise LabError("--port, --source-port and --new need a direction", "add --to all or --from all")
+        faults.cut(lab, host)
+    for peers, outbound in ((to, True), (from_, False)):
+        if peers:
+            hosts = () if peers == "all" else tuple(peers.split(","))
+            faults.drop(lab, host, Flow(outbound, hosts, port or 0, source_port or 0, new))
+    typer.echo(f"{host} is {'partly ' if to or from_ else ''}cut off; `kybern-lab heal {host}` reconnects it")
 
 
 @app.command()

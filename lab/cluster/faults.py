@@ -10,7 +10,8 @@ from lab.cluster import daemons, filesystem, lifecycle, teardown
 from lab.cluster.lifecycle import BALANCER, MACHINE
 from lab.cluster.state import Lab
 from lab.errors import LabError
-from lab.host import network, processes
+from lab.host import network, packet_filter, processes
+from lab.host.packet_filter import Flow
 from lab.host.processes import Process
 
 
@@ -23,13 +24,26 @@ def cut(lab: Lab, host: str) -> None:
     network.set_link(lab.names, lab.check_host(host), up=False)
 
 
+def drop(lab: Lab, host: str, flow: Flow) -> None:
+    """Drop some of a host's packets, beside those that are dropped already, until it is healed.
+
+    Raises:
+        LabError: when there is no such host or peer.
+    """
+    for peer in flow.peers:
+        if peer != MACHINE:
+            lab.check_host(peer)
+    packet_filter.drop(lab.names, lab.check_host(host), flow)
+
+
 def heal(lab: Lab, host: str) -> None:
-    """Reconnect a host.
+    """Undo `cut` and `drop`.
 
     Raises:
         LabError: when there is no such host.
     """
     network.set_link(lab.names, lab.check_host(host), up=True)
+    packet_filter.clear(lab.names, host)
 
 
 def pause(lab: Lab, host: str) -> set[Process]:

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.cluster.state import Lab
+from lab.cluster.state import KNOWN_RUNTIMES, Lab
 from lab.errors import LabError
 from lab.host.commands import run
 from lab.paths import kybern_home
@@ -95,13 +95,7 @@ def create(lab: Lab, host: str) -> None:
     Raises:
         LabError: when the kernel refuses.
     """
-    disk = lab.disk(host)
-    for folder in (disk / "root", *(_kept_at(lab, host, name) for name in DATA_FOLDERS.values())):
-        folder.mkdir(parents=True, exist_ok=True)
-    if not os.path.ismount(disk) and run("stat", "--file-system", "--format=%T", str(disk)).strip() == "overlayfs":
-        # As in a container. An overlay cannot keep its changes on another one.
-        run("mount", "-t", "tmpfs", "tmpfs", str(disk))
-        (disk / "root").mkdir()
+    _make_folders(lab, host)
     namespace = lab.names.mount_namespace(host)
     namespace.touch()
     try:
@@ -109,6 +103,32 @@ def create(lab: Lab, host: str) -> None:
     except LabError as error:
         hint = "the lab needs overlayfs (Linux 5.13 or later) and a local file system for its folder (KYBERN_HOME)"
         raise LabError(f"cannot make the file system of {host}: {error}", hint) from error
+
+
+def copy(lab: Lab, original: str, host: str) -> None:
+    """Give a new host the files of another, except for its runtime's containers and images. Call it before `create`.
+
+    Raises:
+        LabError: when a file cannot be copied.
+    """
+    _make_folders(lab, host)
+    pairs = [(lab.etc(original), lab.etc(host)), (_kept_at(lab, original, "volumes"), _kept_at(lab, host, "volumes"))]
+    pairs += [(p, lab.data(host) / p.name) for p in lab.data(original).iterdir() if p.name not in KNOWN_RUNTIMES]
+    layers = lab.disk(original).glob("layers/*/upper")
+    pairs += [(layer, lab.disk(host) / layer.relative_to(lab.disk(original))) for layer in layers]
+    for source, target in pairs:
+        target.parent.mkdir(parents=True, exist_ok=True)
+        run("cp", "--archive", "--no-target-directory", str(source), str(target))
+
+
+def _make_folders(lab: Lab, host: str) -> None:
+    disk = lab.disk(host)
+    for folder in (disk / "root", *(_kept_at(lab, host, name) for name in DATA_FOLDERS.values())):
+        folder.mkdir(parents=True, exist_ok=True)
+    if not os.path.ismount(disk) and run("stat", "--file-system", "--format=%T", str(disk)).strip() == "overlayfs":
+        # As in a container. An overlay cannot keep its changes on another one.
+        run("mount", "-t", "tmpfs", "tmpfs", str(disk))
+        (disk / "root").mkdir()
 
 
 def remove(lab: Lab, host: str) -> None:
@@ -133,7 +153,7 @@ def _setup_script(lab: Lab, host: str) -> str:
     # Without their submounts, among which are those of other labs.
     lines += [_bind(folder, folder, "--bind") for folder in shared]
     lines += [_bind(folder, folder, "--rbind") for folder in (lab.folder, lab.run_folder)]
-    machine_id = uuid.uuid5(uuid.NAMESPACE_DNS, lab.names.namespace(host)).hex
+    machine_id = uuid.uuid5(uuid.NAMESPACE_DNS, lab.names.namespace(lab.file.clones.get(host, host))).hex
     lines += [
         f"rm -f root/etc/machine-id; echo {machine_id} >root/etc/machine-id",
         f"echo {uuid.uuid4()} >root/run/boot_id",

@@ -122,7 +122,7 @@ def _start(lab: Lab, progress: Progress) -> None:
     masters, nodes = lab.file.masters, lab.file.nodes
     with progress.step(f"stores and {'containerd' if lab.file.runtime == CONTAINERD else 'Docker engines'}"):
         stores = [partial(_ensure, lab, m, "store") for m in masters]
-        _run_parallel([*stores, *(partial(_engine, lab, n) for n in nodes)])
+        _run_parallel([*stores, *(partial(start_runtime, lab, n) for n in nodes)])
     with progress.step("masters"):
         ensure_balancer(lab)
         _run_parallel(partial(_ensure, lab, m, "master") for m in masters)
@@ -145,7 +145,12 @@ def start_host(lab: Lab, host: str) -> None:
             daemons.wait_ready(lab, host, daemon)
 
 
-def _engine(lab: Lab, node: str) -> None:
+def start_runtime(lab: Lab, node: str) -> None:
+    """Start a node's container runtime, and give it the example images.
+
+    Raises:
+        LabError: when it does not start.
+    """
     _ensure(lab, node, "containerd")
     if lab.file.runtime == CONTAINERD:
         example_images.load_containerd(daemons.socket_path(lab, node, "containerd"))

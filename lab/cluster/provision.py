@@ -6,6 +6,7 @@ import contextlib
 import io
 import os
 import shutil
+import tempfile
 
 from kybern.cli.main import run
 from lab.cluster import daemons
@@ -32,17 +33,32 @@ def provision(lab: Lab) -> None:
         bundle = str(bundles / f"{master}.tar")
         kybern("certs", "master", master, "--out", bundle, "--dir", issuer)
         kybern("join", "master", "--bundle", bundle, *_folders(lab, master))
-    for node in lab.file.nodes:
-        bundle = str(bundles / f"{node}.tar")
-        kybern("certs", "node", node, "--address", lab.subnet.host(node), "--out", bundle, "--dir", issuer)
-        engine = ["--docker", f"unix://{daemons.socket_path(lab, node, 'docker')}"]
-        if lab.file.runtime == CONTAINERD:
-            engine = ["--cri", f"unix://{daemons.socket_path(lab, node, 'containerd')}"]
-        engine += ["--cgroup-parent", f"/{lab.names.cgroup(node)}"]
-        kybern("join", "node", "--bundle", bundle, *engine, *_folders(lab, node))
     shutil.rmtree(bundles)
+    for node in lab.file.nodes:
+        join_node(lab, node, node)
     shutil.copyfile(lab.etc(first) / "admin.kubeconfig", lab.kubeconfig)
     lab.kubeconfig.chmod(0o600)
+
+
+def join_node(lab: Lab, host: str, name: str) -> None:
+    """Make a host the node `name`.
+
+    Raises:
+        LabError: with what the command said.
+    """
+    issuer = str(lab.etc(lab.file.masters[0]))
+    with tempfile.TemporaryDirectory(dir=lab.folder) as folder:
+        bundle = f"{folder}/bundle.tar"
+        kybern("certs", "node", name, "--address", lab.subnet.host(host), "--out", bundle, "--dir", issuer)
+        kybern("join", "node", "--bundle", bundle, *node_options(lab, host))
+
+
+def node_options(lab: Lab, host: str) -> list[str]:
+    """The options that `kybern join node` needs on a host of the lab."""
+    engine = ["--docker", f"unix://{daemons.socket_path(lab, host, 'docker')}"]
+    if lab.file.runtime == CONTAINERD:
+        engine = ["--cri", f"unix://{daemons.socket_path(lab, host, 'containerd')}"]
+    return [*engine, "--cgroup-parent", f"/{lab.names.cgroup(host)}", *_folders(lab, host)]
 
 
 def kybern(*arguments: str) -> None:

@@ -49,6 +49,8 @@ class LabFile(msgspec.Struct, frozen=True):
     store: str = KYBERN_STORE
     # What the nodes run pods with: a member of KNOWN_RUNTIMES.
     runtime: str = DOCKER
+    # For each clone, the host whose machine ID it has.
+    clones: dict[str, str] = {}
 
 
 class Lab:

@@ -11,7 +11,7 @@ from kybern.duration import format_age
 from lab.cluster import daemons
 from lab.cluster.lifecycle import BALANCER, MACHINE
 from lab.cluster.state import Lab
-from lab.host import network
+from lab.host import network, packet_filter
 
 
 class DaemonStatus(msgspec.Struct, frozen=True):
@@ -19,7 +19,7 @@ class DaemonStatus(msgspec.Struct, frozen=True):
 
     host: str
     address: str
-    # Up or Cut.
+    # Up, or Cut if any of its packets are dropped.
     link: str
     daemon: str
     state: str
@@ -31,7 +31,7 @@ class DaemonStatus(msgspec.Struct, frozen=True):
 
 def status(lab: Lab, leaders: Mapping[str, str]) -> list[DaemonStatus]:
     """Every daemon of the lab. `leaders` names the hosts that lead, by daemon."""
-    cut = network.cut_hosts(lab.names)
+    cut = network.cut_hosts(lab.names) | packet_filter.filtered_hosts(lab.names)
     statuses = [_daemon_status(lab, MACHINE, BALANCER, lab.subnet.machine, "Up", leader=False)]
     for host in lab.hosts:
         link = "Cut" if host in cut else "Up"

@@ -95,10 +95,15 @@ def create(names: Names, subnet: Subnet, hosts: Iterable[str]) -> None:
     run("ip", "link", "set", names.link, "up")
     _batch(switch, f"link set machine master {BRIDGE} up")
     for host in hosts:
-        _create_host(names, subnet, host)
+        create_host(names, subnet, host)
 
 
-def _create_host(names: Names, subnet: Subnet, host: str) -> None:
+def create_host(names: Names, subnet: Subnet, host: str) -> None:
+    """Create a host's namespace and plug it into the bridge.
+
+    Raises:
+        LabError: when a link or namespace cannot be made.
+    """
     namespace = names.namespace(host)
     run("ip", "netns", "add", namespace)
     # The same after a reboot, or the neighbours would send to the old one for a while.
@@ -125,7 +130,7 @@ def reset_host(names: Names, subnet: Subnet, host: str) -> None:
     """
     _batch(names.switch, f"link delete {host}")
     run("ip", "netns", "delete", names.namespace(host))
-    _create_host(names, subnet, host)
+    create_host(names, subnet, host)
 
 
 def set_link(names: Names, host: str, *, up: bool) -> None:

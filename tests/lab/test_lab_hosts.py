@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import re
 import signal
+import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -75,6 +78,47 @@ def test_a_host_that_is_cut_off_reaches_nobody_until_it_is_healed(hosts: LabComm
     # The kernel puts a link into service a moment after it is up.
     eventually(lambda: reaches(hosts, "m1", n1), "n1 is reached again")
     assert hosts.status()["n1", "node"]["link"] == "Up"
+
+
+def received(lab: LabCommand, host: str, counter: str) -> int:
+    """One of a host's counters of ICMP messages."""
+    lines = lab("exec", host, "--", "grep", "^Icmp:", "/proc/net/snmp").splitlines()
+    return int(dict(zip(*map(str.split, lines), strict=True))[counter])
+
+
+def test_a_one_way_cut_drops_only_that_direction_between_those_hosts(hosts: LabCommand) -> None:
+    m1, n1 = address(hosts, "m1"), address(hosts, "n1")
+    before = {host: received(hosts, host, "InEchos") for host in ("m1", "n1")}
+    hosts("cut", "n1", "--to", "m1")
+    try:
+        assert not reaches(hosts, "m1", n1)
+        assert not reaches(hosts, "n1", m1)
+        assert {host: received(hosts, host, "InEchos") - count for host, count in before.items()} == {"m1": 0, "n1": 1}
+        assert reaches(hosts, "n2", n1)
+        assert hosts.status()["n1", "node"]["link"] == "Cut"
+    finally:
+        hosts("heal", "n1")
+    assert reaches(hosts, "m1", n1)
+
+
+def answers(address: str, port: int) -> bool:
+    """Whether an attempt to connect to a closed port is refused, and so got there and back."""
+    with socket.socket() as client:
+        client.settimeout(1)
+        return client.connect_ex((address, port)) == errno.ECONNREFUSED
+
+
+def test_cuts_of_single_ports_and_of_new_connections_add_up(hosts: LabCommand) -> None:
+    m1, n1 = address(hosts, "m1"), address(hosts, "n1")
+    try:
+        hosts("cut", "n1", "--from", "machine", "--port", "1")
+        hosts("cut", "n1", "--to", "all", "--source-port", "2")
+        assert [answers(n1, port) for port in (1, 2, 3)] == [False, False, True]
+        hosts("cut", "n1", "--from", "all", "--new")
+        assert not answers(n1, 3)
+        assert "refused" in hosts.run("exec", "n1", "--", "bash", "-c", f"echo >/dev/tcp/{m1}/3").stderr
+    finally:
+        hosts("heal", "n1")
 
 
 def test_every_node_has_an_engine_of_its_own_with_the_images(hosts: LabCommand) -> None:
@@ -226,6 +270,9 @@ def test_logs_hold_what_the_daemon_printed(hosts: LabCommand) -> None:
     ("words", "says"),
     [
         (("cut", "m9"), "no host m9"),
+        (("cut", "m1", "--to", "m9"), "no host m9"),
+        (("cut", "m1", "--port", "1"), "need a direction"),
+        (("add", "--clone", "m1"), "m1 is no node"),
         (("pause", "m9"), "no host m9"),
         (("reboot", "m9"), "no host m9"),
         (("kill", "m1", "docker"), "m1 has no docker"),
@@ -266,8 +313,14 @@ def small(stand_ins: Path, tmp_path: Path) -> Iterator[LabCommand]:
         lab("down")
 
 
-def test_down_leaves_nothing(small: LabCommand) -> None:
-    run_container(small, "n1")
+def test_a_clone_has_the_files_and_machine_id_of_its_original_and_down_leaves_nothing(small: LabCommand) -> None:
+    shell(small, "n1", "echo one >/file; echo two >/var/lib/kybern/volumes/file")
+    assert "n2 has the address" in small("add", "--clone", "n1")
+    files = "cat /file /var/lib/kybern/volumes/file /etc/machine-id"
+    assert shell(small, "n2", files) == shell(small, "n1", files)
+    config = (small.folder() / "hosts/n2/etc/node.yaml").read_text()
+    assert [line for line in config.splitlines() if re.search(r"\bn1\b|\.101\b", line)] == ["name: n1"]
+    run_container(small, "n2")
     result = small("down")
     assert "1 containers" in result
     assert small.leftovers() == []

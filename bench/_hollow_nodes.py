@@ -26,7 +26,6 @@ import time
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -52,7 +51,6 @@ from kybern.rpc import accepting
 from kybern.rpc.credentials import KEEPALIVE_OPTIONS, RARE_KEEPALIVE_OPTIONS
 from kybern.tasks import spawn
 from node.agent.nodestatus import lease, registration
-from node.masters import discovery_interval
 
 T = TypeVar("T")
 
@@ -204,7 +202,6 @@ class Agent(HollowNode):
         super().__init__(number, tls, options)
         self.coalesced = options.nodes > LARGE_CLUSTER_SIZE
         self.status_interval = registration.write_interval(options.nodes)
-        self._discovery_interval = discovery_interval(options.nodes)
         masters = [f"{HOST}:6444"]
         self._client = GrpcClient(masters, tls)
         self._config = NodeConfig(self.name, HOST, "", masters, tls, options.folder)
@@ -232,11 +229,9 @@ class Agent(HollowNode):
             self.revisions[kind] = events[-1].revision
 
     def chores(self) -> list[Callable[[], Awaitable[None]]]:
-        """Heartbeats, and the look for new masters."""
+        """Heartbeats."""
         signs = lease.NodeLease(self._config, self._client, _CLOCK, lambda: "", lambda: True)
-        # The agent reads the Endpoints of this Service, but a master on loopback has none.
-        look = partial(self._client.get, resources.SERVICES, "kubernetes", "default")
-        return [signs.run, lambda: every(self._discovery_interval, look, coalesced=self.coalesced)]
+        return [signs.run]
 
     async def stats(self, *_: object) -> node_agent_pb2.StatsResponse:
         """Answer a master's call for statistics."""

@@ -130,6 +130,9 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
     runtime = runtime_of(config, clock)
     client = GrpcClient(config.masters, config.tls)
     try:
+        informers = Informers(client)
+        masters = MasterDiscovery(config, informers.of(kinds.ENDPOINT_SLICES), client.learn)
+        await masters.start()
         base, settings = config.cluster, LiveSettings(config.cluster)
         follower = SettingsFollower(client, base, settings, config.data_dir / KEY)
         await follower.start(pinned=NODE_RESTART)
@@ -138,7 +141,6 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         async def settings_page() -> Page:
             return Page("application/json", configz(base, settings.current))
 
-        informers = Informers(client)
         blobs = BlobService(config, clock)
         async with (
             serving(
@@ -162,15 +164,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             service.pages.add("configz", settings_page)
             service.pages.add_metrics("metrics", agent.metrics.volumes)
             service.pages.add_metrics("metrics/probes", agent.metrics.probes)
-            nodes = informers.of(kinds.NODES)
-            node = _Node(
-                config,
-                agent,
-                network,
-                informers,
-                MasterDiscovery(config.masters, config.data_dir, client, client.learn, clock, lambda: len(nodes)),
-                follower,
-            )
+            node = _Node(config, agent, network, informers, masters, follower)
             await node.run(process)
     finally:
         await runtime.close()
@@ -282,7 +276,7 @@ class _Node:
                 part.cancel()
 
     async def _become_ready(self, process: daemon.Daemon) -> None:
-        async with process.waiting(f"a master at {', '.join(self.config.masters)}"):
+        async with process.waiting(f"a master at {', '.join(self.masters.addresses())}"):
             await self.agent.registration.registered.wait()
         await self.network.ready()
         self.agent.check()

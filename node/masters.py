@@ -1,143 +1,97 @@
-"""Discovers the cluster's current masters through the API.
+"""Follows the cluster's masters through the API.
 
 A node's configuration lists the masters that existed when it joined, and all of them may since have been replaced. So
-the node reads the Endpoints `kubernetes` and saves the hosts in `data_dir/masters.json` for its next start. The
-Endpoints list the REST port; the gRPC port is taken from the configured masters. A server must present a cluster
-certificate for its address, so a wrong address only costs an attempt.
+the agent follows the EndpointSlice of the Service `kubernetes`, and saves the masters in `data_dir/masters.json`, for
+its next start and for the host's commands. A server must present a cluster certificate for its address, so a wrong
+address only costs an attempt.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from ipaddress import IPv6Address, ip_address
-from pathlib import Path
+from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
 from kybern import atomic_file
-from kybern.api import resources
-from kybern.api.errors import StatusError
-from kybern.client.coalescing import LARGE_CLUSTER_SIZE, coalesce
-from kybern.client.interface import Client
-from kybern.clock import Clock
-from kybern.config.addresses import split, split_literal
+from kybern.api import ip
+from kybern.api.helpers import machines
+from kybern.api.types import EndpointSlice
+from kybern.client.informer import Informer
+from kybern.config import agent_files
+from kybern.config.addresses import split
+from kybern.config.models import NodeConfig
 
 log = logging.getLogger(__name__)
 
-FILE = "masters.json"
-# Seconds between two looks, and for how long one that is not seen any more is still tried: a master that is down is no
-# endpoint, and comes back.
-_INTERVAL = 60.0
-_ADDRESS_TTL = 3600.0
-# In a large cluster the interval grows, to keep to this many reads a second.
-_READS_PER_SECOND, _MAX_INTERVAL = 20, 250.0
+# Seconds between two attempts to save the masters.
+_RETRY_INTERVAL = 60.0
 
 
-class _Address(msgspec.Struct):
-    ip: str
+def current_masters(configured: Sequence[str], known: Sequence[str], api: EndpointSlice) -> list[str]:
+    """The masters' gRPC addresses, given those known so far and the slice of the API's Service. Pure.
 
-
-class _Subset(msgspec.Struct):
-    addresses: list[_Address] = []
-
-
-class _Endpoints(msgspec.Struct):
-    subsets: list[_Subset] = []
-
-
-def discovery_interval(nodes: int) -> float:
-    """Seconds between two looks, in a cluster of so many nodes."""
-    return min(max(_INTERVAL, nodes / _READS_PER_SECOND), _MAX_INTERVAL)
-
-
-def discovered_addresses(configured: Sequence[str], hosts: Iterable[str]) -> list[str]:
-    """Where masters on `hosts` serve gRPC that are none of the configured ones, in order.
-
-    Empty when the configured masters use different ports, because the port of the others is then unknown.
+    The slice has only the REST port. The gRPC port is that of the configured masters; if they differ in it, nothing is
+    learnt.
     """
-    endpoints = [split(address) for address in configured]
-    ports = {port for _, port in endpoints}
-    if len(ports) != 1:
-        return []
-    new = sorted(set(hosts) - {host for host, _ in endpoints})
+    ports, hosts = {split(address)[1] for address in configured}, machines.master_addresses([api])
+    if len(ports) != 1 or not hosts:
+        return list(known)
     port = ports.pop()
-    return [f"[{h}]:{port}" if isinstance(ip_address(h), IPv6Address) else f"{h}:{port}" for h in new]
+    listed = {f"[{host}]:{port}" if host.version == 6 else f"{host}:{port}" for host in hosts}
+    members = map(ip.parse_address, api.metadata.annotations.get(machines.MASTERS_ANNOTATION, "").split(","))
+    # Unless every master is a member of the store, one that is only down cannot be told from one that was removed.
+    return sorted(listed if hosts.issubset(members) else listed.union(known, configured))
 
 
 class MasterDiscovery:
-    """Tells a client of masters that its configuration does not name. `learn` is given all of these each time."""
+    """Tells a client of the current masters. `learn` is given all of them each time."""
 
     def __init__(
-        self,
-        configured: Sequence[str],
-        data_dir: Path,
-        client: Client,
-        learn: Callable[[Sequence[str]], Awaitable[None]],
-        clock: Clock,
-        count_nodes: Callable[[], int] = lambda: 1,
+        self, config: NodeConfig, slices: Informer[EndpointSlice], learn: Callable[[Sequence[str]], Awaitable[None]]
     ) -> None:
-        self._count_nodes = count_nodes
-        self._configured = configured
-        self._file = data_dir / FILE
-        self._client = client
+        self._configured = config.masters
+        self._file = config.data_dir / agent_files.MASTERS_FILE
         self._learn = learn
-        self._clock = clock
-        # When each was last an endpoint.
-        self._last_seen: dict[str, float] = {}
+        self._masters = self._saved = agent_files.learned_masters(config.data_dir)
+        self._slices = slices
+        self._changed = asyncio.Event()
+        slices.on_change(self._on_slice)
 
     def addresses(self) -> list[str]:
-        """The configured masters and those that were discovered."""
-        return [*self._configured, *self._last_seen]
+        """The current masters, and then the configured ones."""
+        return list(dict.fromkeys([*self._masters, *self._configured]))
+
+    async def start(self) -> None:
+        """Pass on the masters that an earlier process saved; before the first call to the API."""
+        await self._learn(self._masters)
 
     async def run(self) -> None:
-        """Poll until cancelled, starting with the masters that an earlier process saved."""
-        self._last_seen = dict.fromkeys(self._load(), self._clock.monotonic())
-        await self._learn(list(self._last_seen))
+        """Follow the API until cancelled."""
         while True:
-            try:
-                await self.refresh()
-            except (StatusError, msgspec.MsgspecError, ValueError) as error:
-                log.debug("the API's own endpoints cannot be read now: %s", error)
-            await asyncio.sleep(discovery_interval(self._count_nodes()))
-            if self._count_nodes() > LARGE_CLUSTER_SIZE:
-                await coalesce(self._clock)
+            await self._changed.wait()
+            self._changed.clear()
+            if (api := self._slices.get(machines.API_SERVICE)) is None:
+                continue
+            masters = current_masters(self._configured, self._masters, api)
+            if masters != self._masters:
+                log.info("the masters are %s", ", ".join(masters))
+                self._masters = masters
+            await self._learn(masters)
+            if masters != self._saved and not await self._save(masters):
+                asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._changed.set)
 
-    async def refresh(self) -> None:
-        """Look once.
+    def _on_slice(self, old: EndpointSlice | None, new: EndpointSlice | None) -> None:
+        # Only the masters' own slice: whoever may write in `default` can add others to the Service.
+        if new is not None and new.key == machines.API_SERVICE:
+            self._changed.set()
 
-        Raises:
-            StatusError: when the API fails.
-            ValueError, msgspec.MsgspecError: when what it says makes no sense.
-        """
-        document = await self._client.get(resources.ENDPOINTS, "kubernetes", "default")
-        endpoints = msgspec.json.decode(document, type=_Endpoints)
-        hosts = [address.ip for subset in endpoints.subsets for address in subset.addresses]
-        now, before = self._clock.monotonic(), sorted(self._last_seen)
-        self._last_seen |= dict.fromkeys(discovered_addresses(self._configured, hosts), now)
-        self._last_seen = {address: at for address, at in self._last_seen.items() if now - at < _ADDRESS_TTL}
-        if sorted(self._last_seen) != before:
-            log.info("masters that the configuration does not name: %s", ", ".join(sorted(self._last_seen)) or "none")
-            self._save()
-        # Each time: in the middle of an exchange of the certificate nothing is learnt.
-        await self._learn(sorted(self._last_seen))
-
-    def _load(self) -> list[str]:
+    async def _save(self, masters: list[str]) -> bool:
         try:
-            saved = msgspec.json.decode(self._file.read_bytes(), type=list[str])
-            for address in saved:
-                split_literal(address)
-        except FileNotFoundError:
-            return []
-        except (OSError, ValueError, msgspec.MsgspecError) as error:
-            log.warning("%s cannot be read and will be rewritten: %s", self._file, error)
-            return []
-        return [address for address in saved if address not in self._configured]
-
-    def _save(self) -> None:
-        """For the next start; without it, that one knows those of the configuration."""
-        try:
-            atomic_file.write(self._file, msgspec.json.encode(sorted(self._last_seen)), mode=0o644)
+            await asyncio.to_thread(atomic_file.write, self._file, msgspec.json.encode(masters), mode=0o644)
         except OSError as error:
             log.warning("%s cannot be written: %s", self._file, error)
+            return False
+        self._saved = masters
+        return True

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import stat
 import tarfile
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Literal
+from typing import Literal, TypeVar
 
 import msgspec
 
 from kybern import atomic_file
 from kybern.bootstrap.certificates import Files
 from kybern.bootstrap.cluster_file import ClusterFile
-from kybern.config.loading import dump, load, to_builtins
+from kybern.config import yaml_edit
+from kybern.config.loading import dump, load, parse, to_builtins
 from kybern.daemon import StartupError
 from kybern.errors import UserError
 from kybern.struct import Frozen
 
 CLUSTER_FILE = "cluster.yaml"
+CA_FILE = "pki/ca.crt"
 _MANIFEST = "bundle.json"
+_Config = TypeVar("_Config")
 # Far more than any real bundle needs.
 _MAX_BUNDLE_BYTES = 1 << 20
 
@@ -34,9 +38,18 @@ class Manifest(Frozen, forbid_unknown_fields=True):
     cluster: ClusterFile
 
 
-def existing_files(folder: Path, names: Iterable[str]) -> list[str]:
-    """The files that already exist."""
-    return [name for name in names if (folder / name).exists()]
+def refuse_existing(folder: Path, names: Iterable[str]) -> None:
+    """Refuse a folder that has one of these files.
+
+    Raises:
+        UserError: naming them.
+    """
+    if conflicts := [name for name in names if (folder / name).exists()]:
+        listed = ", ".join(conflicts[:3]) + (f" and {len(conflicts) - 3} more" if len(conflicts) > 3 else "")
+        raise UserError(
+            f"{folder} already has {listed}; nothing was written",
+            "this machine may belong to a cluster: choose another --dir, or replace its certificates with --force",
+        )
 
 
 def write(folder: Path, files: Files, *, force: bool) -> None:
@@ -45,12 +58,8 @@ def write(folder: Path, files: Files, *, force: bool) -> None:
     Raises:
         CliError: when one cannot be written, or exists and `force` is off (then nothing is written).
     """
-    if not force and (conflicts := existing_files(folder, files)):
-        names = ", ".join(conflicts[:3]) + (f" and {len(conflicts) - 3} more" if len(conflicts) > 3 else "")
-        raise UserError(
-            f"{folder} already has {names}; nothing was written",
-            "this machine may belong to a cluster: choose another --dir, or replace these files with --force",
-        )
+    if not force:
+        refuse_existing(folder, files)
     try:
         atomic_file.make_directories(folder / "pki", mode=0o700)
         (folder / "pki").chmod(0o700)
@@ -63,6 +72,34 @@ def write(folder: Path, files: Files, *, force: bool) -> None:
 def encode_config(config: object) -> bytes:
     """A configuration as a file's content."""
     return dump(config).encode()
+
+
+def edit_config(path: Path, config: object) -> bytes:
+    """The content of the file at `path` with this configuration: only the values that differ are rewritten.
+
+    A file that is missing or not valid, or whose aliases stand in the way, is written anew.
+    """
+    with contextlib.suppress(OSError, ValueError):
+        data = path.read_bytes()
+        old = parse(data, type(config), path.parent)
+        edited = data if old == config else yaml_edit.edit(data, to_builtins(old), to_builtins(config))
+        if parse(edited, type(config), path.parent) == config:
+            return edited
+    return encode_config(config)
+
+
+def load_config(path: Path, kind: type[_Config]) -> _Config | None:
+    """A daemon's configuration; None when this host does not run it.
+
+    Raises:
+        CliError: when it cannot be read or is not valid.
+    """
+    if not path.exists():
+        return None
+    try:
+        return load(path, kind)
+    except StartupError as error:
+        raise UserError(str(error)) from error
 
 
 def read_cluster(folder: Path) -> ClusterFile:
@@ -119,6 +156,8 @@ def unpack(path: Path) -> tuple[Manifest, Files]:
         ) from error
     if unexpected := [n for n in files if not _is_pki(n)]:
         raise UserError(f"{path} holds {unexpected[0]!r}, which no bundle has; nothing was written")
+    if CA_FILE not in files:
+        raise UserError(f"{path} has no {CA_FILE}", "`kybern certs` on a master makes bundles")
     return manifest, files
 
 

@@ -6,9 +6,15 @@ A host's files are a mapping from their path below the configuration folder to t
 from __future__ import annotations
 
 import base64
+import contextlib
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from kybern import pki
 from kybern.bootstrap.cluster_file import ClusterFile, api_names, kubeconfig, server_names
@@ -17,6 +23,7 @@ from kybern.pki import Identity, KeyPair
 Files = dict[str, bytes]
 
 ADMIN_USER = "kubernetes-admin"
+KUBECONFIG_FILE = "admin.kubeconfig"
 # An EncryptionConfiguration. It contains keys, so it is stored with the private keys.
 ENCRYPTION_FILE = "pki/encryption.key"
 # The group in the certificates of store members.
@@ -83,23 +90,42 @@ def node_files(file: ClusterFile, name: str, address: str, ca: KeyPair, now: dat
     return {"pki/ca.crt": ca.cert_pem, **_pem({"node": pair})}
 
 
-def admin_files(file: ClusterFile, ca: KeyPair, now: datetime, lifetime: timedelta, local_master: str = "") -> Files:
+def admin_files(
+    file: ClusterFile, ca: KeyPair, now: datetime, lifetime: timedelta, local_master: str = "", previous: bytes = b""
+) -> Files:
     """The administrator's certificate, and a kubeconfig that defaults to the master `local_master`."""
     pair = pki.issue(ca, Identity(ADMIN_USER, (pki.GROUP_ADMINS,)), now, lifetime=lifetime)
-    return {**_pem({"admin": pair}), **_kubeconfig(file, ca.cert_pem, pair.cert_pem, pair.key_pem, local_master)}
+    config = _kubeconfig(file, (ca.cert_pem, pair.cert_pem, pair.key_pem), local_master, previous)
+    return {**_pem({"admin": pair}), **config}
 
 
 def kubeconfig_of(file: ClusterFile, folder: Path, local_master: str) -> Files:
-    """Rebuild the administrator's kubeconfig from the certificate in a configuration folder."""
-    ca, cert, key = ((folder / "pki" / name).read_bytes() for name in ("ca.crt", "admin.crt", "admin.key"))
-    return _kubeconfig(file, ca, cert, key, local_master)
+    """Rebuild the administrator's kubeconfig, if a configuration folder has one, from the certificate there."""
+    if not (folder / KUBECONFIG_FILE).exists():
+        return {}
+    credentials = [(folder / "pki" / name).read_bytes() for name in ("ca.crt", "admin.crt", "admin.key")]
+    return _kubeconfig(file, credentials, local_master, read_kubeconfig(folder))
 
 
-def _kubeconfig(file: ClusterFile, ca: bytes, cert: bytes, key: bytes, local_master: str) -> Files:
-    text = kubeconfig(
-        file, user=ADMIN_USER, ca=_base64(ca), cert=_base64(cert), key=_base64(key), local_master=local_master
-    )
-    return {"admin.kubeconfig": text.encode()}
+def read_kubeconfig(folder: Path) -> bytes:
+    """The administrator's kubeconfig; empty if there is none."""
+    with contextlib.suppress(FileNotFoundError):
+        return (folder / KUBECONFIG_FILE).read_bytes()
+    return b""
+
+
+def api_ca_in(files: Files) -> KeyPair | None:
+    """The API's CA, if the files have its key."""
+    key = load_pem_private_key(files["pki/ca.key"], password=None) if "pki/ca.key" in files else None
+    if not isinstance(key, EllipticCurvePrivateKey):
+        return None
+    return KeyPair(x509.load_pem_x509_certificate(files["pki/ca.crt"]), key)
+
+
+def _kubeconfig(file: ClusterFile, credentials: Sequence[bytes], local_master: str, previous: bytes) -> Files:
+    ca, cert, key = map(_base64, credentials)
+    text = kubeconfig(file, user=ADMIN_USER, ca=ca, cert=cert, key=key, local_master=local_master, previous=previous)
+    return {KUBECONFIG_FILE: text.encode()}
 
 
 def _pem(pairs: dict[str, KeyPair]) -> Files:

@@ -17,12 +17,14 @@ import msgspec
 
 from kybern import manifest_yaml
 from kybern.api import ip
-from kybern.config import changes, paths, validation
+from kybern.config import changes, paths, validation, yaml_file
+from kybern.config.loading import to_builtins
 from kybern.config.models import (
     OMIT_DEFAULT,
     Cluster,
     CriRuntime,
     DockerRuntime,
+    FakeRuntime,
     MasterConfig,
     NodeConfig,
     NodePortNumber,
@@ -31,7 +33,7 @@ from kybern.config.models import (
 )
 from kybern.config.validation import MAX_MASTER_NAME_LENGTH
 from kybern.errors import UserError
-from kybern.struct import Frozen
+from kybern.struct import Frozen, replace
 
 
 class Ports(Frozen, forbid_unknown_fields=True):
@@ -64,6 +66,10 @@ class ClusterFile(Frozen, forbid_unknown_fields=True):
     ports: Ports = msgspec.field(default_factory=Ports)
     # The virtual address in kubeconfigs and certificates. A master copies it from the settings once it works.
     virtual_address: Annotated[str, OMIT_DEFAULT] = ""
+
+    def url_of(self, address: str) -> str:
+        """The server in kubeconfigs for a master's address."""
+        return f"https://{address}:{self.ports.rest}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,49 +137,72 @@ KUBELET_DIR = Path("/var/lib/kubelet")
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """Settings that are specific to one node."""
+    """Settings that are specific to one node. Those that are None or empty were not given."""
 
-    docker: str = "unix:///var/run/docker.sock"
-    cgroup_parent: str = ""
-    log_directory: Path = POD_LOGS_DIR
+    docker: str = ""
+    cgroup_parent: str | None = None
+    log_directory: Path | None = None
     labels: Mapping[str, str] | None = None
     reserved: Mapping[str, str] | None = None
-    # The socket of a CRI runtime that takes Docker's place; empty for Docker.
+    # The socket of a CRI runtime that takes Docker's place.
     cri: str = ""
-    kubelet_dir: Path = KUBELET_DIR
+    kubelet_dir: Path | None = None
 
 
 def node_config(file: ClusterFile, name: str, address: str, layout: Layout, options: NodeOptions) -> NodeConfig:
     """`node.yaml` of the node `name`."""
-    return NodeConfig(
+    config = NodeConfig(
         name=name,
         address=address,
         agent_address=f"{address}:{file.ports.agent}",
         masters=[f"{a}:{file.ports.grpc}" for a in file.members.values()],
         tls=layout.tls("node", "ca"),
         data_dir=layout.data / "node",
-        runtime=_runtime(options),
         cluster=file.cluster,
-        labels=dict(options.labels or {}),
-        reserved=dict(options.reserved or {}),
-        kubelet_dir=options.kubelet_dir,
+    )
+    return with_options(config, options)
+
+
+def with_options(config: NodeConfig, options: NodeOptions) -> NodeConfig:
+    """A node's configuration with the options that were given. Labels and reserved resources are added to its own."""
+    runtime = config.runtime
+    if endpoint := options.cri or options.docker:
+        kind = CriRuntime if options.cri else DockerRuntime
+        if not isinstance(runtime, kind):
+            runtime = kind(log_directory=getattr(runtime, "log_directory", POD_LOGS_DIR))
+        runtime = replace(runtime, endpoint=endpoint)
+    given = {"cgroup_parent": options.cgroup_parent, "log_directory": options.log_directory}
+    if not isinstance(runtime, FakeRuntime):
+        runtime = replace(runtime, **{name: value for name, value in given.items() if value is not None})
+    return replace(
+        config,
+        runtime=runtime,
+        labels={**config.labels, **(options.labels or {})},
+        reserved={**config.reserved, **(options.reserved or {})},
+        kubelet_dir=options.kubelet_dir or config.kubelet_dir,
     )
 
 
-def _runtime(options: NodeOptions) -> DockerRuntime | CriRuntime:
-    if options.cri:
-        return CriRuntime(options.cri, options.cgroup_parent, options.log_directory)
-    return DockerRuntime(options.docker, options.cgroup_parent, options.log_directory)
+def with_members(file: ClusterFile, members: Mapping[str, str]) -> ClusterFile:
+    """The cluster with these masters. An endpoint that was a master's address follows it, or passes to another one."""
+    owner = next((name for name, at in file.members.items() if file.endpoint == file.url_of(at)), None)
+    if owner is None or file.members[owner] in members.values():
+        return replace(file, members=dict(members))
+    endpoint = file.url_of(members.get(owner) or next(iter(members.values())))
+    return replace(file, members=dict(members), endpoint=endpoint)
 
 
-def kubeconfig(file: ClusterFile, *, user: str, ca: str, cert: str, key: str, local_master: str = "") -> str:
+def kubeconfig(
+    file: ClusterFile, *, user: str, ca: str, cert: str, key: str, local_master: str = "", previous: bytes = b""
+) -> str:
     """A kubeconfig with embedded certificates (`ca`, `cert`, `key`: PEM in base64).
 
     The default context uses the cluster's endpoint. If that is just a master's address, it uses the virtual address, or
     else the master `local_master`. Each master also gets its own context, for use when the default one is down.
+    What the administrator has added to the `previous` file stays.
     """
-    masters = {name: f"https://{address}:{file.ports.rest}" for name, address in file.members.items()}
-    virtual = f"https://{file.virtual_address}:{file.ports.rest}" if file.virtual_address else ""
+    masters = {name: file.url_of(address) for name, address in file.members.items()}
+    virtual = file.url_of(file.virtual_address) if file.virtual_address else ""
     default_server = file.endpoint
     if file.endpoint in masters.values():
         default_server = virtual or masters.get(local_master, file.endpoint)
@@ -197,7 +226,35 @@ def kubeconfig(file: ClusterFile, *, user: str, ca: str, cert: str, key: str, lo
         "contexts": [{"name": f"{user}@{c}", "context": {"cluster": c, "user": user}} for c in servers],
         "current-context": f"{user}@{name}",
     }
+    # A file that kubectl cannot read either has nothing to keep.
+    with contextlib.suppress(ValueError, TypeError, KeyError, AttributeError):
+        document = _with_additions(document, yaml_file.parse(previous))
     return manifest_yaml.dump([document])
+
+
+def _with_additions(ours: dict[str, Any], previous: dict[str, Any]) -> dict[str, Any]:
+    """Our kubeconfig with the other entries of the previous one, its contexts' namespaces and its current context."""
+    prefix = ours["clusters"][0]["name"]
+    old: dict[str, dict[str, Any]] = {
+        kind: {entry["name"]: entry for entry in previous.get(kind) or ()} for kind in ("clusters", "users", "contexts")
+    }
+    # Those of masters that have left.
+    gone = {
+        name
+        for name, entry in old["clusters"].items()
+        if name.startswith(f"{prefix}-") and entry["cluster"].get("tls-server-name") == "kubernetes"
+    } - {entry["name"] for entry in ours["clusters"]}
+    old["clusters"] = {name: entry for name, entry in old["clusters"].items() if name not in gone}
+    old["contexts"] = {n: entry for n, entry in old["contexts"].items() if entry["context"]["cluster"] not in gone}
+    merged = {kind: entries | {entry["name"]: entry for entry in ours[kind]} for kind, entries in old.items()}
+    merged["contexts"] |= old["contexts"]
+    current = previous.get("current-context")
+    return {
+        **previous,
+        **ours,
+        **{kind: list(entries.values()) for kind, entries in merged.items()},
+        "current-context": current if current in merged["contexts"] else ours["current-context"],
+    }
 
 
 def server_names(file: ClusterFile, name: str) -> list[str]:
@@ -214,14 +271,14 @@ def api_names(file: ClusterFile) -> set[str]:
     return {host for name in file.members for host in server_names(file, name)}
 
 
-def parse_settings(pairs: Sequence[str], **overrides: object) -> Cluster:
-    """Build a new cluster's settings from `field=value` strings and the keyword arguments that are not None.
+def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **overrides: object) -> Cluster:
+    """A new cluster's settings: `base`, then the keyword arguments that are not None, then `field=value` strings.
 
     Raises:
         CliError: for an unknown field or a value that breaks its rule.
     """
     # A file without this field is an older cluster's, which trusts every network.
-    values: dict[str, Any] = {"trusted_networks": []}
+    values: dict[str, Any] = {"trusted_networks": []} if base is None else to_builtins(base)
     values |= {k: v for k, v in overrides.items() if v is not None}
     for pair in pairs:
         field, sign, value = pair.partition("=")

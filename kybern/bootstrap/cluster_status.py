@@ -12,6 +12,7 @@ from kybern.bootstrap import health_checks
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Layout
 from kybern.bootstrap.health_checks import Health
+from kybern.bootstrap.masters import current_cluster
 from kybern.config import settings
 from kybern.config.addresses import split
 from kybern.config.models import Tls
@@ -59,7 +60,7 @@ def credentials(folder: Path) -> tuple[Tls, Tls | None]:
 
 async def gather_status(folder: Path) -> ClusterStatus:
     """Query every daemon that this host has credentials for."""
-    file = read_cluster(folder)
+    file = current_cluster(folder)
     api, store = credentials(folder)
     (stores, alarms), masters, nodes = await asyncio.gather(
         _stores(file, store), _masters(file, api), _nodes(file, api)

@@ -61,6 +61,16 @@ def local_address(master: str) -> str:
         raise UserError(f"there is no route to {master}: {error.strerror}", "--address names one") from error
 
 
+def is_local(address: str) -> bool:
+    """Whether this host has an IPv4 address."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind((address, 0))
+        except OSError:
+            return False
+    return True
+
+
 def fetch_ca(master: str, ca_fingerprint: str) -> bytes:
     """Fetch the CA certificate (PEM) that has this fingerprint from the master's handshake.
 

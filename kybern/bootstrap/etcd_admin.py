@@ -148,6 +148,12 @@ async def remove_member(endpoints: StoreEndpoints, number: int) -> None:
     await _call(endpoints, lambda c: cluster_pb2_grpc.ClusterStub(c).MemberRemove(request, timeout=COMMAND_TIMEOUT))
 
 
+async def update_member(endpoints: StoreEndpoints, number: int, peer_address: str) -> None:
+    """Change where the other members reach one; errors as `add_member`."""
+    request = cluster_pb2.MemberUpdateRequest(ID=number, peerURLs=[f"https://{peer_address}"])
+    await _call(endpoints, lambda c: cluster_pb2_grpc.ClusterStub(c).MemberUpdate(request, timeout=COMMAND_TIMEOUT))
+
+
 async def promote_member(endpoints: StoreEndpoints, number: int) -> None:
     """Give a learner a vote; errors as `add_member`."""
     request = cluster_pb2.MemberPromoteRequest(ID=number)

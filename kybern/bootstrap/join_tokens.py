@@ -15,6 +15,7 @@ from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.cluster_status import credentials
 from kybern.bootstrap.discovery import JOIN_PORT, fingerprint
+from kybern.bootstrap.masters import grpc_addresses
 from kybern.bootstrap.membership import local_master_name
 from kybern.bootstrap.tokens import Token
 from kybern.client.grpc import GrpcClient
@@ -75,11 +76,10 @@ async def api_client(folder: Path) -> AsyncIterator[GrpcClient]:
     Raises:
         CliError: when the API refuses or does not answer.
     """
-    file = read_cluster(folder)
-    layout = Layout(folder, folder)
+    addresses, layout = grpc_addresses(folder), Layout(folder, folder)
     # The administrator's certificate, where there is one: a master's own may not touch Secrets.
     tls = layout.tls("admin", "ca") if layout.key("admin").exists() else credentials(folder)[0]
-    client = GrpcClient([f"{address}:{file.ports.grpc}" for address in file.members.values()], tls)
+    client = GrpcClient(addresses, tls)
     try:
         yield client
     except StatusError as error:

@@ -6,25 +6,29 @@ cluster. A host gets its bundle with a token, or as a file, and writes its confi
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from kybern import atomic_file, linux, pki
-from kybern.bootstrap import bundles
-from kybern.bootstrap.bundles import CLUSTER_FILE, Manifest
+from kybern.bootstrap import bundles, host_files, rejoin
+from kybern.bootstrap.bundles import CA_FILE, CLUSTER_FILE, Manifest, load_config
 from kybern.bootstrap.certificates import (
     ENCRYPTION_FILE,
+    KUBECONFIG_FILE,
     ClusterCAs,
     Files,
     admin_files,
+    api_ca_in,
     kubeconfig_of,
     master_files,
     new_cluster_cas,
     node_files,
+    read_kubeconfig,
 )
 from kybern.bootstrap.cluster_file import (
     ClusterFile,
@@ -38,20 +42,37 @@ from kybern.bootstrap.cluster_file import (
     master_config,
     node_config,
     store_config,
+    with_members,
+    with_options,
 )
-from kybern.config.loading import load
+from kybern.bootstrap.host_files import Plan
+from kybern.config import agent_files
+from kybern.config.addresses import split
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from kybern.config.validation import MAX_NODE_NAME_LENGTH
-from kybern.daemon import StartupError
 from kybern.errors import UserError
 from kybern.struct import replace
 
+log = logging.getLogger(__name__)
+
 CERTIFICATE_LIFETIME = timedelta(days=365)
-# The agent keeps this file in its data directory.
-LEARNED_MASTERS_FILE = "masters.json"
+# What only a master has, and a bundle may lack.
+_OPTIONAL_MASTER_FILES = (
+    "pki/ca.key", "pki/store-ca.key", "pki/admin.crt", "pki/admin.key", ENCRYPTION_FILE, KUBECONFIG_FILE,
+)  # fmt: skip
 
 
-def init(file: ClusterFile, name: str, layout: Layout, now: datetime, *, force: bool = False) -> None:
+@dataclass(frozen=True, slots=True)
+class Force:
+    """`--force`: a folder that has files gets new certificates, and keeps its settings."""
+
+    # Told of each thing that is replaced.
+    report: host_files.Report
+    # Whether the layout's data folder was given, and so replaces the one in the host's files.
+    data_given: bool = False
+
+
+def init(file: ClusterFile, name: str, layout: Layout, now: datetime, *, force: Force | None = None) -> None:
     """Create a cluster: this host becomes its first master.
 
     Raises:
@@ -59,13 +80,22 @@ def init(file: ClusterFile, name: str, layout: Layout, now: datetime, *, force: 
     """
     check_new(file, linux.gateways())
     cas = new_cluster_cas(file.cluster.name, now)
-    files = {
-        **cas.files(),
-        **master_files(file, name, cas, now, CERTIFICATE_LIFETIME),
-        **admin_files(file, cas.api, now, CERTIFICATE_LIFETIME, name),
-        **_master_configuration(file, name, layout),
-    }
-    bundles.write(layout.folder, files, force=force)
+    files = cas.files() | master_files(file, name, cas, now, CERTIFICATE_LIFETIME)
+    # The store's data stays, so what is needed to read it does too.
+    before = predecessor(layout.folder, name, file.cluster.name) if force else None
+    _become_master(Manifest("master", name, file.members[name], file), files, layout, before, force)
+
+
+def predecessor(folder: Path, name: str, cluster_name: str | None) -> ClusterFile | None:
+    """The cluster whose settings and data `kybern init --force` takes over: one of that name, with that master here.
+
+    Raises:
+        UserError: when one of the folder's files is not valid.
+    """
+    store = host_files.existing_config(folder / "store.yaml", StoreConfig)
+    if store is None or store.name != name or cluster_name not in (None, store.cluster_name):
+        return None
+    return host_files.existing_config(folder / CLUSTER_FILE, ClusterFile)
 
 
 def master_bundle(
@@ -102,14 +132,12 @@ def record_members(folder: Path, masters: Mapping[str, str]) -> ClusterFile:
         CliError: when this host is not in a cluster, or an address is invalid.
     """
     before = bundles.read_cluster(folder)
-    file = replace(before, members={**before.members, **masters})
+    file = with_members(before, {**before.members, **masters})
     if file.members == before.members:
         return before
     check(file)
-    files = {CLUSTER_FILE: bundles.encode_config(file)} | _store_config_with_members(folder, file, masters)
-    if (folder / "admin.kubeconfig").exists():
-        files |= kubeconfig_of(file, folder, local_master_name(folder))
-    bundles.write(folder, files, force=True)
+    files = _store_config_with_members(folder, file, masters) | kubeconfig_of(file, folder, local_master_name(folder))
+    bundles.write(folder, files | {CLUSTER_FILE: bundles.edit_config(folder / CLUSTER_FILE, file)}, force=True)
     return file
 
 
@@ -123,8 +151,8 @@ def record_virtual_address(folder: Path, address: str) -> None:
     if before.virtual_address == address:
         return
     file = replace(before, virtual_address=address)
-    files = kubeconfig_of(file, folder, local_master_name(folder)) if (folder / "admin.kubeconfig").exists() else {}
-    bundles.write(folder, files | {CLUSTER_FILE: bundles.encode_config(file)}, force=True)
+    files = kubeconfig_of(file, folder, local_master_name(folder))
+    bundles.write(folder, files | {CLUSTER_FILE: bundles.edit_config(folder / CLUSTER_FILE, file)}, force=True)
 
 
 def _store_config_with_members(folder: Path, file: ClusterFile, names: Iterable[str]) -> Files:
@@ -142,7 +170,7 @@ def _store_config_with_members(folder: Path, file: ClusterFile, names: Iterable[
         members=store.members | {n: f"{a}:{ports.peers}" for n, a in others.items()},
         clients=store.clients | {n: f"{a}:{ports.store}" for n, a in others.items()},
     )
-    return {"store.yaml": bundles.encode_config(updated)} if updated != store else {}
+    return {"store.yaml": bundles.edit_config(folder / "store.yaml", updated)} if updated != store else {}
 
 
 def enable_joining(folder: Path) -> bool:
@@ -159,7 +187,7 @@ def enable_joining(folder: Path) -> bool:
     updated = msgspec.structs.replace(  # type: ignore[type-var] # it is a struct
         master, join_address=address, issuing_dir=folder
     )
-    bundles.write(folder, {"master.yaml": bundles.encode_config(updated)}, force=True)
+    bundles.write(folder, {"master.yaml": bundles.edit_config(folder / "master.yaml", updated)}, force=True)
     # In that version, only the first master had a kubeconfig, and it named no other master.
     issue_admin_kubeconfig(folder, pki.utc_now())
     return True
@@ -172,22 +200,14 @@ def issue_admin_kubeconfig(folder: Path, now: datetime) -> None:
         CliError: when it cannot issue certificates.
     """
     file, cas = bundles.read_cluster(folder), load_cluster_cas(folder)
-    bundles.write(folder, admin_files(file, cas.api, now, CERTIFICATE_LIFETIME, local_master_name(folder)), force=True)
+    files = admin_files(file, cas.api, now, CERTIFICATE_LIFETIME, local_master_name(folder), read_kubeconfig(folder))
+    bundles.write(folder, files, force=True)
 
 
 def local_master_name(folder: Path) -> str:
     """The name of this host's master; empty when it runs none."""
     store = load_config(folder / "store.yaml", StoreConfig)
     return store.name if store is not None else ""
-
-
-def master_addresses(node: NodeConfig) -> list[str]:
-    """The gRPC addresses of all masters that a node knows: those it joined with may all have been replaced since."""
-    try:
-        learned = msgspec.json.decode((node.data_dir / LEARNED_MASTERS_FILE).read_bytes(), type=list[str])
-    except (OSError, msgspec.MsgspecError):
-        learned = []
-    return list(dict.fromkeys([*node.masters, *learned]))
 
 
 def node_bundle(folder: Path, name: str, address: str, now: datetime) -> bytes:
@@ -204,36 +224,122 @@ def node_bundle(folder: Path, name: str, address: str, now: datetime) -> bytes:
     return bundles.pack(Manifest("node", name, address, file), content)
 
 
-def join_master(bundle: Path, layout: Layout, *, force: bool = False) -> Manifest:
+def join_master(bundle: Path, layout: Layout, *, force: Force | None = None) -> Manifest:
     """Make this host the master that the bundle was issued for. With the CA keys, it gets a kubeconfig too.
 
     Raises:
-        CliError: when it is not a master's bundle or the folder has files already.
+        CliError: when it is not a master's bundle, or the folder has files already or some that are not valid.
     """
     manifest, files = _open_bundle(bundle, "master")
-    files |= _master_configuration(manifest.cluster, manifest.name, layout, encrypted=ENCRYPTION_FILE in files)
-    bundles.write(layout.folder, files, force=force)
-    if "pki/ca.key" in files:
-        issue_admin_kubeconfig(layout.folder, pki.utc_now())
+    before = _own_cluster(layout.folder, manifest, files)
+    _become_master(manifest, files, layout, before, force)
     return manifest
 
 
-def join_node(bundle: Path, layout: Layout, options: NodeOptions, *, force: bool = False) -> Manifest:
-    """Make this host the node that the bundle was issued for.
-
-    A master may be a node too: what both have (the CA's certificate, the cluster) must be the same.
+def join_node(bundle: Path, layout: Layout, options: NodeOptions, *, force: Force | None = None) -> Manifest:
+    """Make this host the node that the bundle was issued for. A master of the same cluster may be a node too.
 
     Raises:
-        CliError: when it is not a node's bundle, or the folder has other files already.
+        CliError: when it is not a node's bundle, or the folder has other files already or some that are not valid.
     """
     check_options(options)
     manifest, files = _open_bundle(bundle, "node")
+    folder, plan = layout.folder, Plan(files)
+    before = _own_cluster(folder, manifest, files)
+    if not (folder / "store.yaml").exists():
+        plan.configs[CLUSTER_FILE] = manifest.cluster
+    elif before is None:
+        raise UserError(
+            f"this machine is a master of another cluster than the node {manifest.name}; nothing was written",
+            "`kybern reset` takes it out of that cluster",
+        )
+    if before is not None and _has_content(folder / CA_FILE, files[CA_FILE]):
+        del files[CA_FILE]
+    if force is None:
+        bundles.refuse_existing(folder, [*files, "node.yaml", *(plan.configs if before is None else ())])
     config = node_config(manifest.cluster, manifest.name, manifest.address, layout, options)
-    files[CLUSTER_FILE] = bundles.encode_config(manifest.cluster)
-    files["node.yaml"] = bundles.encode_config(config)
-    same = [n for n in ("pki/ca.crt", CLUSTER_FILE) if _has_content(layout.folder / n, files[n])]
-    bundles.write(layout.folder, {n: data for n, data in files.items() if n not in same}, force=force)
+    if force is not None and (own := host_files.existing_config(folder / "node.yaml", NodeConfig)) is not None:
+        data_dir = config.data_dir if force.data_given else own.data_dir
+        config = with_options(replace(rejoin.node(own, config, before), data_dir=data_dir), options)
+        before = before if own.name == config.name else None
+    _add_node(plan, config, same_member=before is not None)
+    _apply(folder, plan, force)
     return manifest
+
+
+def set_master_address(layout: Layout, address: str, force: Force) -> None:
+    """Give the master of this host, and its node, another address in their files and certificates.
+
+    Raises:
+        UserError: when this host cannot issue certificates, or the address breaks a rule.
+    """
+    before, cas = bundles.read_cluster(layout.folder), load_cluster_cas(layout.folder)
+    name = local_master_name(layout.folder)
+    file = with_members(before, {**before.members, name: check_host(before, "ADDRESS", address)})
+    check(file)
+    files = cas.files() | master_files(file, name, cas, pki.utc_now(), CERTIFICATE_LIFETIME)
+    files.pop(ENCRYPTION_FILE, None)
+    _become_master(Manifest("master", name, address, file), files, layout, before, force)
+
+
+def _own_cluster(folder: Path, manifest: Manifest, files: Files) -> ClusterFile | None:
+    """The host's `cluster.yaml` if a bundle is of its cluster, and the bundle's if it has lost that; otherwise None."""
+    if not host_files.belongs_to(folder, files[CA_FILE], manifest.cluster.members.values()):
+        return None
+    return host_files.existing_cluster(folder) or manifest.cluster
+
+
+def _become_master(
+    manifest: Manifest, files: Files, layout: Layout, before: ClusterFile | None, force: Force | None
+) -> None:
+    """Write a master's files. `before` is the host's `cluster.yaml` if it stays in its cluster."""
+    folder, file, name, now = layout.folder, manifest.cluster, manifest.name, pki.utc_now()
+    store, master = store_config(file, name, layout), master_config(file, name, layout)
+    if ENCRYPTION_FILE in files:
+        master = replace(master, encryption=folder / ENCRYPTION_FILE)
+    if force is None:
+        bundles.refuse_existing(folder, [*files, CLUSTER_FILE, "store.yaml", "master.yaml", KUBECONFIG_FILE])
+    own_store = host_files.existing_config(folder / "store.yaml", StoreConfig)
+    own_master = host_files.existing_config(folder / "master.yaml", MasterConfig)
+    plan = Plan(dict(files))
+    if (ca := api_ca_in(files)) is not None:
+        previous = read_kubeconfig(folder) if before is not None else b""
+        plan.files |= admin_files(file, ca, now, CERTIFICATE_LIFETIME, name, previous)
+        if (node := host_files.existing_config(folder / "node.yaml", NodeConfig)) is not None:
+            _move_node_along(plan, node, own_store, manifest, layout, before)
+    if own_store is not None:
+        kept = rejoin.store(own_store, store)
+        if force is not None and force.data_given and own_store.data_dir != store.data_dir:
+            kept = replace(kept, data_dir=store.data_dir)
+        store = kept
+    master = rejoin.master(own_master, master, before) if own_master is not None else master
+    plan.configs |= {"store.yaml": store, "master.yaml": master, CLUSTER_FILE: file}
+    if before is None and force is not None:
+        plan.obsolete += [folder / other for other in _OPTIONAL_MASTER_FILES if other not in plan.files]
+    _apply(folder, plan, force)
+
+
+def _move_node_along(
+    plan: Plan, own: NodeConfig, store: StoreConfig | None, master: Manifest, layout: Layout, before: ClusterFile | None
+) -> None:
+    """Plan the files of a master's own node. A name or an address that it shared with the master stays shared."""
+    name = master.name if store is not None and store.name == own.name else own.name
+    address = master.address if store is not None and split(store.peer_address)[0] == own.address else own.address
+    ca = api_ca_in(plan.files)
+    assert ca is not None  # noqa: S101 - the caller has checked
+    plan.files |= node_files(master.cluster, name, address, ca, pki.utc_now(), CERTIFICATE_LIFETIME)
+    config = rejoin.node(own, node_config(master.cluster, name, address, layout, NodeOptions()), before)
+    _add_node(plan, config, same_member=before is not None and name == own.name)
+
+
+def _add_node(plan: Plan, config: NodeConfig, *, same_member: bool) -> None:
+    plan.configs["node.yaml"] = config
+    names = [agent_files.CLAIM, *(() if same_member else agent_files.OF_MEMBERSHIP)]
+    plan.obsolete += [config.data_dir / name for name in names]
+
+
+def _apply(folder: Path, plan: Plan, force: Force | None) -> None:
+    host_files.apply(folder, plan, pki.utc_now(), force.report if force is not None else log.info)
 
 
 def renew(folder: Path, now: datetime) -> list[str]:
@@ -248,8 +354,9 @@ def renew(folder: Path, now: datetime) -> list[str]:
         files |= master_files(file, store.name, cas, now, CERTIFICATE_LIFETIME)
     if (node := load_config(folder / "node.yaml", NodeConfig)) is not None:
         files |= node_files(file, node.name, node.address, cas.api, now, CERTIFICATE_LIFETIME)
-    if (folder / "admin.kubeconfig").exists():
-        files |= admin_files(file, cas.api, now, CERTIFICATE_LIFETIME, local_master_name(folder))
+    if (folder / KUBECONFIG_FILE).exists():
+        previous = read_kubeconfig(folder)
+        files |= admin_files(file, cas.api, now, CERTIFICATE_LIFETIME, local_master_name(folder), previous)
     return _replace_certificates(folder, files)
 
 
@@ -323,37 +430,6 @@ def _open_bundle(bundle: Path, kind: str) -> tuple[Manifest, Files]:
         other = f"`kybern join {manifest.kind} --bundle {bundle}`"
         raise UserError(f"{bundle} is the bundle of a {manifest.kind}, not of a {kind}", f"you may mean {other}")
     return manifest, files
-
-
-def _master_configuration(file: ClusterFile, name: str, layout: Layout, *, encrypted: bool = False) -> Files:
-    master = master_config(file, name, layout)
-    if encrypted:
-        master = msgspec.structs.replace(  # type: ignore[type-var] # it is a struct
-            master, encryption=layout.folder / ENCRYPTION_FILE
-        )
-    configs: dict[str, object] = {
-        CLUSTER_FILE: file,
-        "store.yaml": store_config(file, name, layout),
-        "master.yaml": master,
-    }
-    return {path: bundles.encode_config(config) for path, config in configs.items()}
-
-
-_Config = TypeVar("_Config", StoreConfig, MasterConfig, NodeConfig)
-
-
-def load_config(path: Path, kind: type[_Config]) -> _Config | None:
-    """A daemon's configuration; None when this host does not run it.
-
-    Raises:
-        CliError: when it cannot be read or is not valid.
-    """
-    if not path.exists():
-        return None
-    try:
-        return load(path, kind)
-    except StartupError as error:
-        raise UserError(str(error)) from error
 
 
 def _replace_certificates(folder: Path, files: Files) -> list[str]:

@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from kybern.bootstrap import bundles
-from kybern.bootstrap.bundles import CLUSTER_FILE
+from kybern.bootstrap.bundles import CLUSTER_FILE, load_config
 from kybern.bootstrap.certificates import Files
-from kybern.bootstrap.membership import load_config
 from kybern.config.models import Cluster, MasterConfig, NodeConfig
 from kybern.struct import replace
 
@@ -53,7 +52,7 @@ def migrate_defaults(folder: Path) -> list[str]:
     files: Files = {}
     for name, config in configs.items():
         if config is not None and (cluster := with_current_defaults(config.cluster)) != config.cluster:
-            files[name] = bundles.encode_config(replace(config, cluster=cluster))
+            files[name] = bundles.edit_config(folder / name, replace(config, cluster=cluster))
     if files:
         bundles.write(folder, files, force=True)
     return list(files)

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
-
-import msgspec
 
 from kybern.bootstrap import bundles
-from kybern.bootstrap.bundles import CLUSTER_FILE
-from kybern.bootstrap.certificates import Files
-from kybern.bootstrap.cluster_file import ClusterFile
-from kybern.bootstrap.membership import load_config
+from kybern.bootstrap.bundles import CLUSTER_FILE, load_config
+from kybern.bootstrap.certificates import Files, kubeconfig_of
+from kybern.bootstrap.cluster_file import ClusterFile, with_members
+from kybern.bootstrap.masters import current_cluster
 from kybern.config.addresses import split
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from kybern.errors import UserError
+from kybern.struct import replace
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +49,9 @@ def plan_removal(folder: Path, name: str) -> RemovalPlan:
             "run `kybern master remove` there, then `kybern reset` here",
         )
     others = {n: a for n, a in file.members.items() if n != name}
+    if not others and store is None and (current := current_cluster(folder).members).keys() - {name}:
+        # A node that has outlived all masters of its files follows their successors by itself.
+        return RemovalPlan(name, "", file, {}, None, [other for other in current if other != name])
     if not others:
         raise UserError(f"{name} is the only master of the cluster; nothing was changed")
     address = file.members.get(name) or (split(store.members[name])[0] if store and name in store.members else "")
@@ -59,19 +60,23 @@ def plan_removal(folder: Path, name: str) -> RemovalPlan:
     files: Files = {}
     if store is not None and name in (store.members | store.clients):
         members, clients = _without(store.members, name), _without(store.clients, name)
-        files["store.yaml"] = _encode_with(store, members=members, clients=clients)
+        files["store.yaml"] = bundles.edit_config(
+            folder / "store.yaml", replace(store, members=members, clients=clients)
+        )
     if master is not None and (remaining := _without_host(master.store, removed_address)) != master.store:
-        files["master.yaml"] = _encode_with(master, store=remaining)
+        files["master.yaml"] = bundles.edit_config(folder / "master.yaml", replace(master, store=remaining))
     if node is not None and (remaining := _without_host(node.masters, removed_address)) != node.masters:
         if not remaining:
             raise UserError(
                 f"{folder / 'node.yaml'} names no other master than {name}; nothing was changed",
                 "join the node again: `kybern token create` on a master prints the command; add --force",
             )
-        files["node.yaml"] = _encode_with(node, masters=remaining)
+        files["node.yaml"] = bundles.edit_config(folder / "node.yaml", replace(node, masters=remaining))
     # Written last, so that an interrupted command can be repeated and still finds the address.
     if name in file.members:
-        files[CLUSTER_FILE] = _encode_with(file, members=others)
+        after = with_members(file, others)
+        files |= kubeconfig_of(after, folder, store.name if store is not None else "")
+        files[CLUSTER_FILE] = bundles.edit_config(folder / CLUSTER_FILE, after)
     return RemovalPlan(name, address, file, files, store, list(others))
 
 
@@ -81,8 +86,3 @@ def _without(named: dict[str, str], name: str) -> dict[str, str]:
 
 def _without_host(addresses: Sequence[str], host: str) -> list[str]:
     return [a for a in addresses if split(a)[0] != host]
-
-
-def _encode_with(config: Any, **fields: object) -> bytes:
-    replace: Callable[..., object] = msgspec.structs.replace
-    return bundles.encode_config(replace(config, **fields))

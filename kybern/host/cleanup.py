@@ -15,6 +15,7 @@ from pathlib import Path
 
 from kybern import command, snapshots
 from kybern.bootstrap.cluster_file import Layout
+from kybern.bootstrap.host_files import COPIES_PATTERN
 from kybern.linux import mount_points
 
 _UID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
@@ -29,7 +30,7 @@ _VOLUMES = rf"pvc-{_UID}(_[a-z0-9._-]*)?|\.pvc-{_UID}(_[a-z0-9._-]*)?\.(identity
 
 def config_paths(layout: Layout) -> list[Path]:
     """What Kybern created in the configuration folder. `cluster.yaml` is last: a repeated reset needs it."""
-    files = [*_matching(layout.folder / "pki", _PKI), *_matching(layout.folder, _CONFIGURATION)]
+    files = [*_matching(layout.folder / "pki", _PKI), *_matching(layout.folder, f"{_CONFIGURATION}|{COPIES_PATTERN}")]
     return sorted(files, key=lambda path: path.name == "cluster.yaml")
 
 

@@ -51,6 +51,8 @@ class BundleIssuer:
         try:
             hosts = {name: split_literal(address)[0] for name, address in members.items()}
             async with self._lock:
+                # After a change of this master's address, the store may list the old one for a moment.
+                hosts.pop(await asyncio.to_thread(membership.local_master_name, self._folder), None)
                 await asyncio.to_thread(membership.record_members, self._folder, hosts)
         except (UserError, ValueError) as error:
             log.warning("cannot record new masters in %s: %s", self._folder, error)

@@ -14,9 +14,10 @@ import typer
 
 from kybern import atomic_file
 from kybern.bootstrap import membership
-from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.health_checks import REQUEST_TIMEOUT, describe_rpc_error
+from kybern.bootstrap.masters import grpc_addresses
 from kybern.cli.util.options import FolderOption, ForceOption
 from kybern.config.models import NodeConfig, Tls
 from kybern.errors import UserError
@@ -149,8 +150,8 @@ def _renew_through_master(folder: Path, *, with_ca_keys: bool) -> list[str]:
                 _request_renewal(others, Layout(folder, folder).tls("master-client", "ca"), file.members[local_master])
             )
         )
-    if (node := membership.load_config(folder / "node.yaml", NodeConfig)) is not None:
-        bundles.append(asyncio.run(_request_renewal(membership.master_addresses(node), node.tls, node.address)))
+    if (node := load_config(folder / "node.yaml", NodeConfig)) is not None:
+        bundles.append(asyncio.run(_request_renewal(grpc_addresses(folder), node.tls, node.address)))
     written = []
     with tempfile.TemporaryDirectory() as scratch:
         for data in bundles:

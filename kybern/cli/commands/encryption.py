@@ -12,8 +12,8 @@ import msgspec
 import typer
 
 from kybern.bootstrap import bundles
+from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.certificates import ENCRYPTION_FILE
-from kybern.bootstrap.membership import load_config
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.options import FolderOption, ReadOnlyFolderOption
 from kybern.client.encrypted import REGISTRY, Keyring, problem, sealed_with
@@ -56,7 +56,8 @@ def enable(folder: FolderOption = CONFIG_DIR) -> None:
         raise UserError(f"{config.encryption or path} already exists", "docs/security.md explains how to rotate keys")
     updated = msgspec.structs.replace(config, encryption=path)  # type: ignore[type-var] # it is a struct
     text = keys.example("key1", os.urandom(32))
-    bundles.write(folder, {ENCRYPTION_FILE: text.encode(), "master.yaml": bundles.encode_config(updated)}, force=True)
+    files = {ENCRYPTION_FILE: text.encode(), "master.yaml": bundles.edit_config(folder / "master.yaml", updated)}
+    bundles.write(folder, files, force=True)
     typer.echo(f"{path} has a new key. Back it up separately from the store: Secrets cannot be read without it.")
     typer.echo("Next:")
     typer.echo("  systemctl restart kybern-master")

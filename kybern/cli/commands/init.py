@@ -7,17 +7,19 @@ from typing import Annotated
 import typer
 
 from kybern.bootstrap import membership
-from kybern.bootstrap.cluster_file import ClusterFile, Layout, Ports, check_name, parse_settings
-from kybern.cli.commands.join import NodeOption, set_up_master
+from kybern.bootstrap.cluster_file import ClusterFile, Ports, check_name, parse_settings
+from kybern.cli.commands.join import NodeOption, host_layout, set_up_master, was_given
 from kybern.cli.commands.up import can_start_alone, start_first_master
-from kybern.cli.util.options import DataOption, FolderOption, ForceOption
+from kybern.cli.util.options import DataOption, FolderOption
 from kybern.errors import UserError
 from kybern.host.paths import CONFIG_DIR, DATA_DIR
-from kybern.host.systemd import start_command
+from kybern.host.systemd import service_manager, start_command
 from kybern.pki import utc_now
+from kybern.struct import replace
 
 
 def init(
+    context: typer.Context,
     name: Annotated[str, typer.Option(help="Name of this master.")],
     address: Annotated[str, typer.Option(help="Address at which other machines reach this one.")],
     member: Annotated[
@@ -45,7 +47,12 @@ def init(
     join_port: Annotated[int, typer.Option(help="Port for machines that want to join.", min=1, max=65535)] = 6445,
     folder: FolderOption = CONFIG_DIR,
     data: DataOption = DATA_DIR,
-    force: ForceOption = False,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Start over with new CAs, and keep this machine's settings. Other machines must join again."
+        ),
+    ] = False,
     node: NodeOption = False,
 ) -> None:
     """Create a cluster, with this machine as its first master: certificates, configuration and a kubeconfig."""
@@ -54,17 +61,27 @@ def init(
     if members[name] != address:
         raise UserError(f"--member says that {name} is at {members[name]}, --address says {address}")
     overrides = {"pod_cidr": pod_cidr, "service_cidr": service_cidr, "dns_address": dns_address, "domain": domain}
-    cluster = parse_settings(set_ or [], name=cluster_name, virtual_address=virtual_address, **overrides)
-    ports = Ports(rest=rest_port, grpc=grpc_port, join=join_port)
-    file = ClusterFile(endpoint or f"https://{address}:{rest_port}", members, cluster, ports, cluster.virtual_address)
-    layout = Layout(folder.absolute(), data.absolute())
-    membership.init(file, name, layout, utc_now(), force=force)
-    typer.echo(f"{layout.folder}: created the cluster {cluster_name} with {name} as its first master.")
+    layout, forced = host_layout(context, folder, data, force=force)
+    named = cluster_name if was_given(context, "cluster_name") else None
+    before = membership.predecessor(layout.folder, name, named) if force else None
+    base = before.cluster if before is not None else None
+    cluster = parse_settings(set_ or [], base, name=named, virtual_address=virtual_address, **overrides)
+    numbers = {"rest": rest_port, "grpc": grpc_port, "join": join_port}
+    given = {port: number for port, number in numbers.items() if was_given(context, f"{port}_port")}
+    ports = replace(before.ports if before is not None else Ports(), **given)
+    if before is not None and before.endpoint not in map(before.url_of, before.members.values()):
+        endpoint = endpoint or before.endpoint
+    file = ClusterFile(endpoint or f"https://{address}:{ports.rest}", members, cluster, ports, cluster.virtual_address)
+    membership.init(file, name, layout, utc_now(), force=forced)
+    typer.echo(f"{layout.folder}: created the cluster {cluster.name} with {name} as its first master.")
     daemons = set_up_master(layout, node=node)
     if len(members) % 2 == 0:
         typer.echo(f"Note: {len(members)} masters survive no more losses than {len(members) - 1}; use an odd number.")
     if can_start_alone(layout, members):
-        typer.echo("\n".join(start_first_master(layout, node=node)))
+        if force:
+            # Daemons that run would go on with the files that were replaced.
+            service_manager(layout).stop(daemons[::-1])
+        typer.echo("\n".join(start_first_master(layout, node="kybern-node" in daemons)))
         return
     typer.echo("Next:")
     for peer in (m for m in members if m != name):

@@ -10,17 +10,22 @@ import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from kybern import atomic_file
-from kybern.bootstrap import discovery, membership
+from kybern.bootstrap import bundles, discovery, etcd_admin, host_files, membership
 from kybern.bootstrap.cluster_file import KUBELET_DIR, POD_LOGS_DIR, Layout, NodeOptions
+from kybern.bootstrap.etcd_admin import StoreEndpoints
+from kybern.bootstrap.membership import Force
 from kybern.cli.commands.install import complete_installation
 from kybern.cli.commands.store import store
 from kybern.cli.util.exit_codes import invoke
-from kybern.cli.util.options import DataOption, FolderOption, ForceOption
+from kybern.cli.util.options import DataOption, FolderOption
+from kybern.config.addresses import split
+from kybern.config.loading import load
+from kybern.config.models import DockerRuntime, NodeConfig, StoreConfig
 from kybern.errors import UserError
 from kybern.host import installer
 from kybern.host.paths import CONFIG_DIR, DATA_DIR
@@ -29,8 +34,6 @@ from kybern.pb.v1 import joining_pb2
 from kybern.pki import utc_now
 
 join = typer.Typer(help="Add this machine to a cluster, with a token or a bundle.", no_args_is_help=True)
-
-_DEFAULT_OPTIONS = NodeOptions()
 
 BundleOption = Annotated[
     Path | None, typer.Option("--bundle", help="File from `kybern certs` for this machine, instead of a token.")
@@ -41,15 +44,25 @@ CaFingerprintOption = Annotated[
     str,
     typer.Option("--ca", metavar="sha256:...", help="Fingerprint of the cluster's CA; printed with the token."),
 ]
-NameOption = Annotated[str, typer.Option("--name", help="Name of this machine in the cluster. Default: its host name.")]
+NameOption = Annotated[
+    str,
+    typer.Option(
+        "--name", help="Name of this machine in the cluster. Default: the one that it has there, or its host name."
+    ),
+]
 AddressOption = Annotated[
     str,
     typer.Option(
-        "--address", help="Address at which others reach this machine. Default: the one it reaches the master from."
+        "--address",
+        help="Address at which others reach this machine. Default: the one that it joined with, if it still has it; "
+        "otherwise the one it reaches the master from.",
     ),
 ]
 NodeOption = Annotated[bool, typer.Option("--node", help="Make this machine a node too, so that it runs pods.")]
 StartOption = Annotated[bool, typer.Option(help="With a token: start the daemons now and at every boot.")]
+RejoinOption = Annotated[
+    bool, typer.Option("--force", help="Join again: replace this machine's certificates, and keep its own settings.")
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +78,7 @@ class JoinParameters:
 
 @join.command("master")
 def join_master(
+    context: typer.Context,
     bundle: BundleOption = None,
     master: MasterOption = "",
     token: TokenOption = "",
@@ -74,30 +88,28 @@ def join_master(
     start: StartOption = True,
     folder: FolderOption = CONFIG_DIR,
     data: DataOption = DATA_DIR,
-    force: ForceOption = False,
+    force: RejoinOption = False,
     node: NodeOption = False,
 ) -> None:
     """Make this machine a master, with a member of the store."""
-    layout = Layout(folder.absolute(), data.absolute())
+    layout, forced = host_layout(context, folder, data, force=force)
     parameters = JoinParameters(master, token, ca, name, address)
     with _bundle(bundle, parameters, joining_pb2.HOST_KIND_MASTER, layout, force=force) as file:
-        manifest = membership.join_master(file, layout, force=force)
+        same_cluster = host_files.belongs_to(layout.folder, bundles.unpack(file)[1][bundles.CA_FILE], ())
+        manifest = membership.join_master(file, layout, force=forced)
     typer.echo(f"{layout.folder}: this machine is now the master {manifest.name} of {manifest.cluster.cluster.name}.")
     daemons = set_up_master(layout, node=node)
     if bundle is not None:
         typer.echo("If the store is already running on other masters, first run: kybern store join")
         typer.echo(f"Next: {start_command(daemons)}")
         return
+    # Joining the store empties the member, and takes a majority without it.
+    is_member = same_cluster and asyncio.run(_is_working_member(layout.folder))
     services = service_manager(layout)
     # A running member locks its data directory.
     services.stop(daemons[::-1])
-    # Hide the next steps that it prints: they are done below.
-    with contextlib.redirect_stdout(io.StringIO()):
-        code = invoke(store, "kybern store", ["--config", str(layout.folder / "store.yaml"), "join", "--yes"])
-    if code != 0:
-        raise UserError(
-            "the store did not accept this member", "see above; then run the same command again with --force"
-        )
+    if not is_member:
+        _join_store(layout.folder)
     if not start:
         typer.echo(f"Next: {start_command(daemons)}")
         return
@@ -109,6 +121,7 @@ def join_master(
 
 @join.command("node")
 def join_node(
+    context: typer.Context,
     bundle: BundleOption = None,
     master: MasterOption = "",
     token: TokenOption = "",
@@ -118,7 +131,7 @@ def join_node(
     docker: Annotated[
         str,
         typer.Option(
-            metavar="unix:///PATH", help=f"Where the Docker engine listens. Default: {_DEFAULT_OPTIONS.docker}."
+            metavar="unix:///PATH", help=f"Where the Docker engine listens. Default: {DockerRuntime().endpoint}."
         ),
     ] = "",
     cri: Annotated[
@@ -142,25 +155,31 @@ def join_node(
     start: StartOption = True,
     folder: FolderOption = CONFIG_DIR,
     data: DataOption = DATA_DIR,
-    force: ForceOption = False,
+    force: RejoinOption = False,
 ) -> None:
     """Make this machine a node, which runs pods."""
-    layout = Layout(folder.absolute(), data.absolute())
-    labels, reserved = (
-        membership.parse_pairs("--label", label or []),
-        membership.parse_pairs("--reserve", reserve or []),
-    )
-    cri = cri or ("" if docker else installer.cri_endpoint())
+    layout, forced = host_layout(context, folder, data, force=force)
+    own = host_files.existing_config(layout.folder / "node.yaml", NodeConfig) if force else None
+    if own is None and not (docker or cri):
+        cri = installer.cri_endpoint()
     options = NodeOptions(
-        docker or _DEFAULT_OPTIONS.docker, cgroup_parent, log_directory, labels, reserved, cri, kubelet_dir
+        docker=docker,
+        cri=cri,
+        cgroup_parent=cgroup_parent if was_given(context, "cgroup_parent") else None,
+        log_directory=log_directory if was_given(context, "log_directory") else None,
+        kubelet_dir=kubelet_dir if was_given(context, "kubelet_dir") else None,
+        labels=membership.parse_pairs("--label", label or []),
+        reserved=membership.parse_pairs("--reserve", reserve or []),
     )
     parameters = JoinParameters(master, token, ca, name, address)
     with _bundle(bundle, parameters, joining_pb2.HOST_KIND_NODE, layout, force=force) as file:
-        manifest = membership.join_node(file, layout, options, force=force)
+        manifest = membership.join_node(file, layout, options, force=forced)
     typer.echo(f"{layout.folder}: this machine is now the node {manifest.name} of {manifest.cluster.cluster.name}.")
     complete_installation(layout)
     if bundle is not None or not start:
         typer.echo(f"Next: {start_command(['kybern-node'])}")
+        if force:
+            typer.echo("If it is running already: systemctl restart kybern-node")
         return
     services = service_manager(layout)
     if force:
@@ -170,15 +189,56 @@ def join_node(
     typer.echo(f"The node {manifest.name} is running.")
 
 
+def was_given(context: typer.Context, parameter: str) -> bool:
+    """Whether an option is on the command line. A default must not replace what a host's files say."""
+    source = context.get_parameter_source(parameter)
+    return source is not None and source.name == "COMMANDLINE"
+
+
+def host_layout(context: typer.Context, folder: Path, data: Path, *, force: bool) -> tuple[Layout, Force | None]:
+    """The host's folders, and what `--force` means there. Without `--data-dir`, the data stays where it is."""
+    layout = Layout(folder.absolute(), data.absolute())
+    if not force:
+        return layout, None
+    if was_given(context, "data"):
+        return layout, Force(typer.echo, data_given=True)
+    for daemon, kind in (("store", StoreConfig), ("node", NodeConfig)):
+        config: Any = host_files.existing_config(layout.folder / f"{daemon}.yaml", kind)
+        if config is not None and config.data_dir.name == daemon:
+            return Layout(layout.folder, config.data_dir.parent), Force(typer.echo)
+    return layout, Force(typer.echo)
+
+
+async def _is_working_member(folder: Path) -> bool:
+    """Whether this host's member of the store runs, with a majority, under the name and address of its files."""
+    config = load(folder / "store.yaml", StoreConfig)
+    try:
+        members = await etcd_admin.members(StoreEndpoints([config.client_address], config.tls), linearizable=True)
+    except UserError:
+        return False
+    # One that was left out of a restore or a recovery may lead a group of its own.
+    return {(m.name, m.peer_address) for m in members} == set(config.members.items())
+
+
+def _join_store(folder: Path) -> None:
+    # Hide the next steps that it prints: the caller does them.
+    with contextlib.redirect_stdout(io.StringIO()):
+        code = invoke(store, "kybern store", ["--config", str(folder / "store.yaml"), "join", "--yes"])
+    if code != 0:
+        raise UserError(
+            "the store did not accept this member", "see above; then run the same command again with --force"
+        )
+
+
 def set_up_master(layout: Layout, *, node: bool) -> list[str]:
     """Do what remains once a master has its files, however it got them; returns its daemons, in the order of starting.
 
-    With `node` it becomes a node too, for the runtime that it has; an existing node keeps its files.
+    With `node` it becomes a node too, for the runtime that it has; an existing node keeps its settings.
     """
     if node and not (layout.folder / "node.yaml").exists():
         membership.add_local_node(layout, NodeOptions(cri=installer.cri_endpoint()), utc_now())
     complete_installation(layout)
-    return ["kybern-store", "kybern-master", *["kybern-node"] * node]
+    return ["kybern-store", "kybern-master", *["kybern-node"] * (layout.folder / "node.yaml").exists()]
 
 
 def host_name() -> str:
@@ -211,17 +271,32 @@ def _bundle(
     if not force and (layout.folder / daemon).exists():
         raise UserError(
             f"{layout.folder / daemon} exists: this machine already belongs to a cluster",
-            "`kybern reset` takes it out; --force replaces its files, for example after its certificates have expired",
+            "`kybern reset` takes it out; --force joins it again with its settings, as after a certificate has expired",
         )
     master = discovery.with_port(parameters.master)
+    own_name, own_address = _identity(layout.folder, kind)
+    ca = discovery.fetch_ca(master, parameters.ca)
+    if not host_files.belongs_to(layout.folder, ca, [split(master)[0]]):
+        own_name = own_address = ""
+    if own_address and not discovery.is_local(own_address):
+        own_address = ""
     request = joining_pb2.JoinRequest(
         token=parameters.token,
         kind=kind,
-        name=parameters.name or host_name(),
-        address=parameters.address or discovery.local_address(master),
+        name=parameters.name or own_name or host_name(),
+        address=parameters.address or own_address or discovery.local_address(master),
     )
-    bundle_data = asyncio.run(discovery.request_bundle(master, discovery.fetch_ca(master, parameters.ca), request))
+    bundle_data = asyncio.run(discovery.request_bundle(master, ca, request))
     with tempfile.TemporaryDirectory() as scratch:
         file = Path(scratch) / "bundle.tar"
         atomic_file.write(file, bundle_data)
         yield file
+
+
+def _identity(folder: Path, kind: joining_pb2.HostKind.ValueType) -> tuple[str, str]:
+    """The name and the address that this host has in that role; empty if it has none."""
+    if kind == joining_pb2.HOST_KIND_NODE:
+        node = host_files.existing_config(folder / "node.yaml", NodeConfig)
+        return (node.name, node.address) if node is not None else ("", "")
+    member = host_files.existing_config(folder / "store.yaml", StoreConfig)
+    return (member.name, split(member.peer_address)[0]) if member is not None else ("", "")

@@ -1,4 +1,4 @@
-"""`kybern master`: take a master out of the cluster, or continue with the only one that is left."""
+"""`kybern master`: take a master out, continue with the only one that is left, or change its address."""
 
 from __future__ import annotations
 
@@ -9,23 +9,27 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.bootstrap import bundles, etcd_admin
-from kybern.bootstrap.cluster_file import Layout
+from kybern.bootstrap import bundles, discovery, etcd_admin, membership
+from kybern.bootstrap.bundles import load_config
+from kybern.bootstrap.cluster_file import Layout, check_host
 from kybern.bootstrap.etcd_admin import MemberRow, StoreEndpoints
-from kybern.bootstrap.membership import load_config
 from kybern.bootstrap.remove_member import RemovalPlan, plan_removal
+from kybern.cli.commands.join import host_layout
 from kybern.cli.commands.store import store
 from kybern.cli.util.console import prompt, run_with_spinner
 from kybern.cli.util.exit_codes import invoke
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.cli.util.tables import OutputOption
+from kybern.config.loading import load
 from kybern.config.models import StoreConfig
 from kybern.errors import UserError
 from kybern.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.host.systemd import service_manager
 from kybern.rpc.credentials import channel_credentials
 
-master = typer.Typer(help="Remove a master, or recover from the loss of most of them.", no_args_is_help=True)
+master = typer.Typer(
+    help="Remove a master, change its address, or recover from the loss of most of them.", no_args_is_help=True
+)
 
 _FILES_ONLY = "--files-only"
 _FILES_ONLY_HINT = (
@@ -116,6 +120,48 @@ def recover(
         typer.echo(f"Run `kybern reset` on {' and '.join(lost)} before you use them again.")
 
 
+@master.command("set-address")
+def set_address(
+    context: typer.Context,
+    address: Annotated[str, typer.Argument(help="The address that this machine has now.")],
+    folder: FolderOption = CONFIG_DIR,
+    data: DataOption = DATA_DIR,
+) -> None:
+    """Move the only master, and its node, to this machine's new address. It keeps its data and its settings.
+
+    Other nodes cannot learn the address from a master that they cannot reach, so join them again afterwards.
+    """
+    layout, _ = host_layout(context, folder, data, force=True)
+    file, name = bundles.read_cluster(layout.folder), membership.local_master_name(layout.folder)
+    if not name:
+        raise UserError("this machine is not a master", "a node changes its address with `kybern join node --force`")
+    if list(file.members) != [name]:
+        raise UserError(
+            f"{name} is not the only master; nothing was changed",
+            "run `kybern token create --master` on another master, then its command here with --force",
+        )
+    if not discovery.is_local(check_host(file, "ADDRESS", address)):
+        raise UserError(f"this machine does not have the address {address}; nothing was changed")
+    membership.set_master_address(layout, address, membership.Force(typer.echo))
+    services = service_manager(layout)
+    others = ["kybern-master", *["kybern-node"] * (layout.folder / "node.yaml").exists()]
+    services.stop([*others[::-1], "kybern-store"])
+    services.start(["kybern-store"])
+    run_with_spinner("telling the store", _update_member(load(layout.folder / "store.yaml", StoreConfig)))
+    services.start(others)
+    typer.echo(f"The master {name} is running at {address}. Next:")
+    typer.echo(f"  replace your copies of {layout.folder}/admin.kubeconfig")
+    typer.echo("  run `kybern token create` here, then its command on each other node with --force")
+
+
+async def _update_member(config: StoreConfig) -> None:
+    """Masters that join later dial the address in the store's own list of members."""
+    endpoints = StoreEndpoints([config.client_address], config.tls)
+    member = await etcd_admin.find_member(endpoints, config.name)
+    if member.peer_address != config.peer_address:
+        await etcd_admin.update_member(endpoints, int(member.id, 16), config.peer_address)
+
+
 async def _has_quorum(config: StoreConfig) -> bool:
     try:
         await etcd_admin.members(
@@ -148,10 +194,12 @@ def format_removal(removal: Removal, plan: RemovalPlan, folder: Path) -> str:
         count = len(removal.masters)
         lines.append(f"Note: {count} masters survive no more losses than {count - 1}; use an odd number.")
     if removal.address and f"//{removal.address}:" in f"{plan.file.endpoint}/":
-        lines.append(f"Note: kubeconfigs name {plan.file.endpoint}, which was this master: they need another address.")
+        lines.append(
+            f"Note: kubeconfigs name {plan.file.endpoint}, which was this master: copy admin.kubeconfig again."
+        )
     lines += [
         "Next:",
-        f"  on every other host of the cluster: kybern master remove {name}",
+        f"  on every other master: kybern master remove {name}",
         f"  on {name}, if it is still there: systemctl disable --now kybern-master kybern-store",
         "  Its certificates stay valid until they expire: delete its /etc/kybern/pki.",
     ]

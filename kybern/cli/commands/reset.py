@@ -16,11 +16,12 @@ import typer
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.bootstrap import membership
-from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
 from kybern.cli.util.console import prompt
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.client.grpc import GrpcClient
+from kybern.config.agent_files import master_addresses
 from kybern.config.models import NodeConfig, Tls
 from kybern.daemon import StartupError, require_root
 from kybern.errors import UserError
@@ -76,7 +77,7 @@ async def _drain(node: NodeConfig, *, comes_back: bool) -> str:
         CliError: when pods do not leave.
     """
     try:
-        client = GrpcClient(membership.master_addresses(node), node.tls)
+        client = GrpcClient(master_addresses(node), node.tls)
         async with AsyncExitStack() as stack:
             stack.push_async_callback(client.close)
             async with asyncio.timeout(_API_TIMEOUT):
@@ -187,4 +188,4 @@ def _host_name(folder: Path) -> str:
 
 
 def _node_config(folder: Path) -> NodeConfig | None:
-    return membership.load_config(folder / "node.yaml", NodeConfig)
+    return load_config(folder / "node.yaml", NodeConfig)

@@ -19,14 +19,15 @@ from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Service
 from kybern.bootstrap import join_tokens, membership
-from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, check_name, parse_settings
+from kybern.bootstrap.masters import grpc_addresses
 from kybern.cli.commands.install import install_host
 from kybern.cli.commands.join import host_name
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.client.grpc import GrpcClient
-from kybern.config.models import NodeConfig
+from kybern.config.models import DockerRuntime, NodeConfig
 from kybern.daemon import require_root
 from kybern.errors import UserError
 from kybern.host import example_images, installer, package_data
@@ -48,7 +49,8 @@ def up(
         str,
         typer.Option(
             metavar="unix:///PATH",
-            help=f"Where the Docker engine listens. Default: {NodeOptions().docker}; without one, containerd is used.",
+            help=f"Where the Docker engine listens. Default: {DockerRuntime().endpoint}; "
+            "without one, containerd is used.",
         ),
     ] = "",
     cgroup_parent: Annotated[str, typer.Option(help="Parent of the containers' cgroups.")] = "",
@@ -69,9 +71,9 @@ def up(
         install_host(node=True, runtime="" if docker else installer.runtime_in_use())
     if not (layout.folder / "node.yaml").exists():
         cri = "" if docker else installer.cri_endpoint()
-        options = NodeOptions(docker or NodeOptions().docker, cgroup_parent, cri=cri)
+        options = NodeOptions(docker, cgroup_parent, cri=cri)
         _configure(layout, name or host_name(), address, options)
-    node = membership.load_config(layout.folder / "node.yaml", NodeConfig)
+    node = load_config(layout.folder / "node.yaml", NodeConfig)
     assert node is not None  # noqa: S101 - it was written above
     services = service_manager(layout)
     services.start([*MASTER_DAEMONS, "kybern-node"])
@@ -170,10 +172,7 @@ def _configure(layout: Layout, name: str, address: str, options: NodeOptions) ->
 
 async def _deploy_example(folder: Path) -> tuple[Service, str]:
     """Run the example; returns its Service, which an earlier run may have created, and what it answers."""
-    file = read_cluster(folder)
-    client = GrpcClient(
-        [f"{a}:{file.ports.grpc}" for a in file.members.values()], Layout(folder, folder).tls("admin", "ca")
-    )
+    client = GrpcClient(grpc_addresses(folder), Layout(folder, folder).tls("admin", "ca"))
     try:
         for document in yaml.safe_load_all(package_data.example().read_text()):
             await _create(client, without_node_ports(document))

@@ -17,9 +17,10 @@ import typer
 
 from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks, membership
-from kybern.bootstrap.bundles import read_cluster
-from kybern.bootstrap.cluster_file import ClusterFile, Layout
+from kybern.bootstrap.bundles import load_config, read_cluster
+from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.cluster_status import credentials, gather_status
+from kybern.bootstrap.masters import grpc_addresses
 from kybern.client.grpc import GrpcClient
 from kybern.config.models import NodeConfig
 from kybern.daemon import require_root
@@ -47,11 +48,11 @@ def upgrade(
     require_root("upgrading")
     file = read_cluster(CONFIG_DIR)
     local_addresses = _local_addresses()
-    node = membership.load_config(CONFIG_DIR / "node.yaml", NodeConfig)
+    node = load_config(CONFIG_DIR / "node.yaml", NodeConfig)
     if not here and not membership.local_master_name(CONFIG_DIR):
         raise UserError("only a master can upgrade the cluster", "`kybern upgrade --here` upgrades only this machine")
     # --here asks nobody: it must work when the cluster does not.
-    nodes = ([(node.name, node.address)] if node is not None else []) if here else _nodes(file)
+    nodes = ([(node.name, node.address)] if node is not None else []) if here else _nodes()
     # One that has the CA keys goes first: the others may have to fetch them from it.
     first = local_addresses if Layout(CONFIG_DIR, CONFIG_DIR).key("ca").exists() else set()
     masters = sorted(file.members.items(), key=lambda member: member[1] not in first)
@@ -72,7 +73,7 @@ def upgrade(
         wheel = _build_wheel(source, Path(folder))
         for name, address in order:
             typer.echo(f"==> {name}")
-            with _drained(file, to_drain[address]) if address in to_drain else nullcontext():
+            with _drained(to_drain[address]) if address in to_drain else nullcontext():
                 code = _upgrade_local(wheel) if address in local_addresses else _upgrade_remote(wheel, address, user)
             if code != 0:
                 which = f"{name} was" if name == order[-1][0] else f"{name} and the machines after it were"
@@ -86,9 +87,9 @@ def upgrade_order(masters: Sequence[tuple[str, str]], nodes: Sequence[tuple[str,
     return [*masters, *((name, address) for name, address in nodes if address not in master_addresses)]
 
 
-def _nodes(file: ClusterFile) -> list[tuple[str, str]]:
+def _nodes() -> list[tuple[str, str]]:
     tls, _ = credentials(CONFIG_DIR)
-    nodes = asyncio.run(health_checks.list_nodes([f"{a}:{file.ports.grpc}" for a in file.members.values()], tls))
+    nodes = asyncio.run(health_checks.list_nodes(grpc_addresses(CONFIG_DIR), tls))
     if nodes is None:
         raise UserError(
             "no master answers, so the nodes are unknown", "`kybern upgrade --here` upgrades only this machine"
@@ -97,14 +98,10 @@ def _nodes(file: ClusterFile) -> list[tuple[str, str]]:
 
 
 @contextmanager
-def _drained(file: ClusterFile, name: str) -> Iterator[None]:
+def _drained(name: str) -> Iterator[None]:
     """Keep a node empty meanwhile. One that was already cordoned stays cordoned."""
-    node = membership.load_config(CONFIG_DIR / "node.yaml", NodeConfig)
-    masters = (
-        membership.master_addresses(node)
-        if node is not None
-        else [f"{a}:{file.ports.grpc}" for a in file.members.values()]
-    )
+    node = load_config(CONFIG_DIR / "node.yaml", NodeConfig)
+    masters = grpc_addresses(CONFIG_DIR)
     tls = node.tls if node is not None and node.name == name else Layout(CONFIG_DIR, CONFIG_DIR).tls("admin", "ca")
 
     async def call_api(work: Callable[[GrpcClient], Awaitable[int]]) -> int:
@@ -126,7 +123,7 @@ def _drained(file: ClusterFile, name: str) -> Iterator[None]:
 
 
 def _local_addresses() -> set[str]:
-    node = membership.load_config(CONFIG_DIR / "node.yaml", NodeConfig)
+    node = load_config(CONFIG_DIR / "node.yaml", NodeConfig)
     local_master = membership.local_master_name(CONFIG_DIR)
     return {node.address if node is not None else "", read_cluster(CONFIG_DIR).members.get(local_master, "")} - {""}
 

@@ -13,7 +13,7 @@ import typer
 from yarl import URL
 
 from kybern.api.errors import StatusError
-from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.masters import current_cluster
 from kybern.cli.util.console import run_with_spinner
 from kybern.client.kubeconfig import Access, KubeconfigError, default_files, read_access
 from kybern.errors import UserError
@@ -45,7 +45,7 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
         raise UserError(str(error)) from error
     # A host of the cluster reaches its masters directly, as its daemons do.
     with contextlib.suppress(UserError, OSError):
-        file = read_cluster(folder)
+        file = current_cluster(folder)
         if URL(access.server).host in (*file.members.values(), file.virtual_address):
             return dataclasses.replace(access, direct=True)
     return access

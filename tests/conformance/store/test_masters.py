@@ -129,7 +129,7 @@ def test_master_remove_updates_the_store_and_the_configuration(masters: Masters)
 
     output = masters.done("master", "remove", "m3", stdin="m3\n")
     assert f"its member {would['member']['id']} was removed from the store" in output
-    assert "on every other host of the cluster: kybern master remove m3" in output
+    assert "on every other master: kybern master remove m3" in output
     assert masters.processes.pop("m3").wait(60) == EX_CONFIG
     assert masters.members() == {"m1", "m2"}
     assert named(first) == [{"m1", "m2"}] * 3

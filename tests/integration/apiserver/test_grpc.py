@@ -19,7 +19,6 @@ from kybern.client.informer import Informer
 from kybern.client.interface import EventType, PatchType
 from kybern.client.kinds import CONFIG_MAPS
 from kybern.client.memory_store import MemoryStore
-from kybern.clock import SystemClock
 from kybern.config.models import Tls
 from kybern.key import Key
 from kybern.pb.v1 import objects_pb2 as pb
@@ -29,7 +28,6 @@ from kybern.rpc.errors import from_rpc
 from kybern.rpc.objects import resource_message
 from kybern.rpc.server import RpcServer
 from master.apiserver.grpc.server import grpc_server
-from node.masters import MasterDiscovery
 from tests.integration.apiserver.api import Api, config_map, deployment, node, pod, read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
@@ -243,37 +241,19 @@ async def test_an_informer_survives_the_loss_of_its_master(
                     await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_node_fails_over_to_a_master_not_in_its_configuration(
-    api: Api, certificates: Certificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The masters of the time when it joined are gone one after the other; the API's endpoints name those that came."""
+async def test_a_client_fails_over_to_a_master_that_it_has_learnt(api: Api, certificates: Certificates) -> None:
+    """The master of the time when a node joined is gone."""
     tls = certificates.issue("system:node:n1", "system:nodes")
     first = free_address()
-    port = first.rpartition(":")[2]
-    second = f"127.0.0.2:{port}"
+    second = f"127.0.0.2:{first.rpartition(':')[2]}"
     other = grpc_server(api.handlers, second, certificates.issue("further", server=True, host="127.0.0.2"))
-    subset = {"addresses": [{"ip": "127.0.0.1"}, {"ip": "127.0.0.2"}], "ports": [{"name": "https", "port": 6443}]}
-    # They must not be on loopback, where there is no cluster but in tests.
-    monkeypatch.setattr("master.apiserver.writes.create.validate", lambda *_: [])
-    await api.create(resources.ENDPOINTS, {"metadata": {"name": "kubernetes"}, "subsets": [subset]})
     await other.start()
     try:
-        async with connected([first], tls) as client:
-            masters = MasterDiscovery([first], tmp_path, client, client.learn, SystemClock())
+        async with connected([first], tls) as client, asyncio.timeout(30):
             async with serving(api, certificates, first):
-                await masters.refresh()
-            # The one that it was configured with is gone.
-            async with asyncio.timeout(30):
                 await until_answered(client)
-        # A new process reads what the one before has learnt.
-        async with connected([first], tls) as client:
-            running = asyncio.create_task(MasterDiscovery([first], tmp_path, client, client.learn, SystemClock()).run())
-            try:
-                async with asyncio.timeout(30):
-                    await until_answered(client)
-            finally:
-                running.cancel()
-                await asyncio.gather(running, return_exceptions=True)
+                await client.learn([second])
+            await until_answered(client)
     finally:
         await other.stop(0)
 
@@ -281,7 +261,7 @@ async def test_node_fails_over_to_a_master_not_in_its_configuration(
 async def until_answered(client: GrpcClient) -> None:
     while True:
         try:
-            await client.get(resources.ENDPOINTS, "kubernetes", "default")
+            await client.list(resources.NODES)
         except StatusError as error:
             assert error.transient
         else:

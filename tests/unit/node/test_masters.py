@@ -4,84 +4,91 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
 
 from kybern.api import resources
+from kybern.api.helpers.machines import MASTERS_ANNOTATION
+from kybern.api.types import EndpointSlice
+from kybern.client import kinds
 from kybern.client.fake import FakeClient
-from kybern.clock import LoopClock, run_virtual
-from node.masters import FILE, MasterDiscovery, discovered_addresses
+from kybern.client.informer import Informer
+from kybern.config.agent_files import MASTERS_FILE, learned_masters
+from kybern.config.models import NodeConfig, Tls
+from node.masters import MasterDiscovery, current_masters
 
-CONFIGURED = ["10.0.0.1:6444", "10.0.0.2:6444"]
+A, B, C, D = (f"10.0.0.{n}:6444" for n in (1, 2, 3, 4))
+
+
+def api_slice(up: Sequence[str], members: Sequence[str], name: str = "kubernetes") -> dict[str, Any]:
+    def hosts(addresses: Sequence[str]) -> list[str]:
+        return [address.rpartition(":")[0].strip("[]") for address in addresses]
+
+    labels, annotations = {"kubernetes.io/service-name": "kubernetes"}, {MASTERS_ANNOTATION: ",".join(hosts(members))}
+    return {
+        "metadata": {"name": name, "namespace": "default", "labels": labels, "annotations": annotations},
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": [host]} for host in hosts(up)],
+    }
 
 
 @pytest.mark.parametrize(
-    ("configured", "hosts", "found"),
+    ("configured", "known", "up", "members", "masters"),
     [
-        (CONFIGURED, ["10.0.0.2", "10.0.0.1"], []),
-        (CONFIGURED, ["10.0.0.4", "10.0.0.1", "10.0.0.3", "10.0.0.4"], ["10.0.0.3:6444", "10.0.0.4:6444"]),
-        (["[fd00::1]:6444"], ["fd00::1", "fd00::2"], ["[fd00::2]:6444"]),
-        # As tests have them: nobody can tell the third one's.
-        (["127.0.0.1:1000", "127.0.0.1:1001"], ["127.0.0.3"], []),
+        pytest.param([A], [A, B], [C], [C, D], [C, D], id="removed ones go, one that is down stays"),
+        pytest.param([A], [B], [C], [], [A, B, C], id="masters of 0.2.0 name no members"),
+        pytest.param([A], [B], [], [], [B], id="nothing is listed"),
+        pytest.param(["[fd00::1]:7"], [], ["[fd00::2]:1"], ["[fd00::2]:1"], ["[fd00::2]:7"], id="IPv6"),
+        pytest.param([A, "10.0.0.2:1"], [], [C], [C], [], id="the port is unknown"),
     ],
 )
-def test_discovered_masters_use_the_configured_port(configured: list[str], hosts: list[str], found: list[str]) -> None:
-    assert discovered_addresses(configured, hosts) == found
+def test_current_masters(
+    configured: list[str], known: list[str], up: list[str], members: list[str], masters: list[str]
+) -> None:
+    assert current_masters(configured, known, msgspec.convert(api_slice(up, members), EndpointSlice)) == masters
 
 
-def test_masters_are_discovered_saved_and_expired(tmp_path: Path) -> None:
-    notifications: list[list[str]] = []
-
-    async def learn(addresses: Sequence[str]) -> None:
-        notifications.append(list(addresses))
-
-    async def live(client: FakeClient, *hosts: str) -> None:
-        document = {"metadata": {"name": "kubernetes"}, "subsets": [{"addresses": [{"ip": h} for h in hosts]}]}
-        with contextlib.suppress(Exception):
-            await client.delete(resources.ENDPOINTS, "kubernetes", "default")
-        await client.create(resources.ENDPOINTS, document, "default")
-
-    async def scenario() -> None:
-        client = FakeClient()
-        (tmp_path / FILE).write_bytes(b'["10.0.0.9:6444"]')
-        running = asyncio.create_task(MasterDiscovery(CONFIGURED, tmp_path, client, learn, LoopClock()).run())
-        # There is no such object yet: what was known stays.
-        await asyncio.sleep(30)
-        assert notifications == [["10.0.0.9:6444"]]
-        await live(client, "10.0.0.1", "10.0.0.3")
-        await asyncio.sleep(60)
-        assert notifications[-1] == ["10.0.0.3:6444", "10.0.0.9:6444"]
-        assert msgspec.json.decode((tmp_path / FILE).read_bytes()) == notifications[-1]
-        # One that is down for a while is tried all the same.
-        await live(client, "10.0.0.1")
-        await asyncio.sleep(1800)
-        assert "10.0.0.3:6444" in notifications[-1]
-        await asyncio.sleep(3600)
-        assert notifications[-1] == []
-        assert msgspec.json.decode((tmp_path / FILE).read_bytes()) == []
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
-
-    run_virtual(scenario())
+@contextlib.asynccontextmanager
+async def following(client: FakeClient, folder: Path) -> AsyncIterator[asyncio.Queue[Sequence[str]]]:
+    """What a running discovery tells its client."""
+    learnt = asyncio.Queue[Sequence[str]]()
+    slices = Informer(client, kinds.ENDPOINT_SLICES)
+    config = NodeConfig("n1", "10.0.0.101", "", [A], Tls(folder, folder, folder), folder)
+    discovery = MasterDiscovery(config, slices, learnt.put)
+    await discovery.start()
+    async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+        tasks = [group.create_task(slices.run()), group.create_task(discovery.run())]
+        yield learnt
+        for task in tasks:
+            task.cancel()
 
 
-def test_a_corrupt_file_is_ignored(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    notifications: list[list[str]] = []
+async def test_masters_are_followed_and_saved_only_when_they_change(tmp_path: Path) -> None:
+    client, file = FakeClient(), tmp_path / MASTERS_FILE
+    async with following(client, tmp_path) as learnt:
 
-    async def learn(addresses: Sequence[str]) -> None:
-        notifications.append(list(addresses))
+        async def publish(up: list[str], members: list[str]) -> Sequence[str]:
+            await client.patch(resources.ENDPOINT_SLICES, "kubernetes", api_slice(up, members), "default")
+            return await learnt.get()
 
-    async def scenario() -> None:
-        for content in (b"{", b'["nobody"]', b'["master.example:6444"]'):
-            (tmp_path / FILE).write_bytes(content)
-            running = asyncio.create_task(MasterDiscovery(CONFIGURED, tmp_path, FakeClient(), learn, LoopClock()).run())
-            await asyncio.sleep(1)
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
+        assert await learnt.get() == []
+        await client.create(resources.ENDPOINT_SLICES, api_slice([D], [D], "of-a-user"), "default")
+        await client.create(resources.ENDPOINT_SLICES, api_slice([A], [A]), "default")
+        assert await learnt.get() == [A]
+        assert await publish([B, C], [B, C]) == await publish([B], [B, C]) == [B, C]
+        written = file.stat()
+        assert await publish([C], [B, C]) == await publish([B, C], [B, C]) == [B, C]
+        assert (file.stat().st_ino, file.stat().st_mtime_ns) == (written.st_ino, written.st_mtime_ns)
+    async with following(FakeClient(), tmp_path) as learnt:
+        assert await learnt.get() == [B, C]
 
-    run_virtual(scenario())
-    assert notifications == [[], [], []]
-    assert caplog.text.count("cannot be read and will be rewritten") == 3
+
+@pytest.mark.parametrize("content", [b"{", b'["nobody"]', b'["master.example:6444"]'])
+def test_a_corrupt_file_is_ignored(tmp_path: Path, caplog: pytest.LogCaptureFixture, content: bytes) -> None:
+    (tmp_path / MASTERS_FILE).write_bytes(content)
+    assert learned_masters(tmp_path) == []
+    assert "masters.json cannot be read" in caplog.text

@@ -118,6 +118,7 @@ def test_a_node_joins_with_its_bundle(first: Path, tmp_path: Path) -> None:
     bundle, folder = tmp_path / "n1.tar", tmp_path / "n1"
     assert run(["certs", "node", "n1", "--address", "192.168.1.101", "--out", str(bundle), "--dir", str(first)]) == 0
     options = ["--label", "disk=ssd", "--reserve", "memory=200Mi", "--docker", "unix:///run/x.sock"]
+    options += ["--data-dir", str(folder / "data")]
     assert run(["join", "node", "--bundle", str(bundle), "--dir", str(folder), *options]) == 0
     config = load(folder / "node.yaml", NodeConfig)
     identity = check_files(config.tls.cert, config.tls.key, config.tls.ca, utc_now())
@@ -131,7 +132,7 @@ def test_a_node_joins_with_its_bundle(first: Path, tmp_path: Path) -> None:
 def test_a_master_can_be_a_node_too(first: Path, tmp_path: Path) -> None:
     bundle = tmp_path / "m1.tar"
     assert run(["certs", "node", "m1", "--address", "192.168.1.11", "--out", str(bundle), "--dir", str(first)]) == 0
-    assert run(["join", "node", "--bundle", str(bundle), "--dir", str(first)]) == 0
+    assert run(["join", "node", "--bundle", str(bundle), "--dir", str(first), "--data-dir", str(first / "data")]) == 0
     assert load(first / "node.yaml", NodeConfig).name == "m1"
     assert load(first / "master.yaml", MasterConfig).name == "m1"
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-import msgspec
 import pytest
 
+from kybern import atomic_file
 from kybern.bootstrap.bundles import read_cluster
-from kybern.bootstrap.membership import master_addresses
+from kybern.bootstrap.masters import current_cluster, grpc_addresses
 from kybern.cli.main import run
+from kybern.config.agent_files import MASTERS_FILE
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
-from node.masters import FILE
 from tests.unit.kybern.bootstrap.test_membership import changed, contents, init
 
 
@@ -42,7 +42,7 @@ def test_remove_master_updates_all_files_of_a_host(first: Path) -> None:
     node(first, first)
     before = contents(first)
     assert remove(first, "m3", "--files-only") == 0
-    assert changed(first, before) == ["cluster.yaml", "master.yaml", "node.yaml", "store.yaml"]
+    assert changed(first, before) == ["admin.kubeconfig", "cluster.yaml", "master.yaml", "node.yaml", "store.yaml"]
     store = load(first / "store.yaml", StoreConfig)
     assert set(store.members) == set(store.clients) == set(read_cluster(first).members) == {"m1", "m2"}
     assert load(first / "master.yaml", MasterConfig).store == ["192.168.1.11:2379", "192.168.1.12:2379"]
@@ -129,9 +129,41 @@ def test_removal_fails_when_the_store_is_unreachable(first: Path, capsys: pytest
     assert contents(first) == before
 
 
-def test_node_commands_use_discovered_masters(first: Path, tmp_path: Path) -> None:
-    config = load(node(first, tmp_path / "n1") / "node.yaml", NodeConfig)
-    config = msgspec.structs.replace(config, data_dir=tmp_path)  # type: ignore[type-var]
-    assert master_addresses(config) == config.masters
-    (tmp_path / FILE).write_text('["192.168.1.14:6444"]')
-    assert master_addresses(config) == [*config.masters, "192.168.1.14:6444"]
+def test_a_nodes_commands_follow_masters_that_replaced_all_of_its_own(first: Path, tmp_path: Path) -> None:
+    folder = node(first, tmp_path / "n1")
+    configured = load(folder / "node.yaml", NodeConfig).masters
+    assert (grpc_addresses(folder), current_cluster(folder)) == (configured, read_cluster(folder))
+    atomic_file.write(folder / "data/node" / MASTERS_FILE, b'["192.168.1.13:6444", "192.168.1.14:6444"]')
+    assert grpc_addresses(folder) == ["192.168.1.13:6444", "192.168.1.14:6444", *configured[:2]]
+    assert current_cluster(folder).members == {"m3": "192.168.1.13", "192.168.1.14": "192.168.1.14"}
+    atomic_file.write(folder / "data/node" / MASTERS_FILE, b'["192.168.1.14:6444"]')
+    assert [remove(folder, name) for name in ("m1", "m2", "m3")] == [0, 0, 0]
+
+
+def test_kubeconfigs_leave_a_removed_first_master(first: Path, tmp_path: Path) -> None:
+    bundle, second = tmp_path / "m2.tar", tmp_path / "m2"
+    assert run(["certs", "master", "m2", "--out", str(bundle), "--dir", str(first)]) == 0
+    assert run(["join", "master", "--bundle", str(bundle), "--dir", str(second), "--data-dir", str(second)]) == 0
+    assert remove(second, "m1", "--files-only") == 0
+    assert "192.168.1.11" not in (second / "admin.kubeconfig").read_text()
+    assert run(["certs", "renew", "--dir", str(second)]) == 0
+    assert "192.168.1.11" not in (second / "admin.kubeconfig").read_text()
+
+
+def test_set_address_refuses_what_it_cannot_do(
+    first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Whichever addresses this machine has, no daemon may be started on them.
+    monkeypatch.setattr("kybern.bootstrap.discovery.is_local", lambda _: False)
+    alone = tmp_path / "alone"
+    assert run(["init", "--name=m1", "--address=192.168.1.20", f"--dir={alone}", f"--data-dir={alone}/data"]) == 0
+    for folder, address, says in (
+        (first, "192.168.1.21", "m1 is not the only master"),
+        (node(first, tmp_path / "n1"), "192.168.1.21", "this machine is not a master"),
+        (alone, "192.168.1.21", "this machine does not have the address 192.168.1.21"),
+        (alone, "10.96.0.3", "range of the services"),
+    ):
+        before = contents(folder)
+        assert run(["master", "set-address", address, "--dir", str(folder)]) == 1
+        assert says in capsys.readouterr().err
+        assert contents(folder) == before

@@ -1,0 +1,40 @@
+"""Where a host's commands find the masters. Reads `cluster.yaml`, `node.yaml` and the masters that the agent saved.
+
+A master keeps its own `cluster.yaml` current, from the store's members. A node's stays as it was when it joined.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from kybern.bootstrap.bundles import load_config, read_cluster
+from kybern.bootstrap.cluster_file import ClusterFile
+from kybern.config import agent_files
+from kybern.config.addresses import split
+from kybern.config.models import NodeConfig
+from kybern.struct import replace
+
+
+def current_cluster(folder: Path) -> ClusterFile:
+    """The host's cluster with its current masters. One that joined after this node is named by its address.
+
+    Raises:
+        UserError: when this host is in no cluster, or one of its files is not valid.
+    """
+    file = read_cluster(folder)
+    node = None if (folder / "store.yaml").exists() else load_config(folder / "node.yaml", NodeConfig)
+    if node is None:
+        return file
+    hosts = [split(address)[0] for address in agent_files.learned_masters(node.data_dir) or node.masters]
+    names = {host: name for name, host in file.members.items()}
+    return replace(file, members={names.get(host, host): host for host in hosts})
+
+
+def grpc_addresses(folder: Path) -> list[str]:
+    """Every address at which this host may find a master, the current ones first. Raises like `current_cluster`."""
+    node = load_config(folder / "node.yaml", NodeConfig)
+    of_node = agent_files.master_addresses(node) if node is not None else []
+    if of_node and not (folder / "store.yaml").exists():
+        return of_node
+    file = read_cluster(folder)
+    return list(dict.fromkeys([*(f"{host}:{file.ports.grpc}" for host in file.members.values()), *of_node]))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Sequence
 from random import Random
 
@@ -20,13 +19,15 @@ from kybern.pki import KeyPair
 from master.controllers.api.namespaces import Sweep
 from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_api
 from master.controllers.main import run_controllers
-from master.controllers.nodes.health import NodeHealthTracker
 from master.controllers.nodes.legacy_tolerations import LegacyTolerationController, rewrite_at_start
-from master.controllers.nodes.lifecycle import NodeLifecycleController
-from master.heartbeats import ELECTION, Heartbeats
+from master.controllers.nodes.monitor import NodeMonitor
+from master.controllers.nodes.relay import Relay
+from master.heartbeats import Heartbeats
 from master.scheduler.main import run_scheduler
 
 SCHEDULER, CONTROLLERS = "scheduler", "controllers"
+# The Lease whose holder runs the controllers.
+ELECTION = Key("kube-system", "kybern-controllers")
 # The settings that the election and the controllers read only when they start.
 READ_AT_START = (
     "load_balancer_addresses", "cloud_provider", "node_lease_interval", "node_grace_period",
@@ -60,10 +61,11 @@ class LeaderElectedComponents:
         settings: LiveSettings | None = None,
         node_tls: Tls | None = None,
         heartbeats: Heartbeats | None = None,
+        relay: Relay | None = None,
         rng: Random | None = None,
     ) -> None:
         self._rng = rng or Random()  # noqa: S311 - jitter
-        self._heartbeats = heartbeats
+        self._heartbeats, self._relay = heartbeats, relay
         self._settings = settings
         self._components = components
         self._scheduler = scheduler
@@ -78,8 +80,6 @@ class LeaderElectedComponents:
         self._ask = ask
         self._sweep = sweep
         self._node_tls = node_tls
-        if heartbeats is not None and CONTROLLERS in components and NodeLifecycleController.name not in self._disabled:
-            heartbeats.candidate, heartbeats.leader_lease = identity, cluster.leader_lease
         elector = controllers if CONTROLLERS in components else scheduler
         extension = heartbeats.extension if heartbeats is not None else lambda: 0.0
         self._elector = LeaderElector(
@@ -125,18 +125,13 @@ class LeaderElectedComponents:
             daemon.thaw_gc()
 
     async def _control(self, context: ControllerContext, leadership: Leadership) -> None:
-        vitals = NodeHealthTracker(context.cluster.node_grace_period, context.cluster.node_lease_interval)
-        with contextlib.ExitStack() as stack:
-            # Without our node controller, whoever judges nodes reads their Leases.
-            if self._heartbeats is not None and NodeLifecycleController.name not in self._disabled:
-                stack.enter_context(self._heartbeats.receiving(leadership, vitals.heard))
-            await run_controllers(
-                context,
-                ca_pem=self._ca_pem,
-                config=self._controllers_config,
-                authority=self._load_ca,
-                ask=self._ask,
-                sweep=self._sweep,
-                node_tls=self._node_tls,
-                vitals=vitals,
-            )
+        await run_controllers(
+            context,
+            ca_pem=self._ca_pem,
+            config=self._controllers_config,
+            authority=self._load_ca,
+            ask=self._ask,
+            sweep=self._sweep,
+            node_tls=self._node_tls,
+            monitor=NodeMonitor(context, self._heartbeats, self._relay, lambda: leadership.remaining),
+        )

@@ -17,6 +17,7 @@ from kybern.client.interface import Client
 from kybern.client.settings import SettingsFollower, restart_on_change
 from kybern.clock import SystemClock
 from kybern.config import authentication, encryption
+from kybern.config.addresses import split
 from kybern.config.live import LiveSettings
 from kybern.config.loading import load
 from kybern.config.models import Cluster, MasterConfig
@@ -34,6 +35,7 @@ from master.assembly import Api, after, until_stopped
 from master.auth import users
 from master.controllers.autoscaling.metrics_client import no_metrics_api
 from master.controllers.main import check_controllers
+from master.controllers.nodes.relay import Relay
 from master.heartbeats import Heartbeats
 from master.images.service import SERVICE_NAME as IMAGES_SERVICE
 from master.joining.server import JoinServer
@@ -210,6 +212,11 @@ def _run_leader_elected(
     extensions: AvailabilityController | None = None,
     heartbeats: Heartbeats | None = None,
 ) -> Coroutine[Any, Any, None]:
+    if APISERVER in config.components:
+        relay = Relay(config.client_tls, [config.grpc_address], own_host=split(config.rest_address)[0])
+    else:
+        relay = Relay(config.client_tls, config.api_servers)
+
     def run(cluster: Cluster) -> Coroutine[Any, Any, None]:
         return LeaderElectedComponents(
             config.components,
@@ -227,6 +234,7 @@ def _run_leader_elected(
             settings=settings,
             node_tls=config.client_tls,
             heartbeats=heartbeats,
+            relay=relay,
         ).run()
 
     return restart_on_change(settings, READ_AT_START, run)

@@ -149,10 +149,10 @@ class Cluster(_Config):
     vxlan_port: NodePortNumber = 4789
     # The UDP port of WireGuard between nodes.
     wireguard_port: NodePortNumber = 51820
-    # How often a node renews its Lease.
+    # How often a node sends a heartbeat. Beyond 500 nodes the interval grows with the cluster, up to 15 s.
     node_lease_interval: Annotated[float, msgspec.Meta(ge=0.1, le=1e9)] = 2.0
-    # How long a node may go without renewing its Lease before it is NotReady. It must be longer than a change of the
-    # store's leader takes, or that would look like the loss of every node.
+    # How long a node may go without a heartbeat or a renewal of its Lease before it is NotReady. Beyond 500 nodes it
+    # grows with the cluster, up to 45 s. It must be longer than a change of the store's leader takes.
     node_grace_period: Annotated[float, msgspec.Meta(ge=0.5, le=1e9)] = 8.0
     # How long pods without their own toleration stay on a NotReady or unreachable node. If unset: 300 s, and
     # stateless replicas get a replacement at once (after 60 s if the node itself reports NotReady).

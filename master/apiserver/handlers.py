@@ -67,8 +67,8 @@ class ApiHandlers(Handlers):
         count = context.cacher.count
         self.heartbeats = Heartbeats(
             context.clock,
-            lambda: leader_lease_extension(count(NODES), count(PODS)),
             lambda: timing(context.settings.current, count(NODES)),
+            lambda: leader_lease_extension(count(NODES), count(PODS)),
         )
         self.connected_nodes = ConnectedNodes()
         committer = Committer(context)

@@ -41,9 +41,9 @@ from master.controllers.network.endpoints.slices import EndpointSliceController
 from master.controllers.network.gateways.controller import GatewayController
 from master.controllers.network.ingresses import IngressController
 from master.controllers.network.load_balancers import LoadBalancerController
-from master.controllers.nodes.health import NodeHealthTracker
 from master.controllers.nodes.legacy_tolerations import LegacyTolerationController
 from master.controllers.nodes.lifecycle import NodeLifecycleController
+from master.controllers.nodes.monitor import NodeMonitor
 from master.controllers.nodes.power_off import PowerOffController
 from master.controllers.nodes.taint_eviction import TaintEvictionController
 from master.controllers.storage.attach_detach import AttachDetachController
@@ -78,8 +78,8 @@ class Settings:
     authority: Callable[[], KeyPair | None] = lambda: None
     # Reaches other API servers, which may serve metrics.
     ask: ApiGetter = no_metrics_api
-    # How nodes' signs of life are known, when not by their Leases.
-    vitals: NodeHealthTracker | None = None
+    # Collects nodes' heartbeats; without it, only their Leases count.
+    monitor: NodeMonitor | None = None
     power_off: PowerOffHook | None = None
     # Empties a namespace in other API servers.
     sweep: Sweep | None = None
@@ -135,7 +135,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         PodCertificateRequestCleaner,
         MigrationController,
     ),
-    NodeLifecycleController.name: lambda context, settings: NodeLifecycleController(context, settings.vitals),
+    NodeLifecycleController.name: lambda context, settings: NodeLifecycleController(context, settings.monitor),
     NamespaceController.name: lambda context, settings: NamespaceController(context, settings.served, settings.sweep),
     GarbageCollector.name: lambda context, settings: GarbageCollector(context, settings.served),
     HorizontalPodAutoscalerController.name: lambda context, settings: HorizontalPodAutoscalerController(
@@ -172,14 +172,14 @@ async def run_controllers(
     authority: Callable[[], KeyPair | None] = lambda: None,
     ask: ApiGetter = no_metrics_api,
     sweep: Sweep | None = None,
-    vitals: NodeHealthTracker | None = None,
+    monitor: NodeMonitor | None = None,
     node_tls: Tls | None = None,
 ) -> None:
     """Run every controller that is not disabled until cancelled; the caller runs `context.informers`."""
     config = config or ControllersConfig()
     if config.disabled:
         log.info("disabled controllers: %s", ", ".join(config.disabled))
-    settings = Settings(ca_pem, tuple(served), authority, ask, vitals, config.power_off, sweep, node_tls)
+    settings = Settings(ca_pem, tuple(served), authority, ask, monitor, config.power_off, sweep, node_tls)
     controllers = [(make, make(context, settings)) for name, make in TABLE.items() if name not in config.disabled]
     async with asyncio.TaskGroup() as tasks:
         for make, controller in controllers:

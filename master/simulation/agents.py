@@ -1,15 +1,15 @@
 """Simulated nodes: pod start and stop times, and heartbeats.
 
-Updates and removes pods as node agents do. Renewing Leases every two seconds would dominate the run time, so
+Updates and removes pods as node agents do. A heartbeat every two seconds would dominate the run time, so
 `SimulatedHeartbeats` gives the node controller that information directly.
 """
 
 from __future__ import annotations
 
+import asyncio
 import math
 import zlib
-from collections.abc import Hashable
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from typing_extensions import override
@@ -21,61 +21,70 @@ from kybern.api.types import Pod
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.clock import Clock, rfc3339
+from kybern.config.models import Cluster
 from kybern.key import Key
-from master.controllers.nodes.health import NodeHealthTracker
+from master.controllers.nodes.liveness import Liveness, State
+from master.controllers.nodes.monitor import NodeMonitor
 from master.controllers.util import indices
 from master.simulation.scenario import Pods
 
 
-@dataclass
-class SimulatedHeartbeats(NodeHealthTracker):
-    """Implicit heartbeats: every node is alive unless it was stopped."""
+class SimulatedLiveness(Liveness):
+    """Every node is alive unless it was stopped. The masters have no trouble, so the grace period alone decides."""
 
-    _silent: dict[str, float] = field(default_factory=dict)
+    def __init__(self, cluster: Cluster, clock: Clock) -> None:
+        super().__init__(cluster)
+        self._clock = clock
+        # By stopped node: when its grace period began.
+        self.stopped: dict[str, float] = {}
 
     @override
-    async def sweep(self, clock: Clock) -> None:
-        """Do nothing: `overdue` reports a silent node."""
+    def state(self, name: str) -> State:
+        silence = self._clock.monotonic() - self.stopped.get(name, math.inf)
+        return State.LOST if silence >= self.timing.grace_period else State.ALIVE
 
-    def stop(self, node: str, last: float) -> None:
-        """Stop a node, whose last heartbeat was at `last`."""
-        self._silent[node] = last
-
-    def begin(self, node: str) -> None:
-        """The node is back."""
-        if self._silent.pop(node, None) is not None:
-            self._wake(node)
-
-    def overdue(self, node: str) -> None:
-        """The node was silent for the whole grace period."""
-        self._wake(node)
-
-    def sign(self, node: str, sign: Hashable, now: float, lease: float = 0.0) -> bool:
-        """Record only that the node exists."""
-        self._seen[node] = now
+    @override
+    def heard(self, name: str, now: float, age: float = 0.0) -> bool:
         return False
 
     @override
-    def silence(self, node: str, now: float) -> float:
-        return now - self._silent.get(node, now)
+    def tick(self, now: float) -> list[str]:
+        silent = bool(self._nodes) and self._nodes.keys() <= self.stopped.keys()
+        if self.all_silent and not silent:
+            self.stopped = dict.fromkeys(self.stopped, now)
+        self.all_silent = silent
+        return list(self.stopped)
 
-    def left(self, node: str, now: float) -> float | None:
-        """The remaining grace period; unlimited while the node is alive."""
-        return super().left(node, now) if node in self._silent else None
+
+class SimulatedHeartbeats(NodeMonitor):
+    """Implicit heartbeats, which cost nothing while no node is stopped."""
+
+    liveness: SimulatedLiveness
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self.liveness = SimulatedLiveness(context.cluster, context.clock)
+
+    def stop(self, node: str, last: float) -> None:
+        """Stop a node, whose last heartbeat was at `last`."""
+        self.liveness.stopped[node] = last
+
+    def begin(self, node: str) -> None:
+        """The node is back."""
+        if self.liveness.stopped.pop(node, None) is not None:
+            self._changed(node)
 
     @override
-    def all_silent(self, now: float) -> bool:
-        silent = [self._silent[n] for n in self._seen if n in self._silent]
-        timeout = min(2 * self.interval, self.grace)
-        return bool(silent) and len(silent) == len(self._seen) and now - max(silent) >= timeout
-
-    @override
-    def witnessed(self, now: float) -> bool:
-        return not self.all_silent(now)
-
-    @override
-    def restart(self, now: float) -> None:
-        self._silent = dict.fromkeys(self._silent, now)
+    async def run(self, synced: Callable[[], Awaitable[object]], changed: Callable[[str], None]) -> None:
+        self._changed = changed
+        states: dict[str, State] = {}
+        while True:
+            now, timing = self._clock.monotonic(), self.liveness.timing
+            before, states = states, {name: self.liveness.state(name) for name in self.liveness.tick(now)}
+            for name in (*(name for name, state in states.items() if state is not before.get(name)), ""):
+                changed(name)
+            deadlines = (last + timing.grace_period - now for last in self.liveness.stopped.values())
+            await asyncio.sleep(min([timing.heartbeat_interval, *(left + 0.001 for left in deadlines if left >= 0)]))
 
 
 class Agents(Controller):

@@ -137,9 +137,8 @@ class SimulatedCluster:
     def _lose(self, name: str) -> None:
         """Silence a node; its last heartbeat falls somewhere in the last interval."""
         self.agents.down.add(name)
-        last = self.clock.monotonic() - self.phases.uniform(0, self.pulse.interval)
+        last = self.clock.monotonic() - self.phases.uniform(0, self.pulse.liveness.timing.heartbeat_interval)
         self.pulse.stop(name, last)
-        asyncio.get_running_loop().call_at(last + self.pulse.grace, self.pulse.overdue, name)
 
     async def _restore(self, name: str) -> None:
         """Bring a node back: it reports ready and resumes managing its pods."""
@@ -214,7 +213,7 @@ async def running(scenario: Scenario, copy: Sequence[Document]) -> AsyncIterator
         def context(user: Any) -> ControllerContext:
             return ControllerContext(LocalClient(server.handlers, user), informers, cluster, clock, rng())
 
-        pulse = SimulatedHeartbeats(cluster.node_grace_period, cluster.node_lease_interval)
+        pulse = SimulatedHeartbeats(ControllerContext(client, informers, cluster, clock))
         agents = Agents(context(users.APISERVER), scenario.pods, scenario.seed)
         agents.broken = {d["metadata"].get("uid", "") for d in copy if initial_objects.stuck(d)}
         world = SimulatedCluster(scenario, clock, client, agents, pulse, informers, {}, rng())
@@ -222,7 +221,7 @@ async def running(scenario: Scenario, copy: Sequence[Document]) -> AsyncIterator
             await world.add(kind)
         parts = (
             informers.run(),
-            run_controllers(context(users.CONTROLLERS), ca_pem=_CA, vitals=pulse),
+            run_controllers(context(users.CONTROLLERS), ca_pem=_CA, monitor=pulse),
             run_scheduler(context(users.SCHEDULER)),
             agents.run(),
         )

@@ -10,7 +10,7 @@ from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS
 from kybern.rpc.server import RpcServer
 from master.apiserver.audit import AuditLog
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
-from master.apiserver.grpc import heartbeats
+from master.apiserver.grpc import heartbeats, legacy
 from master.apiserver.grpc.service import SERVICE_NAME, ObjectsServicer
 from master.apiserver.handlers import ApiHandlers
 
@@ -19,7 +19,7 @@ _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 # Clients do the pinging. The server's own pings only free the watches of those that are gone.
 # They are patient, because a master that drops connections for being slow itself gets them all back as handshakes.
 _OPTIONS = [
-    ("grpc.keepalive_time_ms", 1500 * heartbeats.KEEPALIVE),
+    ("grpc.keepalive_time_ms", 45_000),
     ("grpc.http2.ping_timeout_ms", 15_000),
     *FIXED_WINDOW_OPTIONS,
 ]
@@ -37,9 +37,10 @@ def grpc_server(
 
     `further` are names of services that the caller adds to it. `queues` are shared with the REST API.
     """
-    services = [SERVICE_NAME, heartbeats.SERVICE_NAME, *further]
+    services = [SERVICE_NAME, heartbeats.SERVICE_NAME, legacy.SERVICE_NAME, *further]
     server = RpcServer(address, tls, services, max_message=_MAX_MESSAGE_BYTES, options=_OPTIONS)
     objects_pb2_grpc.add_ObjectsServicer_to_server(ObjectsServicer(handlers, audit, queues), server.services)
-    servicer = heartbeats.HeartbeatsServicer(handlers.heartbeats, handlers.cacher, address)
-    heartbeats_pb2_grpc.add_HeartbeatsServicer_to_server(servicer, server.services)
+    relay = heartbeats.HeartbeatRelayServicer(handlers.heartbeats)
+    heartbeats_pb2_grpc.add_HeartbeatRelayServicer_to_server(relay, server.services)
+    heartbeats_pb2_grpc.add_HeartbeatsServicer_to_server(legacy.HeartbeatsServicer(handlers), server.services)
     return server

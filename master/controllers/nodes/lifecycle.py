@@ -1,13 +1,12 @@
 """Derives node conditions, taints and pod readiness from heartbeats, Leases and node status.
 
 Writes Nodes (status.conditions of a silent node; spec.taints of the keys that are its own) and, for a lost node, the
-Ready condition of its pods. The taints trigger eviction; see eviction.py.
+Ready condition of its pods. The taints trigger eviction; see taint_eviction.py.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from typing import Any
 
@@ -20,7 +19,9 @@ from kybern.client.controller import Controller, ControllerContext
 from kybern.client.fenced import LeadershipLostError
 from kybern.key import Key
 from master.controllers.nodes import taints
-from master.controllers.nodes.health import EvictionRateLimiter, NodeHealthTracker, eviction_rate
+from master.controllers.nodes.eviction_rate import EvictionRateLimiter, eviction_rate
+from master.controllers.nodes.liveness import State
+from master.controllers.nodes.monitor import NodeMonitor
 from master.controllers.util import batches, indices
 
 log = logging.getLogger(__name__)
@@ -30,10 +31,6 @@ REGION, ZONE = wellknown.LABEL_REGION, wellknown.LABEL_ZONE
 _IN_ZONE, _READY_IN_ZONE, _ANY_ZONE = "zone", "ready-in-zone", "*"
 
 LEASE_NAMESPACE = "kube-node-lease"
-# How often a leader renews its Lease within the Lease's duration (kybern/client/leader.py).
-_RENEWALS_PER_LEASE = 5
-# Seconds between two looks at a silent node while it is unclear whether the fault is on the masters' side.
-_UNDECIDED_INTERVAL = 0.25
 # Seconds for which a lost node's taint waits until its pods are marked not ready, and until a conflict is retried.
 _UNREADY_TIMEOUT = 0.5
 
@@ -48,21 +45,16 @@ class NodeLifecycleController(Controller):
 
     name = "node-controller"
 
-    def __init__(self, context: ControllerContext, vitals: NodeHealthTracker | None = None) -> None:
+    def __init__(self, context: ControllerContext, monitor: NodeMonitor | None = None) -> None:
         super().__init__(context)
-        self._vitals = vitals or NodeHealthTracker(
-            context.cluster.node_grace_period, context.cluster.node_lease_interval
-        )
-        self._vitals.attend(lambda name: self.queue.add(Key("", name)))
+        self._monitor = monitor or NodeMonitor(context)
+        self._liveness = self._monitor.liveness
+        # By node: its uid, and the times that it last wrote into its Lease and its status.
+        self._written: dict[str, tuple[object, ...]] = {}
         self._eviction_limiters: dict[str, EvictionRateLimiter] = {}
         self._disrupted = False
         # Nodes cleared for eviction, until they are ready again.
         self._given_up: set[str] = set()
-        self._leader_lease: Key | None = None
-        if context.fence is not None:
-            with contextlib.suppress(LeadershipLostError):
-                fence = context.fence()
-                self._leader_lease = Key(fence.namespace, fence.name)
         self._nodes = self.watch(kinds.NODES)
         self._leases = self.read(kinds.LEASES)
         self._pods = self.read(kinds.PODS)
@@ -75,50 +67,57 @@ class NodeLifecycleController(Controller):
     async def run(self) -> None:
         """Reconcile, and look out for silent nodes, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._vitals.sweep(self.clock), name=f"{self.name}-sweep")
+            tasks.create_task(self._monitor.run(self._synced, self._changed), name=f"{self.name}-monitor")
             await super().run()
 
+    async def _synced(self) -> None:
+        await self._nodes.synced()
+        await self._leases.synced()
+
+    def _changed(self, name: str) -> None:
+        if name:
+            self.queue.add(Key("", name))
+        if self._liveness.all_silent != self._disrupted:
+            # Eviction is suspended while all nodes are silent.
+            self._disrupted = self._liveness.all_silent
+            self._given_up.clear()
+            for node in self._nodes.all():
+                self.queue.add(node.key)
+
     def _renewed(self, lease: Lease) -> None:
-        # Thousands of renewals per second are normal, so only queue those that change a node's state.
-        if lease.namespace == LEASE_NAMESPACE and self._nodes.get(Key("", lease.name)) is not None:
+        if lease.namespace == LEASE_NAMESPACE:
             self._note(lease.name)
-        elif lease.key == self._leader_lease:
-            self._vitals.echo(self.clock.monotonic(), self.context.cluster.leader_lease / _RENEWALS_PER_LEASE)
 
     def _note(self, name: str, lease: Lease | None = None) -> None:
+        """Take a new time in a node's Lease or status as a sign of life."""
         node = self._nodes.get(Key("", name))
         if node is None:
             return
-        now = self.clock.monotonic()
-        was_lost = self._vitals.lost(name, now)
         lease = lease or self._leases.get(Key(LEASE_NAMESPACE, name))
-        seconds = node_leases.grace_period(lease) if lease is not None else 0.0
-        if self._vitals.sign(name, self._sign(node, lease), now, seconds) and (was_lost or self._disrupted):
-            self.queue.add(node.key)
+        ready = conditions.find(node.status.conditions, "Ready")
+        written = node.uid, lease.spec.renew_time if lease else None, ready.last_heartbeat_time if ready else None
+        if self._written.get(name) != written:
+            self._written[name] = written
+            if self._liveness.renewed(name, self.clock.monotonic(), node_leases.grace_period(lease) if lease else 0.0):
+                self._changed(name)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Assess one node, and requeue it for the end of its grace period if that is near."""
+        """Bring one node's conditions and taints, and the readiness of its pods, in line with its liveness."""
         node = self._nodes.get(key)
         if node is None:
-            self._vitals.forget(key.name)
+            self._liveness.forget(key.name)
+            self._written.pop(key.name, None)
             self._given_up.discard(key.name)
             return None
-        if self._vitals.lost(node.name, self.clock.monotonic()) and not _evicts(node):
+        if self._liveness.state(node.name) is not State.ALIVE and not _evicts(node):
             await self._read_lease(node)
-        now = self.clock.monotonic()
-        self._notice_disruption(now)
-        lost = self._vitals.lost(node.name, now)
-        if lost and not (self._vitals.can_judge(now) and (self._disrupted or self._vitals.witnessed(now))):
-            return _UNDECIDED_INTERVAL
-        if lost and await self._mark_unknown(node):
+        state = self._liveness.state(node.name)
+        if state is not State.ALIVE and await self._mark_unknown(node):
             return 0.0  # the rest from the cache that has seen it
-        wait = await (self._give_up(node) if lost and not self._disrupted else self._taint(node, lost=lost))
-        left = self._vitals.left(node.name, now)
-        if left is None and not taints.problem(node):
-            return None
-        if lost:
-            return wait  # a sign of life wakes it earlier
-        return min(wait, self._vitals.interval if left is None else left)
+        if state is State.LOST and not self._disrupted:
+            return await self._give_up(node)
+        wait = await self._taint(node, lost=False)
+        return wait if taints.problem(node) else None
 
     async def _read_lease(self, node: Node) -> None:
         """Look at the store itself before a node counts as lost: the cache may lag, and without quorum this fails."""
@@ -129,23 +128,6 @@ class NodeLifecycleController(Controller):
                 raise
         else:
             self._note(node.name, lease)
-
-    def _sign(self, node: Node, lease: Lease | None) -> tuple[object, ...]:
-        ready = conditions.find(node.status.conditions, "Ready")
-        renewed = lease.spec.renew_time if lease is not None else None
-        return node.uid, renewed, ready.last_heartbeat_time if ready is not None else None
-
-    def _notice_disruption(self, now: float) -> None:
-        """Suspend eviction while all nodes are silent, and restart all grace periods afterwards."""
-        silent = self._vitals.all_silent(now)
-        if silent == self._disrupted:
-            return
-        self._disrupted = silent
-        self._given_up.clear()
-        if not silent:
-            self._vitals.restart(now)
-        for node in self._nodes.all():
-            self.queue.add(node.key)
 
     async def _mark_unknown(self, node: Node) -> bool:
         """Set a silent node's conditions to Unknown; returns whether anything changed."""

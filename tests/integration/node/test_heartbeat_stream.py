@@ -3,43 +3,73 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
+import grpc.aio
 import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.client.heartbeats import HeartbeatSender
 from kybern.client.interface import EventType, revision_of
 from kybern.client.memory_store import MemoryStore
+from kybern.config.models import Cluster
+from kybern.pb.v1 import heartbeats_pb2 as pb
+from kybern.pb.v1 import heartbeats_pb2_grpc
+from kybern.pki import GROUP_MASTERS
+from kybern.rpc.credentials import open_channel
 from kybern.rpc.server import RpcServer
+from kybern.rpc.streams import send
+from kybern.timing import timing
+from master.controllers.nodes.relay import Relay
 from tests.integration.apiserver.api import read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
 from tests.integration.apiserver.test_grpc import connected, serving
 
 
-async def test_a_heartbeat_is_accepted_only_within_a_term_and_only_from_a_node(tmp_path: Path) -> None:
-    certificates, heard, term = Certificates(tmp_path), list[str](), SimpleNamespace(remaining=1.0)
+async def beat(channel: grpc.aio.Channel, steps: int = 0) -> pb.HeartbeatResponse:
+    """A heartbeat as an agent of version 0.2.0 sends it."""
+    call: Any = heartbeats_pb2_grpc.HeartbeatsStub(channel).Send()
+    for _ in range(steps):
+        await asyncio.sleep(0)
+    await send(call, pb.HeartbeatRequest())
+    try:
+        return cast("pb.HeartbeatResponse", await call.read())
+    finally:
+        call.cancel()
+
+
+async def test_the_leader_collects_the_heartbeats_of_a_legacy_agent_from_another_master(tmp_path: Path) -> None:
+    certificates = Certificates(tmp_path)
+    relay = Relay(certificates.issue("kybern:master:m2", GROUP_MASTERS), [])
     async with (
         api_server(MemoryStore()) as api,
         serving(api, certificates) as server,
-        connected([server.address], certificates.issue("system:node:n1", "system:nodes")) as node,
-        connected([server.address], certificates.issue("system:node:n2")) as user,
+        open_channel(server.address, certificates.issue("system:node:n1", "system:nodes")) as node,
+        contextlib.aclosing(relay.reports(server.address)) as reports,
     ):
-        sender = HeartbeatSender(node.heartbeat_streams, 60)
-        assert not await sender.send()
-        with api.handlers.heartbeats.receiving(term, lambda name, _: heard.append(name)):
-            assert [await sender.send() for _ in range(3)] == [True] * 3
-            stream = (await user.heartbeat_streams())[server.address]()
-            with pytest.raises(StatusError, match="only a node"):
-                await stream.beat(60)
-            term.remaining = 0.0
-            assert not await sender.send()
-        assert heard == ["n1"] * 3
-        assert sender.lease_interval == 10
+        # However busy the machine is, a collected report counts until the end of the test.
+        api.handlers.heartbeats.timing = lambda: timing(Cluster(node_grace_period=600), 1)
+        assert not (await beat(node)).accepted
+        assert list(await anext(reports)) == ["n1"]
+        assert not await anext(reports)
+        answer = await beat(node)
+        assert (answer.accepted, answer.lease_interval_seconds, answer.keepalive_seconds) == (True, 10, 0)
+        assert not answer.HasField("datagrams")
+        assert (await anext(reports))["n1"] > 0
+        await server.stop(0)
+        with pytest.raises(StatusError):
+            await anext(reports)
+
+
+@pytest.mark.parametrize("group", ["system:nodes", "system:masters"])
+async def test_only_a_master_collects_heartbeats(tmp_path: Path, group: str) -> None:
+    certificates = Certificates(tmp_path)
+    async with api_server(MemoryStore()) as api, serving(api, certificates) as server:
+        with pytest.raises(StatusError, match="only a master"):
+            await anext(Relay(certificates.issue("system:node:n1", group), []).reports(server.address))
 
 
 async def test_a_refusal_that_crosses_a_heartbeat_keeps_its_reason(tmp_path: Path) -> None:
@@ -47,24 +77,21 @@ async def test_a_refusal_that_crosses_a_heartbeat_keeps_its_reason(tmp_path: Pat
     async with (
         api_server(MemoryStore()) as api,
         serving(api, certificates) as server,
-        connected([server.address], certificates.issue("ann")) as user,
+        open_channel(server.address, certificates.issue("ann")) as user,
     ):
         # The master refuses without reading. The write comes before, with and after that.
         for steps in range(100):
-            stream = (await user.heartbeat_streams())[server.address]()
-            for _ in range(steps):
-                await asyncio.sleep(0)
-            with pytest.raises(StatusError, match="only a node"):
-                await stream.beat(60)
+            with pytest.raises(grpc.aio.AioRpcError, match="only a node"):
+                await beat(user, steps)
 
 
-async def test_an_old_master_accepts_no_heartbeat(tmp_path: Path) -> None:
+async def test_an_old_master_has_no_heartbeats_to_collect(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     server = RpcServer(free_address(), certificates.issue("kube-apiserver", server=True), [])
     await server.start()
     try:
-        async with connected([server.address], certificates.issue("system:node:n1", "system:nodes")) as node:
-            assert not await HeartbeatSender(node.heartbeat_streams, 60).send()
+        with pytest.raises(StatusError):
+            await anext(Relay(certificates.issue("kybern:master:m2", GROUP_MASTERS), []).reports(server.address))
     finally:
         await server.stop(0)
 

@@ -26,11 +26,10 @@ from kybern.api.types.apps import ReplicaSetSpec
 from kybern.client.interface import Propagation
 from master.controllers.garbage_collector.references import Action, GcDecision, OwnerState, decide
 from master.controllers.nodes import taints
-from master.controllers.nodes.health import (
+from master.controllers.nodes.eviction_rate import (
     EVICTION_RATE,
     SECONDARY_EVICTION_RATE,
     EvictionRateLimiter,
-    NodeHealthTracker,
     eviction_rate,
 )
 from master.controllers.workloads.deployments import revisions
@@ -99,46 +98,7 @@ def test_taints_follow_the_state_and_leave_those_of_others() -> None:
     assert taints.problem(node("False")) == taints.problem(node(None)) == taints.NOT_READY
 
 
-# --- signs of life
-
-
-def test_grace_period_starts_at_the_last_heartbeat() -> None:
-    vitals = NodeHealthTracker(grace=20, interval=5)
-    assert vitals.sign("a", 1, now=0)
-    assert not vitals.sign("a", 1, now=15)
-    assert not vitals.lost("a", 19.9)
-    assert vitals.lost("a", 20)
-    assert vitals.sign("a", 2, now=21)
-    assert not vitals.lost("a", 40)
-    assert not vitals.lost("never seen", 1000)
-
-
-def test_a_node_with_a_longer_lease_is_waited_for() -> None:
-    vitals = NodeHealthTracker(grace=8, interval=2)
-    vitals.sign("old", 1, now=0, lease=20)
-    vitals.sign("new", 1, now=0, lease=8)
-    assert vitals.lost("new", 8)
-    assert not vitals.lost("old", 19)
-    assert vitals.lost("old", 20)
-    assert not vitals.all_silent(9)
-    # It was upgraded.
-    vitals.sign("old", 2, now=21, lease=8)
-    assert vitals.lost("old", 29)
-
-
-def test_full_disruption_ends_with_any_heartbeat() -> None:
-    vitals = NodeHealthTracker(grace=20, interval=5)
-    assert not vitals.all_silent(1000)
-    for name in "abc":
-        vitals.sign(name, 1, now=0)
-    assert not vitals.all_silent(9.9)
-    assert vitals.all_silent(10)
-    vitals.sign("b", 2, now=11)
-    assert not vitals.all_silent(20)
-    vitals.restart(30)
-    assert not any(vitals.lost(name, 49) for name in "abc")
-    vitals.forget("a")
-    assert not vitals.lost("a", 1000)
+# --- eviction rates
 
 
 def test_eviction_rate_drops_in_an_unhealthy_zone() -> None:

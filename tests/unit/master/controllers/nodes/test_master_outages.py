@@ -12,7 +12,6 @@ from kybern.api import errors, resources
 from kybern.api.resources import Resource
 from kybern.client.interface import WatchEvent
 from kybern.clock import run_virtual
-from master.controllers.nodes.health import NodeHealthTracker
 from tests.unit.master.cluster import LEASES, World
 from tests.unit.master.controllers.test_nodes import deployed, patient, taints
 
@@ -71,38 +70,6 @@ def test_a_lagging_watch_of_leases_loses_no_node(quorum: bool, monkeypatch: pyte
             assert not world.events("NodeNotReady")
 
     run_virtual(main())
-
-
-def test_a_pause_of_the_master_restarts_every_grace_period_even_if_no_timer_ran() -> None:
-    vitals = NodeHealthTracker(grace=8, interval=2)
-    for now in (0, 2):
-        vitals.sign("starting", now, now, lease=300)
-        vitals.sign("other", now, now, lease=8)
-    vitals.sign("starting", 3, now=22, lease=300)
-    assert not vitals.lost("other", 29)
-    assert vitals.lost("other", 30)
-
-
-def test_a_node_that_renews_rarely_does_not_keep_a_dead_one_alive() -> None:
-    vitals = NodeHealthTracker(grace=8, interval=2)
-    vitals.sign("dead", 0, now=0, lease=8)
-    for now in range(0, 20, 5):
-        vitals.sign("old", now, now, lease=20)
-        assert not vitals.all_silent(now + 5)
-    assert vitals.lost("dead", 15)
-
-
-def test_leader_lease_renewal_delay_does_not_count_against_node_heartbeats() -> None:
-    vitals = NodeHealthTracker(grace=8, interval=2)
-    vitals.sign("unlucky", 0, now=0)
-    for now in (0, 3, 6, 9):
-        vitals.echo(now, period=1)
-    assert not vitals.lost("unlucky", 9)
-    assert vitals.can_judge(10)
-    assert not vitals.can_judge(11)
-    for now in range(10, 15):
-        vitals.echo(now, period=1)
-    assert vitals.lost("unlucky", 14)
 
 
 @pytest.mark.parametrize("delay", [0, 30])

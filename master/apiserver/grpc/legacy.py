@@ -1,0 +1,48 @@
+"""Serves kybern.v1.Heartbeats to agents of version 0.2.0."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import grpc.aio
+from typing_extensions import override
+
+from kybern.api import errors
+from kybern.pb.v1 import heartbeats_pb2 as pb
+from kybern.pb.v1 import heartbeats_pb2_grpc
+from kybern.rpc.credentials import peer_identity
+from kybern.rpc.errors import abort
+from master.apiserver.handlers import ApiHandlers
+from master.auth import users
+
+SERVICE_NAME = pb.DESCRIPTOR.services_by_name["Heartbeats"].full_name
+# These agents cannot slow their heartbeats down. Asked for rare pings, they also wait for a slow master instead of
+# opening new streams, and spread their reconnections. That is for a cluster whose reconnections take over 1 s.
+_RARE_PING_INTERVAL, _MAX_WINDOW_OF_FREQUENT_PINGS = 30.0, 1.0
+# Their Lease lasts for four intervals, and all of that is their grace period after a stall, until the next renewal.
+_MIN_LEASE_INTERVAL, _WINDOWS_PER_LEASE_INTERVAL = 10.0, 10
+
+
+class HeartbeatsServicer(heartbeats_pb2_grpc.HeartbeatsServicer):
+    """A node is known by its certificate, so it can only speak for itself."""
+
+    def __init__(self, handlers: ApiHandlers) -> None:
+        self._heartbeats, self._cacher = handlers.heartbeats, handlers.cacher
+
+    @override
+    async def Send(
+        self, request_iterator: AsyncIterator[pb.HeartbeatRequest], context: grpc.aio.ServicerContext[Any, Any]
+    ) -> AsyncIterator[pb.HeartbeatResponse]:
+        node = users.node_name(users.of_identity(peer_identity(context)))
+        if not node:
+            await abort(context, errors.StatusError(403, errors.Reason.FORBIDDEN, "only a node sends heartbeats"))
+        if not self._cacher.ready:
+            await abort(context, errors.not_synced("the watch cache is being filled"))
+        async for _ in request_iterator:
+            window = self._heartbeats.timing().reconnect_window
+            yield pb.HeartbeatResponse(
+                accepted=self._heartbeats.receive(node),
+                lease_interval_seconds=max(_MIN_LEASE_INTERVAL, _WINDOWS_PER_LEASE_INTERVAL * window),
+                keepalive_seconds=_RARE_PING_INTERVAL if window > _MAX_WINDOW_OF_FREQUENT_PINGS else 0,
+            )

@@ -3,7 +3,7 @@
 - `lost`: seconds from pulling a node's cable until its pods are ready on the other node
 - `frozen`, `unplugged`: pods that a node loses when its agent is stopped, or its cable is out, for five seconds
 
-Each fault strikes at its worst moment: a loss right after a heartbeat, which a renewal of the node's Lease gives away,
+Each fault strikes at its worst moment: a loss right after a heartbeat, which the master's reports give away,
 and a pause right before one.
 
     python -m bench.lost_node [--rounds 3] [--only lost frozen unplugged]
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import signal
 import time
 from collections.abc import Callable, Sequence
@@ -23,12 +24,14 @@ from kybern.api.types import Pod
 from kybern.client import kinds
 from kybern.client.informer import Informers
 from kybern.client.interface import Client
-from kybern.config.models import Cluster
-from kybern.key import Key
+from kybern.config.addresses import split
+from kybern.config.loading import load
+from kybern.config.models import Cluster, MasterConfig
 from lab.cluster import faults, lifecycle, state, teardown
 from lab.cluster.state import Lab
 from lab.host.names import Names
 from lab.progress import Progress
+from master.controllers.nodes.relay import Relay
 
 REPLICAS = 4
 VICTIM = "n1"
@@ -49,21 +52,27 @@ class Trial:
     def __init__(self, lab: Lab, client: Client, informers: Informers) -> None:
         self._lab, self._client = lab, client
         self._pods, self._nodes = informers.of(kinds.PODS), informers.of(kinds.NODES)
-        self._leases = informers.of(kinds.LEASES)
 
     def _serving(self, *, on_victim: bool) -> list[Pod]:
         return [p for p in self._pods.all() if p.ready and not p.deleting and (p.spec.node_name == VICTIM) == on_victim]
 
     async def prepare(self) -> None:
-        """Put half of the pods on the victim, and return just as it has renewed its Lease."""
+        """Put half of the pods on the victim, and return just as it has sent a heartbeat."""
         await until(lambda: all(n.ready and not n.spec.taints for n in self._nodes.all()))
         await until(lambda: sum(p.ready for p in self._pods.all()) == len(self._pods) == REPLICAS)
         for pod in self._serving(on_victim=False)[REPLICAS // 2 :]:
             await self._client.delete(resources.PODS, pod.name, pod.namespace)
         await until(lambda: len(self._serving(on_victim=True)) == REPLICAS // 2)
-        key = Key("kube-node-lease", VICTIM)
-        before = self._leases.get(key)
-        await until(lambda: self._leases.get(key) is not before)
+        master = load(self._lab.etc(self._lab.file.masters[0]) / "master.yaml", MasterConfig)
+        address = f"{self._lab.subnet.host(master.name)}:{split(master.grpc_address)[1]}"
+        async with (
+            asyncio.timeout(TIMEOUT),
+            contextlib.aclosing(Relay(master.client_tls, []).reports(address)) as reports,
+        ):
+            # The first report has earlier heartbeats.
+            await anext(reports)
+            while VICTIM not in await anext(reports):  # noqa: ASYNC110 - the master is polled
+                await asyncio.sleep(0.01)
 
     async def lose(self) -> float:
         """Seconds until all pods are ready on the other node."""

@@ -70,9 +70,9 @@ def test_nobody_is_lost_while_all_are_silent_and_each_gets_a_new_grace_period():
     leader = Leader("abc")
     leader.run(3, "a", "b", "c")
     leader.run(3)
-    assert not leader.liveness.all_silent
+    before = leader.liveness.all_silent
     leader.run(1000)
-    assert leader.liveness.all_silent
+    assert (before, leader.liveness.all_silent) == (False, True)
     assert {leader.liveness.state(name) for name in "abc"} == {State.SILENT}
     assert leader.until_lost("a", "b") == 10
 

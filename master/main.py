@@ -178,7 +178,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
             await bootstrap.authorized.wait()
             # With the file's settings alone, controllers would take back what the stored ones gave.
             await follower.synced.wait()
-            await elected()
+            await server.cacher.restart_on_new_epoch(elected)
 
         parts.append(elect())
     await until_stopped(process, parts)

@@ -180,13 +180,15 @@ class Informer(Generic[T]):
         self.undecodable = undecodable
         gone = [(key, None) for key in self._objects if key not in fresh and key not in undecodable]
         for number, (key, new) in enumerate(itertools.chain(gone, fresh.items()), 1):
-            old = self._objects.get(key)
-            if old is None or new is None or old.metadata.resource_version != new.metadata.resource_version:
+            # Not by their revisions: a store that has gone back may have used one twice.
+            if self._objects.get(key) != new:
                 self._replace(key, new)
             if number % _APPLY_STEP == 0:
                 await asyncio.sleep(0)
         self.error = None
         self._synced.set()
+        # It is lower if the store has gone back; a watch from the old one would miss changes.
+        self.revision = min(self.revision, result.revision)
         await self._advance(result.revision)
 
     async def _watch(self) -> None:

@@ -196,6 +196,8 @@ class Reader:
         if begin:
             await self._as_fresh_as(options.resource_version)
         cacher.check_current()
+        if since > cacher.revision:
+            await self._check_not_future(since)
         cache = cacher.of(selection.resource)
         initial: list[Entry] = []
         if begin:
@@ -227,6 +229,16 @@ class Reader:
                     yield events
         finally:
             cache.unwatch(watcher)
+
+    async def _check_not_future(self, revision: int) -> None:
+        """Refuse a revision from a history that the store has lost. Waiting for it would skip changes.
+
+        With 410, not the 504 of gets and lists: every client lists again after that.
+        """
+        cacher = self._context.cacher
+        await cacher.fresh()
+        if revision > cacher.revision:
+            raise errors.expired(f"Too large resource version: {revision}, current: {cacher.revision}; list again")
 
 
 def _check_complete(cache: ResourceCache, selection: Selection) -> None:

@@ -7,7 +7,8 @@ import heapq
 import itertools
 import logging
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any
 
 from kybern.api import errors
 from kybern.api.errors import Cause, StatusError
@@ -38,6 +39,8 @@ _SYNC_CHECK_INTERVAL, STALE_AFTER = 2.0, 10.0
 _TRIM_EVERY = 100
 # From this many nodes on, their lists after a restart would cost more than reading the store's history.
 MIN_NODES_FOR_BACKFILL = 100
+# A new epoch skips a revision for each microsecond. No overloaded watch misses this many.
+_MIN_EPOCH_JUMP = 1_000_000
 
 
 class Cacher:
@@ -62,6 +65,10 @@ class Cacher:
         self._fills = 0
         self._filling = False
         self._missed: dict[bytes, list[Change]] = {}
+        # Whether the store was seen behind the cache, and what ends the running watch then.
+        self._ahead = False
+        self._interrupt: asyncio.Timeout | None = None
+        self._new_epoch = asyncio.Event()
         for resource in registry.stored():
             self.add(resource)
 
@@ -146,6 +153,14 @@ class Cacher:
         """Wait until the cache has been filled."""
         await self._synced.wait()
 
+    async def restart_on_new_epoch(self, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a component, and start it anew after a restore: its fence and what it remembers are void then."""
+        while True:
+            async with asyncio.TaskGroup() as tasks:
+                component = tasks.create_task(run(), name="component")
+                await self._new_epoch.wait()
+                component.cancel()
+
     # --- freshness
 
     async def fresh(self) -> None:
@@ -154,11 +169,19 @@ class Cacher:
         Raises:
             StatusError: 503 when the store does not answer, or its watch does not follow.
         """
-        began = asyncio.get_running_loop().time()
+        began, known = asyncio.get_running_loop().time(), self.revision
         try:
             revision = await self._storage.revision()
         except StatusError as error:
             raise errors.not_synced(error.message) from error
+        if revision < known <= self.revision and not self._ahead:
+            # The store's watch would wait in silence until that revision comes again.
+            log.warning("the store has gone back from revision %d to %d, reloading the watch cache", known, revision)
+            self._ahead, self._fresh_at = True, -math.inf
+            if self._interrupt is not None:
+                self._interrupt.reschedule(0)
+        if self._ahead:
+            raise errors.not_synced("the store has gone back, and the watch cache is being filled")
         if not await self._wait_for(revision):
             raise errors.not_synced(f"the watch cache is at revision {self.revision}, behind the store's {revision}")
         self._fresh_at, self.stale = max(self._fresh_at, began), False
@@ -245,7 +268,7 @@ class Cacher:
         filled = False
         while True:
             try:
-                if not filled:
+                if not filled or self._ahead:
                     await self._fill()
                     filled = True
                 await self._watch(backoff)
@@ -284,18 +307,28 @@ class Cacher:
             self._trim()
         self._fills += 1
         self._filling = False
+        if self.ready and (self._ahead or not 0 <= revision - self.revision < _MIN_EPOCH_JUMP):
+            self._new_epoch.set()
+            self._new_epoch = asyncio.Event()
         # A store that was restored from a backup may be behind what we knew.
-        self.revision = 0
+        self.revision, self._ahead = 0, False
         self._advance(revision)
         self._synced.set()
         log.info("watch cache filled with %d objects at revision %d", sum(map(len, by_prefix.values())), revision)
 
     async def _watch(self, backoff: Backoff) -> None:
         since = self.revision
-        async for batch in self._storage.store.watch(keys.REGISTRY, prefix_end(keys.REGISTRY), since=since):
-            backoff.reset()
-            self._apply(batch.changes)
-            self._advance(batch.revision)
+        try:
+            async with asyncio.timeout(None) as self._interrupt:
+                async for batch in self._storage.store.watch(keys.REGISTRY, prefix_end(keys.REGISTRY), since=since):
+                    backoff.reset()
+                    self._apply(batch.changes)
+                    self._advance(batch.revision)
+        except TimeoutError:
+            if not self._ahead:
+                raise
+        finally:
+            self._interrupt = None
 
     def _apply(self, changes: Iterable[Change]) -> None:
         now = self._clock.now().timestamp()

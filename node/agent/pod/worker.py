@@ -108,10 +108,14 @@ class PodWorker:
         return self._probes.results
 
     def update(self, pod: Pod) -> None:
-        """The object has changed."""
-        if pod.revision >= self._pod.revision:
-            self._pod = pod
-            self.wake()
+        """The object has changed, or a restore has brought an earlier version back."""
+        if self._pod.finished and not pod.finished and self._last_status is None and not self._facts().containers:
+            # Nothing else remembers how it has ended, and it must not run again.
+            conditions = tuple(c for c in self._pod.status.conditions if c.type in KUBELET_CONDITIONS)
+            status = msgspec.json.decode(msgspec.json.encode(replaced(self._pod.status, conditions=conditions)))
+            self._last_status = {"conditions": [], **status}
+        self._pod = pod
+        self.wake()
 
     def object_gone(self) -> None:
         """The object no longer exists: whatever runs must end."""
@@ -197,6 +201,9 @@ class PodWorker:
             # The runtime's event about a first start may come before its answer.
             passing = any(c.attempt == 0 and container_key(c.name) in facts.busy for c in facts.containers)
             self._node.statuses.set(self._pod, decision.status, passing=passing)
+        elif self._last_status is not None and not (self._gone or self._pod.finished):
+            # The final status, which the API does not have yet, or has lost in a restore.
+            self._node.statuses.set(self._pod, self._last_status)
         if decision.ending:
             if self._ending is None or self._ending[1] != decision.grace_seconds:
                 self._ending = (facts.now, decision.grace_seconds)

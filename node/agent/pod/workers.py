@@ -117,6 +117,8 @@ class PodWorkers:
     # --- changes
 
     def _pod_changed(self, old: Pod | None, new: Pod | None) -> None:
+        if old is not None and new is not None and new.revision <= old.revision:
+            self._node.statuses.forget(new.uid)
         if is_mirror(new or old):
             # It says what runs here already.
             return
@@ -126,8 +128,18 @@ class PodWorkers:
             entry = self._members.get(new.uid)
             if entry is None:
                 self._add(new, gone=False)
+            elif entry.gone or (entry.worker.pod.deleting and not new.deleting):
+                self._start_over(entry, new)
             else:
                 entry.worker.update(new)
+
+    def _start_over(self, entry: _WorkerEntry, pod: Pod) -> None:
+        """A restore has undone the pod's deletion: a new worker goes on from what is left, as after a restart."""
+        log.info("pod %s exists again", pod.key)
+        self._remove(pod.uid)
+        if entry.task is not None:
+            entry.task.cancel()
+        self._add(pod, gone=False, predecessor=entry)
 
     def _object_gone(self, uid: str) -> None:
         entry = self._members.get(uid)
@@ -145,18 +157,26 @@ class PodWorkers:
         else:
             self._housekeeping_requested.set()
 
-    def _add(self, pod: Pod, *, gone: bool, node: NodeContext | None = None) -> None:
+    def _add(
+        self, pod: Pod, *, gone: bool, node: NodeContext | None = None, predecessor: _WorkerEntry | None = None
+    ) -> None:
         assert self._group is not None  # noqa: S101 - only called while running
         worker = PodWorker(node or self._node, pod, gone=gone)
         entry = _WorkerEntry(worker, pod.key, gone, static=node is not None)
         self._members[pod.uid] = entry
-        entry.task = self._group.create_task(self._work(pod.uid, entry), name=f"pod-{pod.key}")
+        entry.task = self._group.create_task(self._work(pod.uid, entry, predecessor), name=f"pod-{pod.key}")
 
     def _remove(self, uid: str) -> None:
         self._members.pop(uid, None)
         self._node.statuses.forget(uid)
 
-    async def _work(self, uid: str, entry: _WorkerEntry) -> None:
+    async def _work(self, uid: str, entry: _WorkerEntry, predecessor: _WorkerEntry | None) -> None:
+        if predecessor is not None and predecessor.task is not None:
+            try:
+                await asyncio.wait([predecessor.task])
+            finally:
+                # A namesake may be waiting for it.
+                predecessor.worker.ended.set()
         backoff = Backoff(base=1.0, cap=60.0)
         for other in [m for u, m in self._members.items() if m.key == entry.key and u != uid]:
             # A namesake that is on its way out: two pods of one name never run at the same time.

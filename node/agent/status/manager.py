@@ -40,8 +40,8 @@ class _Entry:
     pod: Pod
     status: dict[str, Any] | None
     written: dict[str, Any] | None = None
-    # The revision of our last write; a later change of the status came from someone else.
-    written_at: int = 0
+    # The pod as our last write left it; a later change of the status came from someone else, or from a restore.
+    written_as: Pod | None = None
     # A write has begun and has not been confirmed, so the API may have another status than `written`.
     in_doubt: bool = False
     delete: bool = False
@@ -89,7 +89,7 @@ class StatusManager:
         self._queue.add(pod.uid)
 
     def forget(self, uid: str) -> None:
-        """The object is gone."""
+        """The object is gone, or the store has gone back and what was written may be lost."""
         self._entries.pop(uid, None)
         self._queue.forget(uid)
 
@@ -133,7 +133,7 @@ class StatusManager:
 
     async def _patch(self, entry: _Entry, status: dict[str, Any]) -> None:
         """The list of conditions is shared with others, so it is written only over the version that was read."""
-        cleared = _cleared(None if entry.in_doubt else entry.written)
+        cleared = _cleared(None if entry.in_doubt or _is_overwritten(entry) else entry.written)
         entry.in_doubt = True
         if all(c.type in KUBELET_CONDITIONS for c in entry.pod.status.conditions):
             try:
@@ -161,7 +161,7 @@ class StatusManager:
             resources.PODS, pod.name, patch, pod.namespace, subresource="status", options=_OPTIONS
         )
         fresh = decode(response, Pod)
-        entry.written, entry.written_at, entry.in_doubt = status, fresh.revision, False
+        entry.written, entry.written_as, entry.in_doubt = status, fresh, False
         entry.update_pod(fresh)
 
     async def _delete(self, entry: _Entry) -> None:
@@ -205,14 +205,26 @@ def _is_being_created(status: dict[str, Any]) -> bool:
 def _must_write(entry: _Entry) -> bool:
     if entry.status is None:
         return False
-    if entry.in_doubt or entry.status != entry.written:
-        return True
-    if entry.pod.revision <= entry.written_at:
+    return entry.in_doubt or entry.status != entry.written or _is_overwritten(entry)
+
+
+def _is_overwritten(entry: _Entry) -> bool:
+    """Whether the API has lost something of our last write."""
+    if entry.written is None or entry.written_as is None or entry.pod.revision <= entry.written_as.revision:
         return False
+    if _runtime_state(entry.pod) != _runtime_state(entry.written_as):
+        return True
     # While this node was cut off, others may have said in its place that the pod is not ready.
-    ours = {c["type"]: c["status"] for c in entry.status["conditions"]}
+    ours = {c["type"]: c["status"] for c in entry.written["conditions"]}
     reported = {c.type: c.status for c in entry.pod.status.conditions}
     return any(reported.get(kind) != value for kind, value in ours.items())
+
+
+def _runtime_state(pod: Pod) -> tuple[object, ...]:
+    """What only the node can know."""
+    status = pod.status
+    containers = (status.init_container_statuses, status.container_statuses, status.ephemeral_container_statuses)
+    return status.phase, status.host_ip, status.pod_ips, containers
 
 
 def _cleared(written: dict[str, Any] | None) -> dict[str, None]:

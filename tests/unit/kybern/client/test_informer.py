@@ -106,3 +106,22 @@ def test_shared_informers_start_late_too_and_handlers_can_end() -> None:
         task.cancel()
 
     run_virtual(main())
+
+
+def test_informer_follows_a_store_that_has_gone_back_and_uses_a_revision_twice() -> None:
+    async def main() -> None:
+        client, restored = FakeClient(), FakeClient()
+        client.put(resources.PODS, pod("a", "lost"))
+        client.put(resources.PODS, pod("b"))
+        restored.put(resources.PODS, pod("a", "n1"))
+        informer = Informer(client, kinds.PODS)
+        with running(informer):
+            await asyncio.sleep(1)
+            informer._client = restored
+            client.break_watches(expired("Too large resource version"))
+            await asyncio.sleep(1)
+            restored.put(resources.PODS, pod("c"))
+            await asyncio.sleep(1)
+            assert {p.name: p.spec.node_name for p in informer.all()} == {"a": "n1", "c": ""}
+
+    run_virtual(main())

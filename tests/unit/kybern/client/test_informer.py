@@ -120,6 +120,7 @@ def test_informer_follows_a_store_that_has_gone_back_and_uses_a_revision_twice()
             informer._client = restored
             client.break_watches(expired("Too large resource version"))
             await asyncio.sleep(1)
+            assert informer.revision == restored.revision
             restored.put(resources.PODS, pod("c"))
             await asyncio.sleep(1)
             assert {p.name: p.spec.node_name for p in informer.all()} == {"a": "n1", "c": ""}

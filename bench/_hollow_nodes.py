@@ -43,14 +43,15 @@ from kybern.client.coalescing import LARGE_CLUSTER_SIZE, coalesce
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import EventType, PatchType
 from kybern.clock import SystemClock, rfc3339, rfc3339_micro
-from kybern.config.models import NodeConfig, Tls
+from kybern.config.models import Cluster, NodeConfig, Tls
 from kybern.document import Document
 from kybern.event_loop import EventLoop
 from kybern.pb.v1 import node_agent_pb2
 from kybern.rpc import accepting
 from kybern.rpc.credentials import KEEPALIVE_OPTIONS, RARE_KEEPALIVE_OPTIONS
 from kybern.tasks import spawn
-from node.agent.nodestatus import lease, registration
+from kybern.timing import timing
+from node.agent.nodestatus import lease
 
 T = TypeVar("T")
 
@@ -201,7 +202,7 @@ class Agent(HollowNode):
     def __init__(self, number: int, tls: Tls, options: argparse.Namespace) -> None:
         super().__init__(number, tls, options)
         self.coalesced = options.nodes > LARGE_CLUSTER_SIZE
-        self.status_interval = registration.write_interval(options.nodes)
+        self.status_interval = timing(Cluster(), options.nodes).refresh_interval
         masters = [f"{HOST}:6444"]
         self._client = GrpcClient(masters, tls)
         self._config = NodeConfig(self.name, HOST, "", masters, tls, options.folder)

@@ -25,6 +25,8 @@ class User:
     extra: tuple[tuple[str, tuple[str, ...]], ...] = ()
     # The names and addresses that the client's certificate is valid for, where the transport tells them.
     certified_hosts: tuple[str, ...] = ()
+    # A node's claim on its Node, if its agent sends one (`kybern.api.helpers.node_claims`).
+    registration: str = ""
 
 
 # Made by the API server itself; authorized for everything.

@@ -33,6 +33,7 @@ from kybern.version import version
 from node.agent.agent import Agent
 from node.agent.images.cluster import ClusterImages
 from node.agent.network_gate import NetworkGate
+from node.agent.nodestatus.claimant import Claimant, Standing
 from node.agent.nodestatus.registration import NodeRegistration
 from node.agent.nodestatus.status import NetworkHealth
 from node.agent.shutdown import agent_is_restarting, host_is_shutting_down
@@ -159,6 +160,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             agent = Agent(config, client, clock, runtime, network.pods, informers, gate=network.gate, images=images)
             network.follow(agent.pods)
             network.report_to(agent.registration)
+            network.follow_claim(agent.claim)
             service.routes = network.routes
             service.volume_step = steps_on_demand(config.data_dir, runtime)
             service.pages.add("configz", settings_page)
@@ -211,6 +213,16 @@ class Network:
             registration.network_health = lambda: NetworkHealth(
                 stack.address_problem, stack.degraded, stack.proxy_problem
             )
+
+    def follow_claim(self, claim: Claimant) -> None:
+        """Keep a machine that is not the node from publishing a key or answering for load balancers."""
+
+        def changed() -> None:
+            if self._stack is not None:
+                self._stack.set_claim(held=claim.standing is Standing.HOLDS, displaced=bool(claim.problem))
+
+        claim.on_change(changed)
+        changed()
 
     def routes(self, service: Key) -> Sequence[FollowedChange]:
         """Since when the node follows a Service's endpoints."""
@@ -276,8 +288,22 @@ class _Node:
                 part.cancel()
 
     async def _become_ready(self, process: daemon.Daemon) -> None:
+        """Tell systemd when the node is ready, and why whenever this machine is not the node."""
+        claim = self.agent.claim
         async with process.waiting(f"a master at {', '.join(self.masters.addresses())}"):
-            await self.agent.registration.registered.wait()
+            while claim.standing is not Standing.HOLDS and not claim.problem:
+                await claim.changed()
+        while True:
+            async with asyncio.TaskGroup() as tasks:
+                report = tasks.create_task(self._report_status(process), name="status")
+                await claim.changed()
+                report.cancel()
+
+    async def _report_status(self, process: daemon.Daemon) -> None:
+        if problem := self.agent.claim.problem:
+            process.ready(f"but idle: {problem}")
+            return
+        await self.agent.registration.registered.wait()
         await self.network.ready()
         self.agent.check()
         await self.agent.ready()

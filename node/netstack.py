@@ -186,6 +186,12 @@ class NetworkStack:
                 self._announcer.pool_changed()
             current = await self._live.changed(current)
 
+    def set_claim(self, *, held: bool, displaced: bool) -> None:
+        """Whether this machine is known to be the node, or known not to be; neither while no master has answered."""
+        self._announcer.displaced = displaced
+        if self._keys is not None:
+            self._keys.set_held(held=held)
+
     @property
     def address_problem(self) -> str:
         """Why other hosts cannot reach this one at the node's address; empty when nothing is known against it."""

@@ -202,6 +202,9 @@ async def _nodes(file: ClusterFile, tls: Tls) -> list[DaemonRow] | None:
         row = _row("node", node.name, node.address, health, version=node.version)
         if health.serves and not node.ready:
             row = msgspec.structs.replace(row, state="NotReady", detail="it is serving, but its Node is not ready")
+        if node.twin:
+            twin = f"the machine at {node.twin} has this name too: kybern why node/{node.name}"
+            row = msgspec.structs.replace(row, detail="; ".join(filter(None, (row.detail, twin))))
         rows.append(row)
     return rows
 

@@ -16,6 +16,7 @@ import grpc.aio
 import msgspec
 from grpc_health.v1 import health_pb2
 
+from kybern.api.helpers.node_claims import twin_of
 from kybern.config.models import Tls
 from kybern.document import Document
 from kybern.pb.etcd import maintenance_pb2, maintenance_pb2_grpc
@@ -90,6 +91,8 @@ class NodeInfo:
     address: str
     ready: bool
     version: str = ""
+    # The address of a second machine with this name.
+    twin: str = ""
 
 
 class _Address(msgspec.Struct):
@@ -131,6 +134,7 @@ class _NodeStatus(msgspec.Struct, rename="camel"):
 
 class _Meta(msgspec.Struct):
     name: str
+    annotations: dict[str, str] = {}
 
 
 class _Node(msgspec.Struct):
@@ -289,7 +293,10 @@ def _node(document: bytes) -> NodeInfo:
     ready = any(c.type == "Ready" and c.status == "True" for c in node.status.conditions)
     port = node.status.daemon_endpoints.kubelet_endpoint.port
     version = from_git_version(node.status.node_info.kubelet_version)
-    return NodeInfo(node.metadata.name, f"{address}:{port}" if address else "", ready, version)
+    twin = twin_of(node.metadata.annotations)
+    return NodeInfo(
+        node.metadata.name, f"{address}:{port}" if address else "", ready, version, twin.address if twin else ""
+    )
 
 
 def describe_rpc_error(error: grpc.aio.AioRpcError) -> str:

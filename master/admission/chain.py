@@ -19,6 +19,7 @@ from master.admission.plugins.external_ips import ExternalIps
 from master.admission.plugins.limit_ranger import LimitRanger, LimitRangerDefaults
 from master.admission.plugins.mountable_secrets import MountableSecrets
 from master.admission.plugins.namespace_lifecycle import NamespaceLifecycle
+from master.admission.plugins.node_claims import NodeClaims
 from master.admission.plugins.node_restriction import NodeRestriction
 from master.admission.plugins.pod_certificates import PodCertificates
 from master.admission.plugins.pod_security import PodSecurity
@@ -113,6 +114,7 @@ def default_chain(
         [
             NamespaceLifecycle(lookup),
             NodeRestriction(lookup),
+            NodeClaims(lookup),
             CertificateAdmission(authorizer, clock or SystemClock()),
             ServiceAccountAdmission(lookup, rng),
             DefaultTolerationSeconds(settings),

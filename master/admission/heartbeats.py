@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kybern.api import resources, wellknown
+from kybern.api.helpers.node_claims import CLAIM, TWIN
 from kybern.pki import GROUP_MASTERS
 from master.admission.attributes import AdmissionRequest, Operation
 from master.auth import users
@@ -17,6 +18,7 @@ from master.interface import User
 NODE_LEASE_NAMESPACE = "kube-node-lease"
 # Kybern's own, and those of Kubernetes' programs, which may run in their place.
 _ELECTION_LEASES = frozenset(("kybern-controllers", "kybern-scheduler", "kube-controller-manager", "kube-scheduler"))
+_BOOKKEEPING = dict.fromkeys(("managedFields", "resourceVersion", "generation"))
 _HEALTH_TAINTS = frozenset((wellknown.TAINT_NOT_READY, wellknown.TAINT_UNREACHABLE))
 
 
@@ -42,6 +44,23 @@ def is_node_health(request: AdmissionRequest) -> bool:
     )
 
 
+def is_node_claim(request: AdmissionRequest) -> bool:
+    """Whether a node changes the claim on its Node, or asks for it, and changes nothing else.
+
+    A node starts no pod before that after a reboot, and a webhook may be one of those pods.
+    """
+    if request.resource != resources.NODES or request.document is None or request.old is None:
+        return False
+    own = not request.subresource and users.node_name(request.user) == request.name
+    return own and _without_claim(request.document) == _without_claim(request.old)
+
+
+def _without_claim(node: Mapping[str, Any]) -> tuple[object, ...]:
+    metadata = node.get("metadata") or {}
+    annotations = {k: v for k, v in (metadata.get("annotations") or {}).items() if k not in (CLAIM, TWIN)}
+    return {**metadata, **_BOOKKEEPING, "annotations": annotations}, node.get("spec") or {}, node.get("status") or {}
+
+
 def _is_master(user: User) -> bool:
     return user.name in (users.CONTROLLERS.name, users.SCHEDULER.name) or GROUP_MASTERS in user.groups
 
@@ -50,7 +69,7 @@ def _without_health(node: Mapping[str, Any]) -> tuple[object, ...]:
     metadata, spec, status = (node.get(part) or {} for part in ("metadata", "spec", "status"))
     taints = [taint for taint in spec.get("taints") or () if taint.get("key") not in _HEALTH_TAINTS]
     return (
-        {**metadata, "managedFields": None, "resourceVersion": None, "generation": None},
+        {**metadata, **_BOOKKEEPING},
         {**spec, "taints": taints},
         {**status, "conditions": None},
     )

@@ -10,13 +10,9 @@ from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 
 
-class _Annotations(msgspec.Struct, frozen=True):
-    claim: str | None = msgspec.field(default=None, name=node_claims.CLAIM)
-
-
 class _Metadata(msgspec.Struct):
     uid: str = ""
-    annotations: _Annotations | None = None
+    annotations: dict[str, str] | None = None
 
 
 class _Node(msgspec.Struct):
@@ -28,13 +24,20 @@ _decode = msgspec.json.Decoder(_Node).decode
 
 
 def holds(lookup: Lookup, node: str, registration: str) -> bool:
-    """Whether a registration speaks for a node, going by the cache. Any does while there is no Node or no claim."""
+    """Whether a registration speaks for a node, going by the cache.
+
+    While there is no Node or no claim, any does but that of an agent which says that it holds none.
+    """
     return not registration or _matches(lookup.cached(resources.NODES, "", node), registration)
+
+
+async def holds_now(lookup: Lookup, node: str, registration: str) -> bool:
+    """As `holds`, but asks the store before it says no: the claim may have been taken through another master."""
+    return holds(lookup, node, registration) or _matches(await lookup.fresh(resources.NODES, "", node), registration)
 
 
 def _matches(node: Entry | None, registration: str) -> bool:
     if node is None:
-        return True
+        return node_claims.is_current(registration, "", None)
     metadata = _decode(node.raw).metadata
-    claim = node_claims.parse(metadata.annotations.claim if metadata.annotations else None)
-    return node_claims.is_current(registration, metadata.uid, claim)
+    return node_claims.is_current(registration, metadata.uid, node_claims.claim_of(metadata.annotations or {}))

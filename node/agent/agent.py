@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 
 from kybern.api.types import Pod
 from kybern.client import kinds
-from kybern.client.events import EventRecorder
-from kybern.client.informer import Informer, Informers
+from kybern.client.events import WARNING, EventRecorder
+from kybern.client.informer import Informers
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config import thresholds
@@ -35,12 +35,16 @@ from node.agent.images.pull_records import PullRecords
 from node.agent.images.volumes import ImageVolumes
 from node.agent.metrics import AgentMetrics
 from node.agent.network_gate import NetworkGate
+from node.agent.node_pods import NodePods
 from node.agent.nodestatus import machine_info
+from node.agent.nodestatus.claim_rules import Machine
+from node.agent.nodestatus.claimant import Claimant, Standing
 from node.agent.nodestatus.lease import NodeLease
 from node.agent.nodestatus.registration import NodeRegistration
 from node.agent.nodestatus.status import NodeHealth, eviction_margin, resources_of
 from node.agent.pleg import PLEG
 from node.agent.pod.workers import PodWorkers
+from node.agent.pod_range import follow_pod_range
 from node.agent.prober.prober import NetworkProber
 from node.agent.prober.worker import Prober
 from node.agent.shutdown import stop_pods
@@ -74,6 +78,7 @@ class AgentDependencies:
     mounter: Mounter | None = None
     prober: Prober | None = None
     measure: StatsProvider | None = None
+    machine: Machine | None = None
 
 
 class Agent:
@@ -103,10 +108,8 @@ class Agent:
         confined = Confinement(client, clock).applies
         self._hooks = NetworkProber(runtime, confined)
         # This node's pods; the network follows them as well.
-        self.pods = Informer(client, kinds.PODS, fields=f"spec.nodeName={config.name}")
-        self.registration = NodeRegistration(
-            config, client, clock, informers.of(kinds.NODES), self._health, lambda: self._version
-        )
+        self.pods = NodePods(client, config.name)
+        self._build_registration(config, client, clock, informers, dependencies)
         records = PullRecords(config.data_dir / "image-pulls.json", dependencies.blocking)
         verify = config.image_pull_credentials_verification != "NeverVerify"
         self._images = ImageManager(
@@ -124,6 +127,9 @@ class Agent:
         self._device_plugins = PluginServer(config.kubelet_dir, self.devices.register, dependencies.blocking)
         self._drivers.device_plugins = self._device_plugins.connect
         static = StaticPodSource(config.static_pods, config.name) if config.static_pods is not None else None
+        if static is not None:
+            # They outlive the Node, as under a kubelet, but must not run on two machines.
+            static.enabled = lambda: self.claim.standing is not Standing.REFUSED
         self._mirrors = MirrorPodManager(
             client,
             self._node.statuses,
@@ -137,7 +143,21 @@ class Agent:
         self._build_housekeeping(client, sources, csi, dependencies)
         # Set once the runtime has answered for the first time.
         self.runtime_ready = asyncio.Event()
+
+    def _build_registration(
+        self, config: NodeConfig, client: Client, clock: Clock, informers: Informers, dependencies: AgentDependencies
+    ) -> None:
         config.data_dir.mkdir(parents=True, exist_ok=True)
+        nodes, me = (
+            informers.of(kinds.NODES),
+            dependencies.machine or machine_info.machine(config.data_dir, config.address),
+        )
+        self.claim = Claimant(config, client, clock, nodes, me, dependencies.blocking)
+        self.claim.on_change(self._report_standing)
+        self.registration = NodeRegistration(
+            config, client, clock, nodes, self.claim, self._health, lambda: self._version
+        )
+        self.registration.on_registered = lambda node: self._drivers.republish(node, replaces=self.claim.replaces)
 
     def _build_context(
         self,
@@ -241,19 +261,14 @@ class Agent:
     async def run(self) -> None:
         """Run everything until cancelled."""
         parts: dict[str, Callable[[], Awaitable[None]]] = {
-            "node lease": self._lease.run,
             "registration": self.registration.run,
-            "pod informer": self.pods.run,
+            "node": self._follow_claim,
             "runtime health": self._watch_runtime,
             "runtime observer": self._node.pleg.run,
-            "pod statuses": self._node.statuses.run,
             "events": self._node.events.run,
             "pods": self._run_pods,
-            "mirror pods": self._mirrors.run,
             "storage drivers": self._drivers.run,
             "devices": self.devices.run,
-            "local volumes": self._reclaimer.run,
-            "volume expansion": self._expander.run,
             "volume metrics": self.metrics.run,
             "image garbage": self._image_gc.run,
             "evictions": self._run_evictions,
@@ -270,6 +285,43 @@ class Agent:
                     tasks.create_task(supervise(name, run), name=name)
         finally:
             await self._images.close()
+
+    async def _follow_claim(self) -> None:
+        """Act as the node while this machine holds the claim, and remove the pods when it has lost that."""
+        while True:
+            standing = self.claim.standing
+            if standing is Standing.HOLDS:
+                async with asyncio.TaskGroup() as tasks:
+                    parts = [tasks.create_task(supervise(n, run), name=n) for n, run in self._holders_parts().items()]
+                    await self.claim.leaves(standing)
+                    for part in parts:
+                        part.cancel()
+                continue
+            if standing is not Standing.UNDECIDED:
+                self.pods.withdraw()
+            await self.claim.leaves(standing)
+
+    def _holders_parts(self) -> dict[str, Callable[[], Awaitable[None]]]:
+        """All that follows the node's pods or writes in its name."""
+        config = self._node.config
+        parts: dict[str, Callable[[], Awaitable[None]]] = {
+            "node lease": self._lease.run,
+            "pod informer": self.pods.run,
+            "pod statuses": self._node.statuses.run,
+            "mirror pods": self._mirrors.run,
+            "local volumes": self._reclaimer.run,
+            "volume expansion": self._expander.run,
+        }
+        # A CNI plugin need not keep to the range.
+        if config.cluster.pod_transport != "cni":
+            parts["pod range"] = lambda: follow_pod_range(self._node, self.registration.node)
+        return parts
+
+    def _report_standing(self) -> None:
+        node = self.claim.node
+        if self.claim.standing is Standing.REFUSED and node is not None:
+            text = f"The agent at {self._node.config.address} says: {self.claim.problem}"
+            self._node.events.record(node, "DuplicateNode", text, type=WARNING)
 
     async def _run_pods(self) -> None:
         # Not before the runtime is prepared: pods of the node's files would come before that.
@@ -295,7 +347,8 @@ class Agent:
 
     async def extend_lease(self, *, restarting: bool) -> None:
         """The agent stops while its pods keep running, as in an upgrade: keep them from being evicted meanwhile."""
-        await self._lease.extend(restarting=restarting)
+        if self.claim.standing is Standing.HOLDS:
+            await self._lease.extend(restarting=restarting)
 
     async def shut_down(self, alive: Callable[[], None]) -> None:
         """The host goes down: end the pods in order; `alive` is called all the while."""

@@ -99,6 +99,8 @@ class L2Announcer:
         self._clock = clock
         self._api_timeout = grace_period * _API_TIMEOUT_FRACTION
         self._wake = asyncio.Event()
+        # Whether another machine is the node, and answers for its addresses.
+        self.displaced = False
         informers.on_service_change(lambda key: self._wake.set())
         informers.nodes.on_change(lambda old, new: self._wake.set())
 
@@ -119,7 +121,7 @@ class L2Announcer:
         last_contact = self._clock.monotonic()
         while True:
             self._wake.clear()
-            addresses = self._own_addresses()
+            addresses = frozenset() if self.displaced else self._own_addresses()
             silence = self._clock.monotonic() - last_contact
             if not addresses or (silence >= min(INTERVAL, self._api_timeout) / 2 and await self._probe_api()):
                 last_contact = self._clock.monotonic()

@@ -23,6 +23,7 @@ import grpc.aio
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.storage import CSI_NODES
+from kybern.api.types import Node
 from kybern.client.interface import Client
 from kybern.pb.csi import csi_pb2 as pb
 from kybern.pb.csi import csi_pb2_grpc, registration_pb2_grpc
@@ -75,6 +76,8 @@ class DriverRegistry:
         self._sockets: dict[Path, tuple[int, str]] = {}
         self._retry: dict[Path, float] = {}
         self._publishing = asyncio.Lock()
+        # Whether the API may say something else about the drivers than this does.
+        self._outdated = False
         # Takes the device plugins that register here: resource, socket, versions. Returns why not, if it refuses.
         self.device_plugins: Callable[[str, str, Sequence[str]], Awaitable[str]] | None = None
 
@@ -99,6 +102,11 @@ class DriverRegistry:
             pb.NodeServiceCapability.RPC.EXPAND_VOLUME in driver.capabilities for driver in self._drivers.values()
         )
 
+    def republish(self, node: Node, *, replaces: bool) -> None:
+        """The Node is new or restored, or this machine `replaces` another one, whose drivers it may not have."""
+        if self._drivers or (replaces and _NODE_ID in node.metadata.annotations):
+            self._outdated = True
+
     async def run(self) -> None:
         """Register and forget drivers until cancelled."""
         async with asyncio.TaskGroup() as tasks:
@@ -118,7 +126,9 @@ class DriverRegistry:
             if name not in {driver for _, driver in self._sockets.values()} and path not in sockets:
                 log.info("the plugin %s has gone", name)
                 self._drivers.pop(name, None)
-                await self._publish()
+                self._outdated = True
+        if self._outdated:
+            await self._publish()
         for path, created_ns in sockets.items():
             if path not in self._sockets and now >= self._retry.get(path, 0.0):
                 # Each by itself: a plugin that does not answer must not delay the others.
@@ -174,7 +184,12 @@ class DriverRegistry:
     async def _publish(self) -> None:
         """Tell the API of all drivers."""
         async with self._publishing:
-            await self._write_drivers()
+            self._outdated = False
+            try:
+                await self._write_drivers()
+            except StatusError:
+                self._outdated = True
+                raise
 
     async def _write_drivers(self) -> None:
         name, uid = self._node()

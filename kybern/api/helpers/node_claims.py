@@ -2,31 +2,66 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Final, TypeVar
 
 import msgspec
 
-# On a Node: its `Claim`, as JSON.
+# Annotations of a Node: its `Claim` and its `Twin`, as JSON.
 CLAIM: Final = "kybern.io/claim"
+TWIN: Final = "kybern.io/twin"
+# The gRPC metadata that carries an agent's registration, and its value while the agent holds no claim.
+REGISTRATION: Final = "kybern-registration"
+UNREGISTERED: Final = "none"
+_MAX_GENERATION_DIGITS = 19
+
+T = TypeVar("T")
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """Each claim on a Node has a higher generation than the one that it replaces, and a random token."""
+    """Each claim on a Node has a higher generation than the one that it replaces."""
 
     generation: int
+    # Names the holder until its next boot.
     token: str
+    # Names it across boots.
+    machine: str = ""
+    address: str = ""
 
     def registration(self, uid: str) -> str:
         """What the holder sends with its heartbeats and writes; `uid` is the Node's."""
         return f"{uid}/{self.generation}/{self.token}"
 
 
-def parse(annotation: str | None) -> Claim | None:
-    """The claim in an annotation; None if there is none that can be read."""
+class Twin(msgspec.Struct, frozen=True):
+    """Another machine that runs an agent under the node's name. It says so again and again."""
+
+    address: str
+    time: str
+    # The generation of the claim whose holder it asks for a sign of life; None once it is refused.
+    asks: int | None = None
+
+
+def claim_of(annotations: Mapping[str, str]) -> Claim | None:
+    """The claim in a Node's annotations; None if there is none that can be read."""
+    return _decode(annotations.get(CLAIM), Claim)
+
+
+def twin_of(annotations: Mapping[str, str]) -> Twin | None:
+    """The twin in a Node's annotations; None if there is none that can be read."""
+    return _decode(annotations.get(TWIN), Twin)
+
+
+def _decode(annotation: str | None, kind: type[T]) -> T | None:
     try:
-        return msgspec.json.decode(annotation, type=Claim) if annotation else None
+        return msgspec.json.decode(annotation, type=kind) if annotation else None
     except msgspec.DecodeError:
         return None
+
+
+def encode(value: Claim | Twin) -> str:
+    """The annotation's value."""
+    return msgspec.json.encode(value).decode()
 
 
 def is_current(registration: str, uid: str, claim: Claim | None) -> bool:
@@ -35,8 +70,10 @@ def is_current(registration: str, uid: str, claim: Claim | None) -> bool:
     Kubelets and the agents of 0.1.0 and 0.2.0 send none. A later generation than the Node's is current too: the reader
     lags behind, or the store was restored.
     """
-    if not registration or claim is None or registration == claim.registration(uid):
-        return True
+    if not registration or claim is None:
+        return registration != UNREGISTERED
     claimed, _, rest = registration.partition("/")
-    generation = rest.partition("/")[0]
-    return claimed == uid and generation.isdecimal() and len(generation) < 20 and int(generation) > claim.generation
+    generation, _, token = rest.partition("/")
+    if claimed != uid or not generation.isdecimal() or len(generation) > _MAX_GENERATION_DIGITS:
+        return False
+    return token == claim.token or int(generation) > claim.generation

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 
 from kybern.api import selectors
+from kybern.api.helpers.node_claims import Twin, claim_of, twin_of
 from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
 from kybern.api.resources import PODS
 from kybern.api.types import Node, Pod
@@ -19,6 +20,32 @@ _PRESSURES = {
 
 def explain_node(world: ClusterState, node: Node) -> Diagnosis:
     """The verdict on a node."""
+    own = _own_state(world, node)
+    twin = twin_of(node.metadata.annotations)
+    if twin is None:
+        return own
+    says = own.says if own.findings else "is ready, but a second machine has its name"
+    return broken(ref(node, "Node"), says, *own.findings, _twin(node, twin))
+
+
+def _twin(node: Node, twin: Twin) -> Finding:
+    claim = claim_of(node.metadata.annotations)
+    both = f"The machine at {node.internal_ip} is node {node.name}, and the one at {twin.address} has that name too"
+    if twin.asks == (claim.generation if claim else 0):
+        cause = f"{both}: it starts no pods, and takes over if the masters find the first one lost."
+        step = Next(
+            f"If it is not meant to replace the first, run on {twin.address}", "sudo systemctl stop kybern-node"
+        )
+        return Finding("NodeContested", cause, step)
+    cause = f"{both}: it is refused, and runs no pods."
+    text = (
+        f"Switch the second machine off, or join it with another name; to make it node {node.name}, switch the first "
+        "one off and join it with this name. For the command that joins it"
+    )
+    return Finding("DuplicateNode", cause, Next(text, "sudo kybern token create"))
+
+
+def _own_state(world: ClusterState, node: Node) -> Diagnosis:
     about = ref(node, "Node")
     ready = next((c for c in node.status.conditions if c.type == "Ready"), None)
     if ready is None:

@@ -39,6 +39,7 @@ def exempt(request: AdmissionRequest) -> bool:
         request.resource.qualified in _EXEMPT_RESOURCES
         or heartbeats.is_system_lease(request)
         or heartbeats.is_node_health(request)
+        or heartbeats.is_node_claim(request)
     )
 
 

@@ -11,6 +11,7 @@ import grpc.aio
 
 from kybern.api import offload
 from kybern.api.errors import StatusError
+from kybern.api.helpers.node_claims import REGISTRATION
 from kybern.rpc.credentials import identity_in, peer_address
 from master import audit_annotations
 from master.apiserver.audit import AuditExchange, AuditLog
@@ -18,6 +19,10 @@ from master.apiserver.flowcontrol.fair_queuing import FairQueues
 from master.apiserver.request_info import RequestInfo
 from master.auth import users
 from master.interface import Target
+
+
+def _metadata(context: grpc.aio.ServicerContext[Any, Any], key: str) -> str:
+    return next((str(value) for name, value in context.invocation_metadata() or () if name == key), "")
 
 
 class Caller:
@@ -29,12 +34,16 @@ class Caller:
         self.user = users.of_identity(identity_in(auth_context))
         if users.node_name(self.user):
             hosts = auth_context.get("x509_subject_alternative_name", ())
-            self.user = replace(self.user, certified_hosts=tuple(bytes(host).decode() for host in hosts))
+            self.user = replace(
+                self.user,
+                certified_hosts=tuple(bytes(host).decode() for host in hosts),
+                registration=_metadata(context, REGISTRATION),
+            )
         offload.set_tenant(self.user.name)
         self._audit = audit
         if audit is not None:
             self._address = peer_address(context)
-            self._agent = next((str(v) for k, v in context.invocation_metadata() or () if k == "user-agent"), "")
+            self._agent = _metadata(context, "user-agent")
 
     @asynccontextmanager
     async def serving(self, verb: str, target: Target, body: bytes | None = None) -> AsyncIterator[None]:

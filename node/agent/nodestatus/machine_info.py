@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import platform
 import re
@@ -9,7 +10,10 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
+from node.agent.nodestatus.claim_rules import Machine
+
 _MEMORY_LIMITS = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
+_MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid", "/sys/firmware/devicetree/base/serial-number")
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 
 
@@ -73,6 +77,25 @@ def meminfo() -> dict[str, int]:
 def boot_id() -> str:
     """Differs after each boot of the host."""
     return _read(Path("/proc/sys/kernel/random/boot_id"))
+
+
+def machine(data_dir: Path, address: str) -> Machine:
+    """What tells this machine from a clone of its disk.
+
+    While the kernel runs, only one agent at a time can lock the data directory, so the token is beyond doubt. The
+    fingerprint is only what outlasts a boot; when it changes, the node is slower to come back.
+    """
+    folder = data_dir.stat()
+    cards = (card.parent for card in Path("/sys/class/net").glob("*/device"))
+    permanent = sorted(_read(card / "address") for card in cards if _read(card / "addr_assign_type") == "0")
+    ids = [_read(Path(path)) for path in _MACHINE_IDS]
+    return Machine(
+        _digest(boot_id(), folder.st_dev, folder.st_ino), _digest(*ids, *permanent, address, data_dir), address
+    )
+
+
+def _digest(*parts: object) -> str:
+    return hashlib.sha256("\0".join(map(str, parts)).encode()).hexdigest()[:16]
 
 
 def node_info(runtime: str, version: str) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Creates this node's object and keeps its labels and status up to date.
+"""Keeps the Node's labels and status up to date, while this machine holds its claim (`claimant`).
 
 The Lease is renewed by a task of its own (`node.agent.nodestatus.lease`), so that nothing here can delay the sign of
 life.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -15,19 +16,19 @@ from typing import Any
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Node
-from kybern.api.types.base import decode
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, SERVING, is_autostarted
 from kybern.api.types.network import PORT_ERRORS
-from kybern.client.coalescing import LARGE_CLUSTER_SIZE, coalesce
 from kybern.client.informer import Informer
-from kybern.client.interface import Client, WriteOptions
+from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config import thresholds
 from kybern.config.models import NodeConfig
-from kybern.key import Key
+from kybern.timing import timing
 from kybern.version import git_version
 from node.agent.nodestatus import machine_info
+from node.agent.nodestatus.claim_rules import was_restored
+from node.agent.nodestatus.claimant import OPTIONS, Claimant, Standing
 from node.agent.nodestatus.status import (
     NetworkHealth,
     NodeHealth,
@@ -40,21 +41,13 @@ from node.agent.nodestatus.status import (
 log = logging.getLogger(__name__)
 
 KUBERNETES_VERSION = "1.37.0"
-# Seconds between checks for changes, and between writes when nothing has changed.
+# Seconds between checks for changes.
 CHECK_INTERVAL = 10.0
-WRITE_INTERVAL = 60.0
-# In a large cluster the second grows, to keep to this many writes a second, up to the kubelet's interval.
-_WRITES_PER_SECOND, _MAX_WRITE_INTERVAL = 4, 300.0
-_OPTIONS = WriteOptions(field_manager="kybern-node")
-
-
-def write_interval(nodes: int) -> float:
-    """Seconds between two writes of an unchanged status, in a cluster of so many nodes."""
-    return min(max(WRITE_INTERVAL, nodes / _WRITES_PER_SECOND), _MAX_WRITE_INTERVAL)
+_CONFLICT_RETRY_INTERVAL = 0.2
 
 
 class NodeRegistration:
-    """`run` keeps the object; `registered` is set once it exists."""
+    """`run` keeps the object; `registered` is set while this machine is the node."""
 
     def __init__(
         self,
@@ -62,12 +55,14 @@ class NodeRegistration:
         client: Client,
         clock: Clock,
         nodes: Informer[Node],
+        claimant: Claimant,
         health: Callable[[], NodeHealth],
         runtime_version: Callable[[], str],
     ) -> None:
         self._config = config
         self._client = client
         self._clock = clock
+        self._claimant = claimant
         self._health = health
         self._thresholds = thresholds.parse("eviction", config.eviction)
         self._runtime_version = runtime_version
@@ -79,14 +74,18 @@ class NodeRegistration:
         # Set by the agent: the eviction signals that are low, and the images on this node.
         self.low_signals: Callable[[], frozenset[str]] = frozenset
         self.images: list[dict[str, Any]] | None = None
-        # The node's uid, for the Lease's owner.
+        # Seconds between two writes of an unchanged status.
+        self.refresh_interval: Callable[[], float] = lambda: timing(config.cluster, len(nodes)).refresh_interval
+        # Called when the Node may lack what this machine wrote: it is new, restored, or was another machine's.
+        self.on_registered: Callable[[Node], None] = lambda node: None
+        # The Node's uid; empty unless this machine is the node.
         self.uid = ""
+        self._outdated = False
         self._written: dict[str, Any] = {}
-        self._written_at = float("-inf")
-        self._cached_node: Node | None = None
+        self._written_at = -math.inf
         self._wake = asyncio.Event()
-        self._nodes = nodes
         nodes.on_change(self._node_changed)
+        claimant.on_change(self._claim_changed)
 
     def check(self) -> None:
         """Something about the node's health has changed: do not wait for the next interval."""
@@ -94,9 +93,9 @@ class NodeRegistration:
 
     async def node(self) -> Node:
         """The newest known version of the Node object; waits until there is one."""
-        while self._cached_node is None:
-            await self.registered.wait()
-        return self._cached_node
+        while (node := self._claimant.node) is None or not self.uid:
+            await (asyncio.sleep(1.0) if self.registered.is_set() else self.registered.wait())
+        return node
 
     async def run(self) -> None:
         """Register and report until cancelled."""
@@ -106,14 +105,13 @@ class NodeRegistration:
             wait = CHECK_INTERVAL
             try:
                 async with asyncio.timeout(10.0):
-                    if not self.registered.is_set():
-                        await self._register()
-                    await self._report()
+                    await self._sync()
             except StatusError as error:
-                if error.reason == Reason.NOT_FOUND:
-                    self.registered.clear()
-                log.warning("the node's object could not be written: %s", error)
-                wait = retry
+                if error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS):
+                    wait = _CONFLICT_RETRY_INTERVAL
+                else:
+                    log.warning("the node's object could not be written: %s", error)
+                    wait = retry
             except TimeoutError:
                 log.warning("the node's object could not be written: no answer within 10 s")
                 wait = retry
@@ -141,65 +139,58 @@ class NodeRegistration:
             return {}
         return {SERVING: "true", PORT_LABELS["HTTP"]: str(proxy.http_port), PORT_LABELS["HTTPS"]: str(proxy.https_port)}
 
-    async def _register(self) -> None:
-        name = self._config.name
-        try:
-            document = await self._client.get(resources.NODES, name)
-            node = decode(document, Node)
-            # A node whose proxy was turned off must not be sent any more clients. The masters' labels are theirs.
-            labels = dict.fromkeys(() if is_autostarted(node) else (SERVING, *PORT_LABELS.values())) | self.labels()
-            if any(node.metadata.labels.get(k) != v for k, v in labels.items()):
-                patch = {"metadata": {"labels": labels}}
-                document = await self._client.patch(resources.NODES, name, patch, options=_OPTIONS)
-        except StatusError as error:
-            if error.reason != Reason.NOT_FOUND:
-                raise
-            document = await self._create(name)
-        self._update_cache(decode(document, Node))
-        # Overwrite the status that an earlier agent wrote.
-        self._written = {}
-        self.registered.set()
+    async def _sync(self) -> None:
+        node = await self._claimant.settle(self._new_node)
+        if node is None:
+            return
+        if node.uid != self.uid or self._outdated:
+            await self._register(node)
+        await self._report()
 
-    async def _create(self, name: str) -> bytes:
+    async def _register(self, node: Node) -> None:
+        # A node whose proxy was turned off must not be sent any more clients. The masters' labels are theirs.
+        labels = dict.fromkeys(() if is_autostarted(node) else (SERVING, *PORT_LABELS.values())) | self.labels()
+        if any(node.metadata.labels.get(k) != v for k, v in labels.items()):
+            await self._patch({"metadata": {"labels": labels}})
+        if self._claimant.replaces and (devices := [name for name in node.status.capacity if "/" in name]):
+            # They were the other machine's. A kubelet does the same.
+            await self._patch({"status": {"capacity": dict.fromkeys(devices, "0")}}, "status")
+        # Overwrite the status that an earlier agent wrote.
+        self._written, self.uid, self._outdated = {}, node.uid, False
+        self.registered.set()
+        self.on_registered(node)
+        self._claimant.replaces = False
+
+    def _new_node(self) -> dict[str, Any]:
         # The taint keeps pods off until the cloud provider has initialized the node.
         cloud = bool(self._config.cluster.cloud_provider)
         taints = [{"key": CLOUD_UNINITIALIZED, "value": "true", "effect": "NoSchedule"}] if cloud else []
-        node = {
+        return {
             "apiVersion": "v1",
             "kind": "Node",
-            "metadata": {"name": name, "labels": self.labels()},
+            "metadata": {"name": self._config.name, "labels": self.labels()},
             "spec": {"taints": taints} if taints else {},
             "status": self._status(),
         }
-        try:
-            created = await self._client.create(resources.NODES, node, options=_OPTIONS)
-        except StatusError as error:
-            if error.reason != Reason.ALREADY_EXISTS:
-                raise
-            return await self._client.get(resources.NODES, name)
-        log.info("registered node %s", name)
-        return created
 
     async def _report(self) -> None:
         status = self._status()
         now = self._clock.monotonic()
         changed = without_heartbeats(status) != self._written or self._differs_from_api(status)
-        if not changed and now - self._written_at < write_interval(len(self._nodes)):
-            return
-        if not changed and len(self._nodes) > LARGE_CLUSTER_SIZE:
-            await coalesce(self._clock)
-            status = self._status()
-        response = await self._client.patch(
-            resources.NODES, self._config.name, {"status": status}, subresource="status", options=_OPTIONS
+        if changed or now - self._written_at >= self.refresh_interval():
+            await self._patch({"status": status}, "status")
+            self._written, self._written_at = without_heartbeats(status), now
+
+    async def _patch(self, patch: dict[str, Any], subresource: str = "") -> None:
+        name = self._config.name
+        self._claimant.note(
+            await self._client.patch(resources.NODES, name, patch, subresource=subresource, options=OPTIONS)
         )
-        self._written, self._written_at = without_heartbeats(status), now
-        self._update_cache(decode(response, Node))
 
     def _differs_from_api(self, status: dict[str, Any]) -> bool:
         """Whether the API says otherwise: a node that was cut off is marked by others."""
-        if self._cached_node is None:
-            return False
-        reported = {c.type: c.status for c in self._cached_node.status.conditions}
+        node = self._claimant.node
+        reported = {c.type: c.status for c in node.status.conditions} if node is not None else {}
         return any(reported.get(c["type"]) != c["status"] for c in status["conditions"])
 
     def _status(self) -> dict[str, Any]:
@@ -208,9 +199,8 @@ class NodeRegistration:
         capacity, allocatable = resources_of(config, host_capacity)
         for name, (total, healthy) in self.devices().items():
             capacity[name], allocatable[name] = str(total), str(healthy)
-        extended = extended_resources(self._cached_node) if self._cached_node is not None else {}
-        before = self._cached_node.status.conditions if self._cached_node is not None else ()
-        addresses = self._cached_node.status.addresses if self._cached_node is not None else ()
+        node = self._claimant.node or Node()
+        extended, before, addresses = extended_resources(node), node.status.conditions, node.status.addresses
         pressure = replace(machine_info.pressure(config.data_dir), low=self.low_signals())
         return {
             "capacity": capacity,
@@ -234,24 +224,15 @@ class NodeRegistration:
             ),
         }
 
+    def _claim_changed(self) -> None:
+        if self._claimant.standing is not Standing.HOLDS:
+            self.uid = ""
+            self.registered.clear()
+
     def _node_changed(self, old: Node | None, new: Node | None) -> None:
         state = new or old
-        if state is None or state.key != Key("", self._config.name):
+        if state is None or state.name != self._config.name:
             return
-        if new is None:
-            self.registered.clear()
-            self._cached_node = None
-            self.check()
-        elif self._cached_node is None or new.revision > self._cached_node.revision:
-            self._update_cache(new)
-            if self._written and self._differs_from_api(self._status()):
-                self.check()
-
-    def _update_cache(self, node: Node) -> None:
-        if (
-            self._cached_node is None
-            or node.revision >= self._cached_node.revision
-            or node.uid != self._cached_node.uid
-        ):
-            self._cached_node = node
-            self.uid = node.uid
+        if old is not None and new is not None and was_restored(old.revision, new.revision):
+            self._outdated = True
+        self.check()

@@ -10,7 +10,7 @@ import hashlib
 import json
 import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -49,12 +49,14 @@ class StaticPodSource:
         self._files: dict[str, _File] = {}
         # What was read last, by uid; None before that.
         self.documents: Mapping[str, dict[str, Any]] | None = None
+        # While this says no, the folder counts as empty.
+        self.enabled: Callable[[], bool] = lambda: True
 
     def read(self) -> Mapping[str, Pod]:
         """The pods that should be running, by uid. A file or folder that the disk fails to read stays as it was."""
         files, problems = {}, {}
         try:
-            paths = sorted(self._folder.iterdir())
+            paths = sorted(self._folder.iterdir()) if self.enabled() else []
         except FileNotFoundError:
             paths = []
         except OSError as error:

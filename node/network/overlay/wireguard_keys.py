@@ -75,7 +75,13 @@ class KeyPublisher:
         self._nodes = nodes
         self._client = client
         self._loop = SyncLoop()
+        self._held = True
         nodes.on_change(lambda old, new: self._loop.changed())
+
+    def set_held(self, *, held: bool) -> None:
+        """Only the machine that holds the Node's claim publishes its key."""
+        self._held = held
+        self._loop.changed()
 
     async def run(self) -> None:
         """Publish the key whenever it is missing, until cancelled."""
@@ -93,7 +99,7 @@ class KeyPublisher:
 
     async def _publish(self) -> None:
         node = self._nodes.get(Key("", self._node))
-        if node is None:
+        if node is None or not self._held:
             return
         public = (await asyncio.to_thread(load_or_generate, self._path)).public
         if node.metadata.annotations.get(ANNOTATION) != public:

@@ -21,6 +21,7 @@ from kybern.config.thresholds import MEMORY, NODE_DISK
 from node.agent.agent import Agent, AgentDependencies
 from node.agent.eviction.manager import PodUsage, SignalObservation
 from node.agent.network_gate import NetworkGate
+from node.agent.nodestatus.claim_rules import Machine
 from node.agent.prober.worker import ProbeResult
 from node.network.interface import FakePodNetwork
 from node.runtime.fake.runtime import FakeRuntime
@@ -112,13 +113,16 @@ class Bench:
         )
         self.gate = NetworkGate()
         self.measure = FakeMeasure()
+        self.machine: Machine | None = None
         self.agent: Agent | None = None
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> Agent:
         """Start an agent (again) on what there is."""
         informers = Informers(self.client)
-        edges = AgentDependencies(blocking=run_inline, mounter=self.mounter, prober=self.prober, measure=self.measure)
+        edges = AgentDependencies(
+            blocking=run_inline, mounter=self.mounter, prober=self.prober, measure=self.measure, machine=self.machine
+        )
         self.agent = Agent(
             self.config,
             self.client,

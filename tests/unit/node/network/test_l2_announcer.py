@@ -3,6 +3,8 @@
 import asyncio
 from ipaddress import IPv4Address, IPv4Network
 
+import pytest
+
 from kybern.api import resources
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
@@ -24,7 +26,8 @@ class Holder:
         return frozenset()
 
 
-def test_the_shortest_grace_period_does_not_cost_an_address_while_the_api_answers():
+@pytest.mark.parametrize(("displaced", "held"), [(False, {ADDRESS}), (True, set())])
+def test_only_the_node_holds_its_addresses_even_with_the_shortest_grace_period(displaced, held):
     async def main():
         client, holder = FakeClient(), Holder()
         ready = {"conditions": [{"type": "Ready", "status": "True"}]}
@@ -36,6 +39,7 @@ def test_the_shortest_grace_period_does_not_cost_an_address_while_the_api_answer
         settings = NetworkSettings("n1", IPv4Address("198.51.100.1"), *RANGES, dns, "cluster.local", pool)
         informers = Informers(client)
         announcer = L2Announcer(settings, NetworkInformers(informers), holder, client, LoopClock(), grace_period=3)
+        announcer.displaced = displaced
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(part.run()) for part in (informers, announcer)]
             for _ in range(5):
@@ -43,6 +47,6 @@ def test_the_shortest_grace_period_does_not_cost_an_address_while_the_api_answer
                 announcer.pool_changed()
             for task in tasks:
                 task.cancel()
-        assert set(holder.calls) == {frozenset({ADDRESS})}
+        assert set(holder.calls) == {frozenset(held)}
 
     run_virtual(main())

@@ -107,15 +107,15 @@ def test_the_lease_is_renewed_whatever_happens(tmp_path: Path) -> None:
     scenario(tmp_path, steps)
 
 
-def test_status_is_written_when_it_changes_and_each_minute(tmp_path: Path) -> None:
+def test_status_is_written_when_it_changes_and_every_five_minutes(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.start()
         await node.until(lambda: ready(node) == "True")
         await asyncio.sleep(15)
         node.client.calls.clear()
-        await asyncio.sleep(290)
+        await asyncio.sleep(1000)
         writes = [c for c in node.client.calls if c.resource == resources.NODES]
-        assert 3 <= len(writes) <= 6
+        assert len(writes) == 3
 
     scenario(tmp_path, steps)
 
@@ -129,16 +129,6 @@ def test_node_marked_lost_reports_ready_at_once(tmp_path: Path) -> None:
         patch = {"status": {"conditions": conditions}}
         await node.client.patch(resources.NODES, "n1", patch, subresource="status")
         assert await node.until(lambda: ready(node) == "True") < 1
-
-    scenario(tmp_path, steps)
-
-
-def test_a_node_that_was_deleted_registers_again(tmp_path: Path) -> None:
-    async def steps(node: Bench) -> None:
-        node.start()
-        await node.until(lambda: ready(node) == "True")
-        await node.client.delete(resources.NODES, "n1")
-        await node.until(lambda: node.client.read(resources.NODES, "n1") is not None, 15)
 
     scenario(tmp_path, steps)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import zlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from typing_extensions import override
@@ -72,17 +72,16 @@ class SimulatedHeartbeats(NodeMonitor):
     def begin(self, node: str) -> None:
         """The node is back."""
         if self.liveness.stopped.pop(node, None) is not None:
-            self._changed(node)
+            self._changed([node])
 
     @override
-    async def run(self, synced: Callable[[], Awaitable[object]], changed: Callable[[str], None]) -> None:
+    async def run(self, synced: Callable[[], Awaitable[object]], changed: Callable[[Sequence[str]], None]) -> None:
         self._changed = changed
         states: dict[str, State] = {}
         while True:
             now, timing = self._clock.monotonic(), self.liveness.timing
             before, states = states, {name: self.liveness.state(name) for name in self.liveness.tick(now)}
-            for name in (*(name for name, state in states.items() if state is not before.get(name)), ""):
-                changed(name)
+            changed([name for name, state in states.items() if state is not before.get(name)])
             deadlines = (last + timing.grace_period - now for last in self.liveness.stopped.values())
             await asyncio.sleep(min([timing.heartbeat_interval, *(left + 0.001 for left in deadlines if left >= 0)]))
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from typing import Any
 
 from kybern.api import resources, wellknown
@@ -74,8 +75,8 @@ class NodeLifecycleController(Controller):
         await self._nodes.synced()
         await self._leases.synced()
 
-    def _changed(self, name: str) -> None:
-        if name:
+    def _changed(self, names: Sequence[str]) -> None:
+        for name in names:
             self.queue.add(Key("", name))
         if self._liveness.all_silent != self._disrupted:
             # Eviction is suspended while all nodes are silent.
@@ -99,7 +100,7 @@ class NodeLifecycleController(Controller):
         if self._written.get(name) != written:
             self._written[name] = written
             if self._liveness.renewed(name, self.clock.monotonic(), node_leases.grace_period(lease) if lease else 0.0):
-                self._changed(name)
+                self._changed([name])
 
     async def reconcile(self, key: Key) -> float | None:
         """Bring one node's conditions and taints, and the readiness of its pods, in line with its liveness."""

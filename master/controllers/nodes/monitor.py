@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from kybern.api.errors import StatusError
 from kybern.backoff import Backoff
@@ -42,12 +42,12 @@ class NodeMonitor:
         self.liveness = Liveness(context.cluster)
         self._context, self._clock = context, context.clock
         self._local, self._relay, self._remaining = local, relay, remaining
-        self._changed: Callable[[str], None] = lambda _: None
+        self._changed: Callable[[Sequence[str]], None] = lambda _: None
         # When the leadership ends, and when that was last seen to move.
         self._term_end = self._extended_at = -math.inf
 
-    async def run(self, synced: Callable[[], Awaitable[object]], changed: Callable[[str], None]) -> None:
-        """Run until cancelled. `changed` gets each node whose state changes, and "" when `all_silent` may have.
+    async def run(self, synced: Callable[[], Awaitable[object]], changed: Callable[[Sequence[str]], None]) -> None:
+        """Run until cancelled. After each tick and report, `changed` gets the nodes whose state has changed, if any.
 
         Nobody is judged until `synced` returns. Heartbeats are collected even then, or all nodes would write Leases.
         """
@@ -64,8 +64,7 @@ class NodeMonitor:
                 if reports is not None:
                     self._take(next(reports))
                 if self._leadership_is_renewed() and ready.done():
-                    for name in (*self.liveness.tick(self._clock.monotonic()), ""):
-                        changed(name)
+                    changed(self.liveness.tick(self._clock.monotonic()))
                 await self._sleep()
 
     def _masters(self, relay: Relay) -> set[str]:
@@ -105,9 +104,7 @@ class NodeMonitor:
 
     def _take(self, report: Mapping[str, float]) -> None:
         now = self._clock.monotonic()
-        for name, age in report.items():
-            if self.liveness.heard(name, now, age):
-                self._changed(name)
+        self._changed([name for name, age in report.items() if self.liveness.heard(name, now, age)])
 
     async def _sleep(self, early: float = 0.0) -> None:
         """Until the next round, or until so many seconds before a deadline."""

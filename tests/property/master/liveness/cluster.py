@@ -152,8 +152,11 @@ class World:
             self._judging.cancel()
         self._judging = None
 
-    def _changed(self, name: str) -> None:
-        if name and self.monitor is not None and self.lost(self.nodes[name]):
+    def _changed(self, names: Iterable[str]) -> None:
+        # A report may still arrive in the instant in which the term ends.
+        if self.monitor is None:
+            return
+        for name in (name for name in names if self.lost(self.nodes[name])):
             if not self.nodes[name].dead:
                 self.violations.append(f"the healthy node {name} was lost")
             if self.monitor.liveness.all_silent:

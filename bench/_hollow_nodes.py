@@ -36,11 +36,10 @@ import msgspec
 from kybern import daemon, huge_pages, pki
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers import node_claims
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
 from kybern.backoff import Backoff
-from kybern.client.coalescing import LARGE_CLUSTER_SIZE, coalesce
-from kybern.client.grpc import GrpcClient
 from kybern.client.interface import EventType, PatchType
 from kybern.clock import SystemClock, rfc3339, rfc3339_micro
 from kybern.config.models import Cluster, NodeConfig, Tls
@@ -52,6 +51,7 @@ from kybern.rpc.credentials import KEEPALIVE_OPTIONS, RARE_KEEPALIVE_OPTIONS
 from kybern.tasks import spawn
 from kybern.timing import timing
 from node.agent.nodestatus import lease
+from node.connection.client import NodeClient
 
 T = TypeVar("T")
 
@@ -75,7 +75,6 @@ class HollowNode(ABC):
     # What it watches in the whole cluster, besides EndpointSlices.
     watched: tuple[Resource, ...] = ()
     status_interval = KUBELET_STATUS_INTERVAL
-    coalesced = False
 
     def __init__(self, number: int, tls: Tls, options: argparse.Namespace) -> None:
         self.number, self.name, self.tls = number, f"n{number}", tls
@@ -131,15 +130,22 @@ class HollowNode(ABC):
 
     async def register(self) -> None:
         """Create the Node, and keep it alive."""
-        metadata = {"name": self.name, "labels": {"kubernetes.io/hostname": self.name}}
-        await self.create(resources.NODES, {"metadata": metadata, "status": self.status()})
+        await self.create_node({"name": self.name, "labels": {"kubernetes.io/hostname": self.name}})
         self.tasks += [spawn(run(), name=self.name) for run in (*self.chores(), self._report)]  # type: ignore[arg-type]
+
+    async def create_node(self, metadata: Document) -> None:
+        """Create its Node."""
+        await self.create(resources.NODES, {"metadata": metadata, "status": self.status()})
+
+    async def die(self) -> None:
+        """Fall silent."""
+        for task in self.tasks:
+            task.cancel()
 
     async def _report(self) -> None:
         await every(
             self.status_interval,
             lambda: self.patch(resources.NODES, self.name, {"status": self.status()}, "", "status"),
-            coalesced=self.coalesced,
         )
 
     def start_watches(self, revision: int) -> None:
@@ -201,11 +207,24 @@ class Agent(HollowNode):
 
     def __init__(self, number: int, tls: Tls, options: argparse.Namespace) -> None:
         super().__init__(number, tls, options)
-        self.coalesced = options.nodes > LARGE_CLUSTER_SIZE
         self.status_interval = timing(Cluster(), options.nodes).refresh_interval
-        masters = [f"{HOST}:6444"]
-        self._client = GrpcClient(masters, tls)
+        masters = [f"127.0.0.{1 + n}:6444" for n in range(options.masters)]
+        self._client = NodeClient(masters, tls)
         self._config = NodeConfig(self.name, HOST, "", masters, tls, options.folder)
+        self._uid = ""
+
+    async def create_node(self, metadata: Document) -> None:
+        """Create its Node, with a claim."""
+        claim = node_claims.parse(text := '{"generation":1,"token":"hollow"}')
+        assert claim is not None
+        node = {"metadata": {**metadata, "annotations": {node_claims.CLAIM: text}}, "status": self.status()}
+        self._uid = msgspec.json.decode(await self._client.create(resources.NODES, node))["metadata"]["uid"]
+        self._client.registration = claim.registration(self._uid)
+
+    async def die(self) -> None:
+        """Fall silent."""
+        await super().die()
+        await self._client.close()
 
     async def create(self, kind: Resource, document: Document, namespace: str = "") -> None:
         """Create an object."""
@@ -230,9 +249,8 @@ class Agent(HollowNode):
             self.revisions[kind] = events[-1].revision
 
     def chores(self) -> list[Callable[[], Awaitable[None]]]:
-        """Heartbeats."""
-        signs = lease.NodeLease(self._config, self._client, _CLOCK, lambda: "", lambda: True)
-        return [signs.run]
+        """The Lease; its client sends the heartbeats."""
+        return [lease.NodeLease(self._config, self._client, _CLOCK, lambda: self._uid, lambda: True).run]
 
     async def stats(self, *_: object) -> node_agent_pb2.StatsResponse:
         """Answer a master's call for statistics."""
@@ -321,13 +339,11 @@ def _path(kind: Resource, namespace: str) -> str:
     return f"{root}/namespaces/{namespace}/{kind.plural}" if namespace else f"{root}/{kind.plural}"
 
 
-async def every(interval: float, call: Callable[[], Awaitable[object]], *, coalesced: bool = False) -> None:
+async def every(interval: float, call: Callable[[], Awaitable[object]]) -> None:
     """Make a call regularly, from a random moment on, whether it fails or not."""
     await asyncio.sleep(random.uniform(0, interval))
     while True:
         began = time.monotonic()
-        if coalesced:
-            await coalesce(_CLOCK)
         with contextlib.suppress(*_FAILURES):
             await call()
         await asyncio.sleep(max(0.0, began + interval - time.monotonic()))
@@ -336,7 +352,7 @@ async def every(interval: float, call: Callable[[], Awaitable[object]], *, coale
 def certificate(ca: pki.KeyPair, name: str, folder: Path) -> Tls:
     """A node's certificate. The files need not survive a power cut."""
     identity = pki.Identity(pki.NODE_USER_PREFIX + name, (pki.GROUP_NODES,))
-    pair = pki.issue(ca, identity, pki.utc_now(), hosts=[HOST], server=True)
+    pair = pki.issue(ca, identity, pki.utc_now(), hosts=[name, HOST], server=True)
     cert, key = folder / "nodes" / f"{name}.crt", folder / "nodes" / f"{name}.key"
     cert.parent.mkdir(exist_ok=True)
     cert.write_bytes(pair.cert_pem)
@@ -356,11 +372,9 @@ async def serve_stats(agents: list[Agent]) -> grpc.aio.Server:
         stats, response_serializer=lambda reply: reply.SerializeToString()
     )
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("kybern.v1.NodeAgent", {"Stats": method})])
-    tls = agents[0].tls
-    credentials = grpc.ssl_server_credentials(
-        [(tls.key.read_bytes(), tls.cert.read_bytes())], tls.ca.read_bytes(), True
-    )
     for agent in agents:
+        pair = agent.tls.key.read_bytes(), agent.tls.cert.read_bytes()
+        credentials = grpc.ssl_server_credentials([pair], agent.tls.ca.read_bytes(), True)
         agent.port = server.add_secure_port(f"{HOST}:{FIRST_PORT + agent.number}", credentials)
     await server.start()
     return server
@@ -385,8 +399,7 @@ async def run(options: argparse.Namespace) -> None:
                     node.start_watches(revision)
                 await asyncio.sleep(_WATCH_PAUSE)
         elif command == "lose":
-            for task in nodes[0].tasks:
-                task.cancel()
+            await nodes[0].die()
         print(_EXPIRED[resources.NODES.plural], flush=True)
     del server
     # Closing thousands of connections in order would only take time.
@@ -407,7 +420,7 @@ def main() -> None:
     """Run until standard input ends."""
     parser = argparse.ArgumentParser(description="Hollow nodes for bench.kubernetes.")
     parser.add_argument("folder", type=Path, help="the control plane's")
-    for name in ("first", "count", "nodes", "proxies"):
+    for name in ("first", "count", "nodes", "proxies", "masters"):
         parser.add_argument(f"--{name}", type=int, required=True)
     parser.add_argument("--url", help="of kube-apiserver; without it, the nodes are Kybern's")
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -234,7 +234,7 @@ class Cluster:
             count = min(NODES_PER_PROCESS, options.nodes - first)
             self.processes.append(await asyncio.create_subprocess_exec(
                 sys.executable, "-m", "bench._hollow_nodes", control.folder, f"--first={first}", f"--count={count}",
-                f"--nodes={options.nodes}", f"--proxies={options.proxies}", *url,
+                f"--nodes={options.nodes}", f"--proxies={options.proxies}", "--masters=1", *url,
                 stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
             ))  # fmt: skip
             await self.tell(self.processes[-1], "")

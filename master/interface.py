@@ -6,7 +6,7 @@ resourceVersion spliced in. Every method raises `kybern.api.errors.StatusError` 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -104,6 +104,8 @@ class WatchOptions:
     bookmark_every: int = 1
     # Of Nodes: leave out changes of nothing but the times of heartbeats.
     skip_heartbeats: bool = False
+    # Is given a way to ask whether the watch's reader has taken every change that the watch cache has.
+    on_start: Callable[[Callable[[], bool]], None] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,7 +44,6 @@ from master.rest.aggregation.availability import AvailabilityController
 from master.rest.aggregation.namespace_cleanup import sweep
 from master.rest.server import RestServer
 from master.scheduler.profile import check_profiles
-from master.storage.cluster_size import has_large_cluster
 from master.store_members import follow_members
 from master.workers.pool import worker_pool
 
@@ -125,10 +124,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     rpc = grpc_server(server.handlers, config.grpc_address, config.tls, further, api.audit, rest.queues)
     images.serve(rpc)
     joining.serve_members(rpc)
-    # Thousands of nodes that connect only to be turned away would make filling the watch cache take minutes.
-    listen_late = await has_large_cluster(store)
-    if not listen_late:
-        await rpc.start()
+    await rpc.start()
     stack.push_async_callback(rpc.stop)
     await rest.start()
     stack.push_async_callback(rest.stop)
@@ -138,8 +134,6 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     async def announce() -> None:
         async with process.waiting(f"the store at {', '.join(config.store)}"):
             await follower.synced.wait()
-            if listen_late:
-                await rpc.start()
             if pool is not None:
                 await pool.ready.wait()
         await rpc.serving(True)

@@ -1,7 +1,7 @@
 """Renews the node's Lease from a thread while the agent's event loop is stalled.
 
-The ordinary renewal (`node.agent.nodestatus.lease`) shares the loop with work whose size users decide. A busy loop does
-not stop any container, so it must not cost the node its pods. A loop that hangs for good is not covered up.
+Heartbeats share the loop with work whose size users decide. A busy loop does not stop any container, so it must not
+cost the node its pods. A loop that hangs for good is not covered up.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import grpc
 import msgspec
 
 from kybern.api import resources
+from kybern.api.helpers import node_leases
+from kybern.api.helpers.node_claims import REGISTRATION, UNREGISTERED
 from kybern.clock import Clock, rfc3339_micro
 from kybern.config.models import NodeConfig
 from kybern.daemon import StartupError
@@ -31,9 +33,12 @@ MAX_STALL = 60.0
 
 
 class BackupHeartbeat:
-    """`masters` returns the API servers' addresses; it is called on the loop."""
+    """`masters` returns the API servers' addresses, on the loop; `registration` the agent's claim, in the thread."""
 
-    def __init__(self, config: NodeConfig, masters: Callable[[], Sequence[str]], clock: Clock) -> None:
+    def __init__(
+        self, config: NodeConfig, masters: Callable[[], Sequence[str]], registration: Callable[[], str], clock: Clock
+    ) -> None:
+        self._registration = registration
         self._config = config
         self._masters = masters
         self._clock = clock
@@ -58,7 +63,7 @@ class BackupHeartbeat:
         while not stop.wait(self._interval / 2):
             since, masters = self._alive
             stalled = self._clock.monotonic() - since
-            if not self._interval <= stalled <= MAX_STALL:
+            if not self._interval <= stalled <= MAX_STALL or self._registration() == UNREGISTERED:
                 continue
             try:
                 self._renew(masters[attempt % len(masters)])
@@ -67,15 +72,21 @@ class BackupHeartbeat:
                 attempt += 1
 
     def _renew(self, address: str) -> None:
+        now = rfc3339_micro(self._clock.now())
+        # Without it, the Lease's long duration would count as the grace period.
+        grace = node_leases.annotation(max(1, round(self._config.cluster.node_grace_period)), now)
+        patch = {"metadata": {"annotations": {node_leases.GRACE_PERIOD: grace}}, "spec": {"renewTime": now}}
         request = pb.PatchRequest(
             resource=resource_message(resources.LEASES),
             namespace=NAMESPACE,
             name=self._config.name,
             type=pb.PATCH_TYPE_MERGE,
-            patch=msgspec.json.encode({"spec": {"renewTime": rfc3339_micro(self._clock.now())}}),
+            patch=msgspec.json.encode(patch),
             options=pb.WriteOptions(field_manager="kybern-node"),
             encoding=pb.ENCODING_JSON,
         )
         # The agent's own channels belong to the loop.
         with grpc.secure_channel(address, channel_credentials(self._config.tls), options=DIRECT_OPTIONS) as channel:
-            objects_pb2_grpc.ObjectsStub(channel).Patch(request, timeout=self._interval)
+            objects_pb2_grpc.ObjectsStub(channel).Patch(
+                request, timeout=self._interval, metadata=((REGISTRATION, self._registration()),)
+            )

@@ -15,7 +15,6 @@ from pathlib import Path
 from kybern import daemon, pki
 from kybern.api.types import Pod
 from kybern.client import kinds
-from kybern.client.grpc import GrpcClient
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client
 from kybern.client.settings import SettingsFollower
@@ -39,6 +38,7 @@ from node.agent.nodestatus.status import NetworkHealth
 from node.agent.shutdown import agent_is_restarting, host_is_shutting_down
 from node.backup.lazy import steps_on_demand
 from node.cleanup import clear
+from node.connection.client import NodeClient
 from node.heartbeat import BackupHeartbeat
 from node.images.service import BlobService
 from node.masters import MasterDiscovery
@@ -129,7 +129,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
     """Run the node until the process is asked to stop; containers keep running."""
     clock = SystemClock()
     runtime = runtime_of(config, clock)
-    client = GrpcClient(config.masters, config.tls)
+    client = NodeClient(config.masters, config.tls)
     try:
         informers = Informers(client)
         masters = MasterDiscovery(config, informers.of(kinds.ENDPOINT_SLICES), client.learn)
@@ -158,6 +158,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         ):
             images = ClusterImages(client, runtime, blobs)
             agent = Agent(config, client, clock, runtime, network.pods, informers, gate=network.gate, images=images)
+            speak_for(client, agent)
             network.follow(agent.pods)
             network.report_to(agent.registration)
             network.follow_claim(agent.claim)
@@ -166,11 +167,22 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             service.pages.add("configz", settings_page)
             service.pages.add_metrics("metrics", agent.metrics.volumes)
             service.pages.add_metrics("metrics/probes", agent.metrics.probes)
-            node = _Node(config, agent, network, informers, masters, follower)
+            node = _Node(config, client, agent, network, informers, masters, follower)
             await node.run(process)
     finally:
         await runtime.close()
         await client.close()
+
+
+def speak_for(client: NodeClient, agent: Agent) -> None:
+    """Let heartbeats and writes carry the agent's claim, and the agent follow the masters' pace."""
+
+    def send_claim() -> None:
+        client.registration = agent.claim.registration
+
+    agent.claim.on_change(send_claim)
+    send_claim()
+    agent.registration.refresh_interval = lambda: client.timing.refresh_interval
 
 
 def runtime_of(config: NodeConfig, clock: Clock) -> Runtime:
@@ -258,6 +270,7 @@ async def network_of(
 @dataclass
 class _Node:
     config: NodeConfig
+    client: NodeClient
     agent: Agent
     network: Network
     informers: Informers
@@ -265,7 +278,9 @@ class _Node:
     settings: SettingsFollower
 
     async def run(self, process: daemon.Daemon) -> None:
-        heartbeat = BackupHeartbeat(self.config, self.masters.addresses, SystemClock())
+        heartbeat = BackupHeartbeat(
+            self.config, self.masters.addresses, lambda: self.client.registration, SystemClock()
+        )
         async with asyncio.TaskGroup() as tasks:
             parts = [
                 tasks.create_task(self.informers.run(), name="informers"),

@@ -1,8 +1,4 @@
-"""Timer coalescing for the periodic calls of a large cluster's nodes.
-
-A master that serves one call and goes back to sleep spends most of its CPU time on waking threads and refilling the
-processor's caches, and its store on an fsync for one write. Calls that arrive together share those costs.
-"""
+"""Timer coalescing, as released in 0.2.0. `kybern.timing` paces the periodic work of nodes."""
 
 from __future__ import annotations
 
@@ -10,9 +6,8 @@ import asyncio
 
 from kybern.clock import Clock
 
-# Beyond this many nodes, periodic work is spread out and coalesced.
 LARGE_CLUSTER_SIZE = 250
-# Seconds. With 5,000 nodes, about 120 calls then come together.
+# Seconds.
 PERIOD = 2.0
 
 

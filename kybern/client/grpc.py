@@ -1,14 +1,13 @@
 """The gRPC API client, with failover between masters.
 
-Calls go round-robin to the connected masters. Pings detect a hung master within 2.5 s, unless the masters of a large
-cluster have asked for fewer. Reads are then retried on another master. Writes fail with a transient error, because
-their outcome is unknown, and the caller's retry reaches another master. Watches also end with a transient error.
+Calls go round-robin to the connected masters. Pings detect a hung master within 2.5 s. Reads are then retried on
+another master. Writes fail with a transient error, because their outcome is unknown, and the caller's retry reaches
+another master. Watches also end with a transient error.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -45,9 +44,8 @@ T = TypeVar("T")
 
 # Seconds for a single call.
 _CALL_TIMEOUT = 15.0
-# For a list, and in a large cluster for the start of a watch.
 _LIST_TIMEOUT = 60.0
-# Longest silence of a watch; bookmarks come at least every ten seconds, unless the master says otherwise.
+# Longest silence of a watch; bookmarks come at least every ten seconds.
 _IDLE_TIMEOUT = 20.0
 # Seconds for which a call is repeated while the masters are not synced.
 _NOT_SYNCED_TIMEOUT = 10.0
@@ -89,7 +87,7 @@ class GrpcClient(Client):
         return await self._call(lambda master: call(master.channel), again=True)
 
     async def heartbeat_streams(self) -> Mapping[str, Callable[[], Stream]]:
-        """A way to open a stream of heartbeats to each connected master.
+        """A way to open a stream of heartbeats to each connected master (`kybern.client.heartbeats`).
 
         Raises:
             StatusError: 503 when there is none for some seconds.
@@ -127,9 +125,7 @@ class GrpcClient(Client):
                 revision = int(page.resource_version)
             return ListResult(items, revision)
 
-        async with self._masters.starting():
-            await self._masters.pause()
-            return await self._call(read, again=True)
+        return await self._call(read, again=True)
 
     @override
     async def watch(
@@ -142,34 +138,23 @@ class GrpcClient(Client):
             field_selector=fields,
             resource_version=str(since),
             allow_bookmarks=True,
-            allow_rare_bookmarks=True,
             encoding=pb.ENCODING_JSON,
         )
         master = await self._masters.wait()
-        with contextlib.ExitStack() as stack:
-            async with self._masters.starting():
-                if self._masters.crowded:
-                    # The calls before it may have found that master overloaded or gone.
-                    await self._masters.pause()
-                    master = await self._masters.pick()
-                call = master.stub.Watch(request)
-                stack.callback(call.cancel)
-                message = await self._read(master, call, _LIST_TIMEOUT if self._masters.crowded else _IDLE_TIMEOUT)
-            idle_timeout = _IDLE_TIMEOUT
+        call = master.stub.Watch(request)
+        try:
             while True:
-                if message.bookmark_interval_seconds:
-                    # Such a master is crowded. If all its nodes took a late bookmark for silence, it would stay so.
-                    idle_timeout = _IDLE_TIMEOUT + 2 * message.bookmark_interval_seconds
-                if message.events:
-                    yield [_event(e) for e in message.events]
-                message = await self._read(master, call, idle_timeout)
+                if events := (await self._read(master, call)).events:
+                    yield [_event(e) for e in events]
+        finally:
+            call.cancel()
 
     async def _read(
-        self, master: Master, call: grpc.aio.UnaryStreamCall[pb.WatchRequest, pb.WatchResponse], patience: float
+        self, master: Master, call: grpc.aio.UnaryStreamCall[pb.WatchRequest, pb.WatchResponse]
     ) -> pb.WatchResponse:
-        """A watch's next message, within so many seconds. Raises StatusError."""
+        """A watch's next message. Raises StatusError."""
         try:
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(_IDLE_TIMEOUT):
                 with master.closing_as_error():
                     message = await call.read()
         except TimeoutError:
@@ -201,7 +186,9 @@ class GrpcClient(Client):
             options=_options(options),
             encoding=pb.ENCODING_JSON,
         )
-        answer: pb.Object = await self._call(lambda m: m.stub.Create(request, timeout=_CALL_TIMEOUT))
+        answer: pb.Object = await self._call(
+            lambda m: m.stub.Create(request, timeout=_CALL_TIMEOUT, metadata=self._metadata())
+        )
         return answer.json
 
     @override
@@ -224,7 +211,9 @@ class GrpcClient(Client):
             options=_options(options),
             encoding=pb.ENCODING_JSON,
         )
-        answer: pb.Object = await self._call(lambda m: m.stub.Update(request, timeout=_CALL_TIMEOUT))
+        answer: pb.Object = await self._call(
+            lambda m: m.stub.Update(request, timeout=_CALL_TIMEOUT, metadata=self._metadata())
+        )
         return answer.json
 
     @override
@@ -251,7 +240,9 @@ class GrpcClient(Client):
             options=_options(options),
             encoding=pb.ENCODING_JSON,
         )
-        answer: pb.Object = await self._call(lambda m: m.stub.Patch(request, timeout=_CALL_TIMEOUT))
+        answer: pb.Object = await self._call(
+            lambda m: m.stub.Patch(request, timeout=_CALL_TIMEOUT, metadata=self._metadata())
+        )
         return answer.json
 
     @override
@@ -278,10 +269,16 @@ class GrpcClient(Client):
         )
         if grace_seconds is not None:
             request.grace_period_seconds = grace_seconds
-        answer: pb.DeleteResponse = await self._call(lambda m: m.stub.Delete(request, timeout=_CALL_TIMEOUT))
+        answer: pb.DeleteResponse = await self._call(
+            lambda m: m.stub.Delete(request, timeout=_CALL_TIMEOUT, metadata=self._metadata())
+        )
         return answer.object.json
 
     # --- internals
+
+    def _metadata(self) -> tuple[tuple[str, str], ...]:
+        """What goes with each write."""
+        return ()
 
     async def _call(self, call: Callable[[Master], Awaitable[T]], *, again: bool = False) -> T:
         """Call a master; with `again`, try others if the failure is not caused by the request.
@@ -303,7 +300,6 @@ class GrpcClient(Client):
                     refusals += 1
                     if refusals % len(self._masters) == 0:
                         await asyncio.sleep(failure.retry_after or 1)
-                        await self._masters.pause()
                     continue
                 attempts -= 1
                 if attempts <= 0 or failure.code != 503 or failure.not_synced:

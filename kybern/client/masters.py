@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import itertools
 import logging
-import math
 import random
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -16,12 +15,10 @@ import grpc.aio
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
-from kybern.backoff import Backoff
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
 from kybern.pb.v1 import objects_pb2_grpc
-from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS, open_channel
-from kybern.tasks import spawn
+from kybern.rpc.credentials import open_channel
 from kybern.tls import stamp
 
 log = logging.getLogger(__name__)
@@ -38,37 +35,19 @@ _OPTIONS: list[tuple[str, Any]] = [
 _CONNECT_TIMEOUT = 5.0
 # How long a master that could not answer is tried last.
 _COOLDOWN = 2.0
-# Seconds that a replaced channel stays open for the calls that are under way.
-_DRAIN_SECONDS = 15.0
-# In a large cluster, each node reconnects at an interval of its own in this range, so that they do not come together.
+# Released in 0.2.0; `kybern.timing` has what replaces it.
 RECONNECT_INTERVALS = (4.0, 12.0)
-# There, the first and the longest pause of watches and lists while the masters turn calls away.
-_MIN_PAUSE, _MAX_PAUSE = 5.0, 60.0
-
-
-def _options(keepalive: float) -> list[tuple[str, Any]]:
-    options = [*_OPTIONS, ("grpc.keepalive_time_ms", round(1000 * keepalive))]
-    if keepalive == _KEEPALIVE:
-        return options
-    interval = round(1000 * random.uniform(*RECONNECT_INTERVALS))  # noqa: S311
-    return [
-        *options,
-        *FIXED_WINDOW_OPTIONS,
-        ("grpc.initial_reconnect_backoff_ms", interval),
-        ("grpc.max_reconnect_backoff_ms", interval),
-        # A master that takes thousands of nodes back is slow. Giving up on a handshake or a ping would add to its work.
-        ("grpc.min_reconnect_backoff_ms", 10_000),
-        ("grpc.http2.ping_timeout_ms", 8_000),
-    ]
 
 
 class Master:
-    """One API server."""
+    """One API server, pinged every `keepalive` seconds. `options` win over the channel's usual ones."""
 
-    def __init__(self, address: str, tls: Tls, keepalive: float) -> None:
+    def __init__(self, address: str, tls: Tls, keepalive: float, options: Sequence[tuple[str, Any]] = ()) -> None:
         self.address = address
         self.stamp = stamp(tls)
-        self.channel = open_channel(address, tls, _options(keepalive))
+        self.channel = open_channel(
+            address, tls, [*_OPTIONS, ("grpc.keepalive_time_ms", round(1000 * keepalive)), *options]
+        )
         self.replaced = False
         self.stub: objects_pb2_grpc.ObjectsAsyncStub = objects_pb2_grpc.ObjectsStub(self.channel)
         # Loop time until which others are preferred.
@@ -112,50 +91,16 @@ class Masters:
         self._tls = tls
         self._masters: list[Master] = []
         self._keepalive = _KEEPALIVE
-        self._draining: dict[asyncio.Task[None], list[Master]] = {}
         # Whether the outage has been logged.
         self._away = False
-        self._pauses = Backoff(base=_MIN_PAUSE, cap=_MAX_PAUSE, jitter=1.0)
-        # Loop time until which no watch or list starts.
-        self._paused_until = -math.inf
-        self._starting = asyncio.Lock()
         # Clients that start together do not begin with the same master.
         self._turn = itertools.count(random.randrange(len(addresses)))  # noqa: S311
 
     def __len__(self) -> int:
         return len(self._addresses)
 
-    @property
-    def crowded(self) -> bool:
-        """Whether the masters have said that the cluster is large."""
-        return self._keepalive > _KEEPALIVE
-
-    def starting(self) -> contextlib.AbstractAsyncContextManager[None]:
-        """The block in which a list is read or a watch starts. In a large cluster they take turns.
-
-        After a restart, the calls of all nodes would otherwise wait at the master until their callers have given up.
-        """
-        return self._starting if self.crowded else contextlib.nullcontext()
-
     def _open(self, address: str) -> Master:
         return Master(address, self._tls, self._keepalive)
-
-    def set_keepalive(self, seconds: float) -> None:
-        """Ping every so many seconds, or as usual with 0. A channel's interval is fixed, so all are replaced."""
-        before, self._keepalive = self._keepalive, max(seconds, _KEEPALIVE)
-        if self._keepalive == before:
-            return
-        try:
-            old, self._masters = self._masters, [self._open(m.address) for m in self._masters]
-        except StartupError:
-            # In the middle of an exchange of the certificate: again with the next answer.
-            self._keepalive = before
-            return
-        for master in self._masters:
-            master.state()
-        task = spawn(_drain(old), name="drain-channels")
-        self._draining[task] = old
-        task.add_done_callback(self._draining.pop)
 
     async def pick(self) -> Master:
         """A connected master.
@@ -184,7 +129,6 @@ class Masters:
         learns that they left their Services.
         """
         while True:
-            await self.pause()
             try:
                 master = await self.pick()
             except StatusError as error:
@@ -233,34 +177,30 @@ class Masters:
 
     def failed(self, master: Master) -> None:
         """A master could not answer; prefer others for a while."""
-        now = asyncio.get_running_loop().time()
-        master.cool_until = now + _COOLDOWN
-        # A master that is connected and does not answer is starting or overloaded. Being cut off causes no pause.
-        refusing = master.connected and all(m.cool_until > now for m in self._masters if m.connected)
-        if refusing and self.crowded and now >= self._paused_until:
-            if now > self._paused_until + _MAX_PAUSE:
-                self._pauses.reset()
-            self._paused_until = now + self._pauses.next()
-
-    async def pause(self) -> None:
-        """Wait while the masters of a large cluster turn calls away: the retries of all nodes would keep them so."""
-        if (left := self._paused_until - asyncio.get_running_loop().time()) > 0:
-            await asyncio.sleep(left)
+        master.cool_until = asyncio.get_running_loop().time() + _COOLDOWN
 
     async def close(self) -> None:
         """Close the connections."""
-        draining = dict(self._draining)
-        for task in draining:
-            task.cancel()
-        for master in itertools.chain(self._masters, *draining.values()):
+        for master in self._masters:
             await master.channel.close()
 
+    # --- released in 0.2.0, whose agents paced themselves. Masters queue the nodes' reads, so nothing waits here.
 
-async def _drain(masters: Sequence[Master]) -> None:
-    await asyncio.sleep(_DRAIN_SECONDS)
-    for master in masters:
-        master.replaced = True
-        await master.channel.close()
+    @property
+    def crowded(self) -> bool:
+        """Whether `set_keepalive` has asked for fewer pings."""
+        return self._keepalive > _KEEPALIVE
+
+    def set_keepalive(self, seconds: float) -> None:
+        """Ping every so many seconds on the connections that are opened from now on, or as usual with 0."""
+        self._keepalive = max(seconds, _KEEPALIVE)
+
+    def starting(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """The block in which a list is read or a watch starts."""
+        return contextlib.nullcontext()
+
+    async def pause(self) -> None:
+        """Returns when a list or a watch may start, which is at once."""
 
 
 async def _any_change(states: _States) -> None:

@@ -63,7 +63,7 @@ class ApiHandlers(Handlers):
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self.cacher = context.cacher
+        self.cacher, self.lookup = context.cacher, context.lookup
         count = context.cacher.count
         self.heartbeats = Heartbeats(
             context.clock,

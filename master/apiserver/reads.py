@@ -207,6 +207,8 @@ class Reader:
         watcher = cache.watch(selection, since, cacher.revision, skip_heartbeats=options.skip_heartbeats)
         # Watches that start together, as after a restart, must not get their rare bookmarks together.
         watcher.skip_bookmarks(options.bookmark_every, next(self._watches))
+        if options.on_start is not None:
+            options.on_start(watcher.is_current)
         try:
             yield []
             if not selection.everything:

@@ -1,4 +1,4 @@
-"""Serves kybern.v1.Heartbeats to agents of version 0.2.0."""
+"""What only agents of version 0.2.0 need: kybern.v1.Heartbeats, and rare bookmarks."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from typing_extensions import override
 
 from kybern.api import errors
 from kybern.pb.v1 import heartbeats_pb2 as pb
-from kybern.pb.v1 import heartbeats_pb2_grpc
+from kybern.pb.v1 import heartbeats_pb2_grpc, objects_pb2
 from kybern.rpc.credentials import peer_identity
 from kybern.rpc.errors import abort
 from master.apiserver.handlers import ApiHandlers
 from master.auth import users
+from master.interface import User
+from master.storage.cache.cacher import BOOKMARK_INTERVAL
 
 SERVICE_NAME = pb.DESCRIPTOR.services_by_name["Heartbeats"].full_name
 # These agents cannot slow their heartbeats down. Asked for rare pings, they also wait for a slow master instead of
@@ -22,6 +24,19 @@ SERVICE_NAME = pb.DESCRIPTOR.services_by_name["Heartbeats"].full_name
 _RARE_PING_INTERVAL, _MAX_WINDOW_OF_FREQUENT_PINGS = 30.0, 1.0
 # Their Lease lasts for four intervals, and all of that is their grace period after a stall, until the next renewal.
 _MIN_LEASE_INTERVAL, _WINDOWS_PER_LEASE_INTERVAL = 10.0, 10
+# They open a call for each watch, and the usual bookmarks of all would take most of a core.
+_WATCHES_PER_SKIPPED_BOOKMARK, _RAREST_BOOKMARKS = 50, 60
+
+
+def bookmark_every(user: User, request: objects_pb2.WatchRequest, watches: int) -> int:
+    """Of how many bookmarks a watch gets one, beside so many other watches."""
+    rare = request.allow_rare_bookmarks and users.node_name(user)
+    return min(1 + watches // _WATCHES_PER_SKIPPED_BOOKMARK, _RAREST_BOOKMARKS) if rare else 1
+
+
+def first_response(every: int) -> objects_pb2.WatchResponse:
+    """The message that starts a watch with one of so many bookmarks."""
+    return objects_pb2.WatchResponse(bookmark_interval_seconds=round(every * BOOKMARK_INTERVAL) if every > 1 else 0)
 
 
 class HeartbeatsServicer(heartbeats_pb2_grpc.HeartbeatsServicer):

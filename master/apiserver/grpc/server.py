@@ -1,16 +1,16 @@
-"""The gRPC server of a master: kybern.v1.Objects and kybern.v1.Heartbeats, with health and reflection."""
+"""The gRPC server of a master: kybern.v1.Objects, Nodes and Heartbeats, with health and reflection."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from kybern.config.models import Tls
-from kybern.pb.v1 import heartbeats_pb2_grpc, objects_pb2_grpc
+from kybern.pb.v1 import heartbeats_pb2_grpc, nodes_pb2_grpc, objects_pb2_grpc
 from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS
 from kybern.rpc.server import RpcServer
 from master.apiserver.audit import AuditLog
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
-from master.apiserver.grpc import heartbeats, legacy
+from master.apiserver.grpc import heartbeats, legacy, nodes
 from master.apiserver.grpc.service import SERVICE_NAME, ObjectsServicer
 from master.apiserver.handlers import ApiHandlers
 
@@ -37,9 +37,13 @@ def grpc_server(
 
     `further` are names of services that the caller adds to it. `queues` are shared with the REST API.
     """
-    services = [SERVICE_NAME, heartbeats.SERVICE_NAME, legacy.SERVICE_NAME, *further]
+    services = [SERVICE_NAME, nodes.SERVICE_NAME, heartbeats.SERVICE_NAME, legacy.SERVICE_NAME, *further]
     server = RpcServer(address, tls, services, max_message=_MAX_MESSAGE_BYTES, options=_OPTIONS)
-    objects_pb2_grpc.add_ObjectsServicer_to_server(ObjectsServicer(handlers, audit, queues), server.services)
+    queues = queues or FairQueues()
+    objects = ObjectsServicer(handlers, audit, queues)
+    objects_pb2_grpc.add_ObjectsServicer_to_server(objects, server.services)
+    streams = nodes.NodesServicer(handlers, objects.reads, audit, queues)
+    nodes_pb2_grpc.add_NodesServicer_to_server(streams, server.services)
     relay = heartbeats.HeartbeatRelayServicer(handlers.heartbeats)
     heartbeats_pb2_grpc.add_HeartbeatRelayServicer_to_server(relay, server.services)
     heartbeats_pb2_grpc.add_HeartbeatsServicer_to_server(legacy.HeartbeatsServicer(handlers), server.services)

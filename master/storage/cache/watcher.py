@@ -94,7 +94,7 @@ class Watcher:
     # Together in memory: a change or a bookmark visits thousands of watchers.
     __slots__ = (
         "_backlog", "_backlog_bytes", "_bookmark_due", "_bookmark_every", "_ended", "_namespace", "_revision", "_since",
-        "_skipped_bookmarks", "_unfiltered", "_unread_bookmarks", "_wake", "selection",
+        "_skipped_bookmarks", "_unfiltered", "_unread_bookmarks", "_waiting", "_wake", "selection",
     )  # fmt: skip
 
     def __init__(self, selection: Selection, since: int, revision: int) -> None:
@@ -111,6 +111,7 @@ class Watcher:
         self._bookmark_every = 1
         self._skipped_bookmarks = 0
         self._wake = asyncio.Event()
+        self._waiting = False
         self._ended: StatusError | None = None
 
     # --- the cache's side
@@ -158,6 +159,10 @@ class Watcher:
 
     # --- the client's side
 
+    def is_current(self) -> bool:
+        """Whether the client has dealt with every change that was offered, and waits for the next."""
+        return self._waiting and not self._wake.is_set()
+
     async def next(self) -> Sequence[WatchEvent]:
         """What has happened since the last call, waiting until something has; ends with a bookmark when one is due.
 
@@ -165,7 +170,9 @@ class Watcher:
             StatusError: the watch has ended.
         """
         while True:
+            self._waiting = True
             await self._wake.wait()
+            self._waiting = False
             self._unread_bookmarks = 0
             # One change, or a bookmark, wakes every watcher of its resource in the same iteration of the loop.
             length = min(self._backlog[0].length * len(self._backlog), MAX_BATCH_BYTES) if self._backlog else 0

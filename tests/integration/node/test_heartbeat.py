@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
+from kybern.api.helpers import node_leases
+from kybern.api.types import Lease, decode
 from kybern.client.fake import FakeClient
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import LoopClock, SystemClock, run_virtual
@@ -37,7 +39,7 @@ def test_lease_renewals_slower_than_their_interval_still_arrive(monkeypatch: pyt
             return b"{}"
 
         monkeypatch.setattr(client, "patch", slow)
-        lease = NodeLease(config_of(Tls(Path(), Path(), Path())), client, clock, lambda: "", lambda: True)
+        lease = NodeLease(config_of(Tls(Path(), Path(), Path())), client, clock, lambda: "uid", lambda: True)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(lease.run(), 30)
         assert len(arrivals) >= 12
@@ -50,7 +52,7 @@ async def test_the_lease_is_renewed_while_the_agents_loop_is_blocked(tmp_path: P
     config = config_of(certificates.issue("system:node:n1", "system:nodes"), node_lease_interval=0.5)
 
     async def blocked_agent(masters: list[str]) -> None:
-        standing_by = asyncio.create_task(BackupHeartbeat(config, lambda: masters, SystemClock()).run())
+        standing_by = asyncio.create_task(BackupHeartbeat(config, lambda: masters, str, SystemClock()).run())
         await asyncio.sleep(0)
         unblock.wait(60)
         standing_by.cancel()
@@ -67,6 +69,7 @@ async def test_the_lease_is_renewed_while_the_agents_loop_is_blocked(tmp_path: P
                     assert not agent.done()
                     await asyncio.sleep(0.1)
                 assert read(lease)["spec"].keys() == {"renewTime"}
+                assert node_leases.grace_period(decode(lease, Lease)) == 8
             finally:
                 unblock.set()
                 await agent

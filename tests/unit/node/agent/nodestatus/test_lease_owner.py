@@ -1,4 +1,4 @@
-"""The node's Lease belongs to its Node, also when it was made first."""
+"""The node's Lease belongs to its Node."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ def test_the_lease_gets_its_owner_once_the_node_is_registered(tmp_path: Path) ->
     async def steps(node: Bench) -> None:
         uids = [""]
         renewing = asyncio.create_task(NodeLease(node.config, node.client, node.clock, lambda: uids[-1], bool).run())
-        for uid in ("", "first", "replaced"):
+        for uid in ("first", "replaced"):
             uids.append(uid)
             await asyncio.sleep(60)
             lease = node.client.read(resources.LEASES, "n1", NAMESPACE)
             assert lease is not None
-            assert [owner["uid"] for owner in lease["metadata"].get("ownerReferences", ())] == ([uid] if uid else [])
+            assert [owner["uid"] for owner in lease["metadata"]["ownerReferences"]] == [uid]
         renewing.cancel()
         await asyncio.wait([renewing])
 

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Iterable
 
 from kybern.api.resources import EVENTS
-from kybern.client.store import Change, CompactedError, KeyValue, StoreClient, StoreUnavailableError, prefix_end
+from kybern.client.store import Change, CompactedError, KeyValue, StoreClient, StoreUnavailableError
 from master.storage import keys
 from master.storage.cache.history import RING_EVENTS, History
 from master.storage.cache.resource import ResourceCache
@@ -22,15 +22,19 @@ log = logging.getLogger(__name__)
 
 # Seconds by which this may delay a start.
 _TIMEOUT = 15.0
+# The more nodes would list again, the more history is worth reading.
+REVISIONS_PER_NODE = 100
 
 CacheOf = Callable[[bytes], ResourceCache | None]
 
 
-async def backfill(store: StoreClient, caches: Iterable[ResourceCache], cache_of: CacheOf, revision: int) -> None:
+async def backfill(
+    store: StoreClient, caches: Iterable[ResourceCache], cache_of: CacheOf, revision: int, nodes: int
+) -> None:
     """Give caches that are at `revision` the history that the store still has. If that fails, they get none."""
     # Nobody resumes a watch of Events at a great cost, and they are many.
     wanted = [cache for cache in caches if cache.resource != EVENTS]
-    since = max(1, revision - RING_EVENTS)
+    since = max(1, revision - min(RING_EVENTS, REVISIONS_PER_NODE * nodes))
     try:
         async with asyncio.timeout(_TIMEOUT):
             while since < revision:
@@ -50,12 +54,18 @@ async def backfill(store: StoreClient, caches: Iterable[ResourceCache], cache_of
 async def _read(
     store: StoreClient, histories: dict[ResourceCache, History], cache_of: CacheOf, since: int, revision: int
 ) -> None:
-    batches = store.watch(keys.REGISTRY, prefix_end(keys.REGISTRY), since=since)
+    # All keys: if the last change was outside the registry, only the next progress report would end this.
+    batches = store.watch(b"\0", b"\0", since=since)
     async with contextlib.aclosing(batches):  # type: ignore[type-var] # all stores' are generators
         async for batch in batches:
             for change in batch.changes:
                 cache, at = cache_of(change.value.key), change.value.mod_revision
-                if cache is None or cache not in histories or at > revision:
+                if (
+                    cache is None
+                    or cache not in histories
+                    or at > revision
+                    or not change.value.key.startswith(keys.REGISTRY)
+                ):
                     continue
                 if (event := _event(cache, change)) is not None:
                     histories[cache].append(event)

@@ -37,8 +37,6 @@ MAX_ADMISSION_LAG = 0.5
 _SYNC_CHECK_INTERVAL, STALE_AFTER = 2.0, 10.0
 # Changes between two checks of the memory that all histories take together.
 _TRIM_EVERY = 100
-# From this many nodes on, their lists after a restart would cost more than reading the store's history.
-MIN_NODES_FOR_BACKFILL = 100
 # A new epoch skips a revision for each microsecond. No overloaded watch misses this many.
 _MIN_EPOCH_JUMP = 1_000_000
 
@@ -302,8 +300,9 @@ class Cacher:
             if prefix in self._caches:
                 self._caches[prefix].reset(entries, revision)
         # Only at the start: later, readers would see the new objects under the old revision meanwhile.
-        if not self.ready and len(by_prefix.get(keys.resource_prefix(NODES), ())) >= MIN_NODES_FOR_BACKFILL:
-            await backfill(self._storage.store, self._caches.values(), self._cache_of, revision)
+        if not self.ready:
+            nodes = len(by_prefix.get(keys.resource_prefix(NODES), ()))
+            await backfill(self._storage.store, self._caches.values(), self._cache_of, revision, nodes)
             self._trim()
         self._fills += 1
         self._filling = False

@@ -1,4 +1,4 @@
-"""Watches resume across the restart of a large cluster's master."""
+"""Watches resume across the restart of a master."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Delete, Put
 from kybern.clock import run_virtual
 from master.storage import keys
-from master.storage.cache.cacher import MIN_NODES_FOR_BACKFILL, Cacher
+from master.storage.cache.backfill import REVISIONS_PER_NODE
+from master.storage.cache.cacher import Cacher
 from master.storage.cache.selection import Selection
 from master.storage.store import Storage
 
@@ -27,7 +28,7 @@ async def put(store, name, value=None):
     return (await store.txn([], [Put(keys.object_key(resources.NODES, "", name), value or node)])).revision
 
 
-async def cluster(nodes=MIN_NODES_FOR_BACKFILL):
+async def cluster(nodes=3):
     store = MemoryStore()
     for number in range(nodes):
         await put(store, f"n{number}")
@@ -74,10 +75,12 @@ def test_a_watch_gets_each_change_from_before_the_start_once(compacted):
     run_virtual(main())
 
 
-@pytest.mark.parametrize("gap", ["small cluster", "unreadable value", "no previous value", "silent store"])
+@pytest.mark.parametrize("gap", ["too long ago", "unreadable value", "no previous value", "silent store"])
 def test_a_watch_expires_unless_all_its_changes_are_known(gap, monkeypatch):
     async def main():
-        store, since = await cluster(3 if gap == "small cluster" else MIN_NODES_FOR_BACKFILL)
+        store, since = await cluster()
+        for _ in range(3 * REVISIONS_PER_NODE if gap == "too long ago" else 0):
+            await put(store, "n1")
         await put(store, "n1", b'{"apiVersion":"v1",' if gap == "unreadable value" else None)
         await put(store, "n1")
         watch = store.watch

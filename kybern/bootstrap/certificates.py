@@ -101,9 +101,10 @@ def admin_files(
 
 def kubeconfig_of(file: ClusterFile, folder: Path, local_master: str) -> Files:
     """Rebuild the administrator's kubeconfig, if a configuration folder has one, from the certificate there."""
-    if not (folder / KUBECONFIG_FILE).exists():
+    paths = [folder / "pki" / name for name in ("ca.crt", "admin.crt", "admin.key")]
+    if not all(path.exists() for path in (folder / KUBECONFIG_FILE, *paths)):
         return {}
-    credentials = [(folder / "pki" / name).read_bytes() for name in ("ca.crt", "admin.crt", "admin.key")]
+    credentials = [path.read_bytes() for path in paths]
     return _kubeconfig(file, credentials, local_master, read_kubeconfig(folder))
 
 

@@ -234,15 +234,13 @@ def kubeconfig(
 
 def _with_additions(ours: dict[str, Any], previous: dict[str, Any]) -> dict[str, Any]:
     """Our kubeconfig with the other entries of the previous one, its contexts' namespaces and its current context."""
-    prefix = ours["clusters"][0]["name"]
+    prefix, user = ours["clusters"][0]["name"], ours["users"][0]["name"]
     old: dict[str, dict[str, Any]] = {
         kind: {entry["name"]: entry for entry in previous.get(kind) or ()} for kind in ("clusters", "users", "contexts")
     }
     # Those of masters that have left.
     gone = {
-        name
-        for name, entry in old["clusters"].items()
-        if name.startswith(f"{prefix}-") and entry["cluster"].get("tls-server-name") == "kubernetes"
+        name for name in old["clusters"] if name.startswith(f"{prefix}-") and f"{user}@{name}" in old["contexts"]
     } - {entry["name"] for entry in ours["clusters"]}
     old["clusters"] = {name: entry for name, entry in old["clusters"].items() if name not in gone}
     old["contexts"] = {n: entry for n, entry in old["contexts"].items() if entry["context"]["cluster"] not in gone}

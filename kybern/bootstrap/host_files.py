@@ -122,6 +122,8 @@ def _describe(folder: Path, plan: Plan, replaced: Mapping[Path, bytes]) -> Itera
             yield f"{folder / name}: replaced, because it was not valid: {error}"
             continue
         yield from (f"{folder / name}: {change}" for change in _changes("", before, to_builtins(config)))
+        if b"#" in data and bundles.edit_config(folder / name, config) == bundles.encode_config(config):
+            yield f"{folder / name}: written anew, so its comments are only in the copy"
     if names := [name for name in plan.files if folder / name in replaced]:
         yield f"{folder}: replaced {', '.join(names)}"
     yield from (f"{path}: removed" for path in plan.obsolete if path in replaced)

@@ -26,12 +26,13 @@ def edit(data: bytes, old: Mapping[str, Any], new: Mapping[str, Any]) -> bytes:
     mark = next((mark for mark in _BYTE_ORDER_MARKS if data.startswith(mark)), b"")
     encoding = _BYTE_ORDER_MARKS.get(mark, "utf-8")
     original = data.removeprefix(mark).decode(encoding)
-    text = original.replace("\r\n", "\n").removesuffix("\n") + "\n"
+    newline = next((ending for ending in ("\r\n", "\r") if ending in original), "\n")
+    text = original.replace(newline, "\n").removesuffix("\n") + "\n"
     root = next(node for node in yaml.compose_all(text, yaml.SafeLoader) if node.value != "")
     # From the end, so that the positions hold. Of two insertions at one place, the first stays first.
     for splice in sorted(_splices(text, root, old, new), key=lambda splice: splice[:2])[::-1]:
         text = text[: splice.start] + splice.text + text[splice.end :]
-    return mark + text.replace("\n", "\r\n" if "\r\n" in original else "\n").encode(encoding)
+    return mark + text.replace("\n", newline).encode(encoding)
 
 
 def _splices(text: str, node: yaml.Node, old: Any, new: Any) -> Iterator[_Splice]:

@@ -100,6 +100,9 @@ def join_master(
     typer.echo(f"{layout.folder}: this machine is now the master {manifest.name} of {manifest.cluster.cluster.name}.")
     daemons = set_up_master(layout, node=node)
     if bundle is not None:
+        data_dir = load(layout.folder / "store.yaml", StoreConfig).data_dir
+        if not same_cluster and (data_dir / "identity.json").exists():
+            typer.echo(f"{data_dir} has another cluster's data. Move it away before you start the store.")
         typer.echo("If the store is already running on other masters, first run: kybern store join")
         typer.echo(f"Next: {start_command(daemons)}")
         return

@@ -191,6 +191,13 @@ def test_a_broken_file_is_named_and_not_replaced(node: Site, capsys: Capture, ad
     assert contents(node.host) == before
 
 
+def test_an_alias_keeps_its_value_and_the_loss_of_comments_is_reported(node: Site, capsys: Capture) -> None:
+    rewrite(node.host / "node.yaml", {"address: 192": "address: &own 192", "disk: ssd": "address: *own"})
+    assert node.join("node", "n1", "192.168.1.102", "--force") == 0
+    assert (node.node().labels, node.node().max_pods) == ({"address": "192.168.1.101"}, 50)
+    assert "its comments are only in the copy" in capsys.readouterr().out
+
+
 @pytest.mark.parametrize("lost", ["pki/ca.crt", "cluster.yaml"])
 def test_a_damaged_file_of_the_cluster_costs_no_setting(node: Site, lost: str) -> None:
     before = node.node()
@@ -227,13 +234,15 @@ def test_join_force_moves_a_master_and_its_node_with_their_settings(master: Site
     assert "# small disk" in (master.host / "store.yaml").read_text()
 
 
-def test_a_master_takes_no_keys_into_another_cluster(master: Site) -> None:
+def test_a_master_takes_no_keys_into_another_cluster(master: Site, capsys: Capture) -> None:
     other = master.other_cluster()
+    atomic_file.write(master.host / "data/store/identity.json", b"{}")
     assert master.join("node", "m2", "192.168.2.12", "--force", issuer=other) == 1
     assert master.join("master", "m2", "192.168.2.12", "--force", issuer=other) == 0
     config = load(master.host / "master.yaml", MasterConfig)
     assert (config.encryption, config.cluster) == (None, read_cluster(other).cluster)
     assert not (master.host / "pki/encryption.key").exists()
+    assert "data/store has another cluster's data" in capsys.readouterr().out
     assert len(list(master.host.glob("replaced-*/encryption.key"))) == 1
     assert "192.168.1." not in "".join(path.read_text() for path in master.host.glob("*.yaml"))
     assert identity(master.node().tls) == "system:node:m2"

@@ -21,6 +21,7 @@ from kybern.config.yaml_edit import edit
         ("a:\n  b: 1\nc: 1\n", {"a": {}}, "a: {}\nc: 1\n"),
         ("a: {b: 1}  # flow\nc:\n", {"a": {"b": 2}, "c": "x"}, "a: {b: 2}  # flow\nc: x\n"),
         ("a: |\n  x\n  y\nb: 1\n", {"a": "z"}, "a: z\nb: 1\n"),
+        ("# top\ra: 1\r", {"b": 2}, "# top\ra: 1\rb: 2\r"),
         ("---\na: 1\n...\n", {"b": 2}, "---\na: 1\nb: 2\n...\n"),
         ('{"a": 1, "b": 2}', {"a": 3}, "{a: 3, b: 2}\n"),
     ],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import os
 import stat
 import tarfile
 from collections.abc import Iterable
@@ -63,7 +64,7 @@ def write(folder: Path, files: Files, *, force: bool) -> None:
     try:
         atomic_file.make_directories(folder / "pki", mode=0o700)
         (folder / "pki").chmod(0o700)
-        atomic_file.write_all({folder / name: (data, _mode(folder / name)) for name, data in files.items()})
+        atomic_file.write_all({_target(folder / name): (data, _mode(folder / name)) for name, data in files.items()})
     except OSError as error:
         remedy = "does it need root?" if isinstance(error, PermissionError) else ""
         raise UserError(f"cannot write into {folder}: {error.strerror}", remedy) from error
@@ -164,6 +165,11 @@ def unpack(path: Path) -> tuple[Manifest, Files]:
 def _is_pki(name: str) -> bool:
     folder, _, file = name.partition("/")
     return folder == "pki" and file.endswith((".crt", ".key")) and "/" not in file and not file.startswith(".")
+
+
+def _target(path: Path) -> Path:
+    """Where a file is written. A configuration that is a link stays one, unless it leads to a read-only place."""
+    return path.resolve() if path.suffix == ".yaml" and os.access(path.resolve().parent, os.W_OK) else path
 
 
 def _mode(path: Path) -> int:

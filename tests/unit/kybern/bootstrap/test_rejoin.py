@@ -198,6 +198,13 @@ def test_an_alias_keeps_its_value_and_the_loss_of_comments_is_reported(node: Sit
     assert "its comments are only in the copy" in capsys.readouterr().out
 
 
+def test_a_linked_file_stays_a_link(node: Site, tmp_path: Path) -> None:
+    link = node.host / "node.yaml"
+    link.symlink_to(link.rename(tmp_path / "managed.yaml"))
+    assert node.join("node", "n1", "192.168.1.102", "--force") == 0
+    assert (link.is_symlink(), node.node().address) == (True, "192.168.1.102")
+
+
 @pytest.mark.parametrize("lost", ["pki/ca.crt", "cluster.yaml"])
 def test_a_damaged_file_of_the_cluster_costs_no_setting(node: Site, lost: str) -> None:
     before = node.node()

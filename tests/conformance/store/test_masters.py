@@ -120,7 +120,10 @@ def test_master_remove_updates_the_store_and_the_configuration(masters: Masters)
     would = json.loads(masters.done("master", "remove", "m3", "--dry-run", "--output=json"))
     assert (would["name"], would["address"], would["dry_run"]) == ("m3", "127.0.0.3", True)
     assert would["member"]["name"] == "m3"
-    assert (would["files"], would["masters"]) == (["store.yaml", "master.yaml", "cluster.yaml"], ["m1", "m2"])
+    assert (would["files"], would["masters"]) == (
+        ["store.yaml", "master.yaml", "admin.kubeconfig", "cluster.yaml"],
+        ["m1", "m2"],
+    )
     for typed in ("m2\n", ""):
         refused = masters.run("master", "remove", "m3", stdin=typed)
         assert (refused.returncode, "not confirmed; nothing was changed" in refused.stderr) == (1, True)

@@ -16,6 +16,9 @@ _CONNECTIONS_PER_SECOND, _LEASES_PER_SECOND, _REFRESHES_PER_SECOND = 250, 10, 5
 _MIN_LEASE_INTERVAL, _MIN_REFRESH_INTERVAL = 120.0, 300.0
 # The leader's Lease lasts a second longer for each so many nodes or pods beyond the first few such steps.
 _NODES_PER_SECOND, _PODS_PER_SECOND, _FREE_SECONDS, _MAX_EXTENSION = 200, 6000, 5, 20
+# Seconds between two readings of a node's usage. A minute without one would be a gap in the history.
+MIN_USAGE_INTERVAL, MAX_USAGE_INTERVAL = 15.0, 55.0
+_READINGS_PER_SECOND, _HANDSHAKES_PER_SECOND = 40, 50
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +44,16 @@ def timing(cluster: Cluster, nodes: int) -> Timing:
         lease_interval=max(_MIN_LEASE_INTERVAL, nodes / _LEASES_PER_SECOND),
         refresh_interval=max(_MIN_REFRESH_INTERVAL, nodes / _REFRESHES_PER_SECOND),
     )
+
+
+def usage_interval(nodes: int) -> float:
+    """Seconds between two readings of a node's usage."""
+    return min(max(MIN_USAGE_INTERVAL, nodes / _READINGS_PER_SECOND), MAX_USAGE_INTERVAL)
+
+
+def handshake_time(nodes: int) -> float:
+    """Seconds over which a master spreads a new connection to each node, so that they do not hold up its other work."""
+    return nodes / _HANDSHAKES_PER_SECOND
 
 
 def leader_lease_extension(nodes: int, pods: int) -> float:

@@ -14,6 +14,7 @@ from kybern.client.settings import SettingsFollower
 from kybern.clock import SystemClock
 from kybern.config import authentication, encryption
 from kybern.config.models import MasterConfig
+from kybern.rpc.agents import AgentDialer
 from master.apiserver.audit import AuditLog
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -21,8 +22,9 @@ from master.auth import users
 from master.auth.service_account_tokens import load_signing_key
 from master.control_plane_status import CONTROL_PLANE, ControlPlaneStatus
 from master.images.service import ImageService
-from master.rest.forwarding import Processes
+from master.rest.forwarding import MAIN, Processes
 from master.rest.server import RestServer
+from master.tunnels import Tunnels, other_masters
 
 Part = Coroutine[Any, Any, None]
 
@@ -42,12 +44,20 @@ class Api:
         self.audit = None
         if config.audit is not None:
             self.audit = stack.enter_context(closing(AuditLog(config.audit, clock, shared=processes is not None)))
-        self.images = ImageService(config, server.settings, store, server.lookup, clock)
+        # An API worker holds no node's stream, so it also asks its main process.
+        main = [config.grpc_address] if processes is not None and processes.own != MAIN else []
+        self.tunnels = Tunnels(
+            server.handlers.connected_nodes, config.client_tls, lambda: main + other_masters(config, server.lookup)
+        )
+        stack.push_async_callback(self.tunnels.close)
+        dialer = self.dialer = AgentDialer(config.client_tls, self.tunnels.open)
+        self.images = ImageService(config, server.settings, store, server.lookup, clock, dialer)
         self.rest = RestServer(
             server.handlers, server.authenticator, config, server.ready,
             ask_store=store.revision, lookup=server.lookup, client=own, audit=self.audit,
             definitions=server.definitions, settings=server.settings, images=self.images,
             pages={CONTROL_PLANE: ControlPlaneStatus(config, store, own, clock).page}, processes=processes,
+            dialer=dialer,
         )  # fmt: skip
         server.webhooks.post = self.rest.webhooks.post
 

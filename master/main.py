@@ -45,6 +45,7 @@ from master.rest.aggregation.namespace_cleanup import sweep
 from master.rest.server import RestServer
 from master.scheduler.profile import check_profiles
 from master.store_members import follow_members
+from master.tunnels import SERVICE_NAME as TUNNELS_SERVICE
 from master.workers.pool import worker_pool
 
 log = logging.getLogger(__name__)
@@ -120,9 +121,10 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     store, server, own, follower, rest, images = api.store, api.server, api.client, api.follower, api.rest, api.images
     bootstrap = BootstrapController(own, store, config.cluster, store.learn_members)
     joining = JoinServer(config, own, SystemClock(), server.settings)
-    further = [*joining.services, IMAGES_SERVICE]
+    further = [*joining.services, IMAGES_SERVICE, TUNNELS_SERVICE]
     rpc = grpc_server(server.handlers, config.grpc_address, config.tls, further, api.audit, rest.queues)
     images.serve(rpc)
+    api.tunnels.serve(rpc)
     joining.serve_members(rpc)
     await rpc.start()
     stack.push_async_callback(rpc.stop)

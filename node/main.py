@@ -153,7 +153,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
                 config.name,
                 freebind=config.network,
                 blobs=blobs,
-            ) as service,
+            ) as (service, _),
             network_of(config, client, clock, informers, settings) as network,
         ):
             images = ClusterImages(client, runtime, blobs)

@@ -11,12 +11,11 @@ import grpc.aio
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
-from kybern.config.models import Tls
-from kybern.daemon import StartupError
 from kybern.images.manifests import Blob
 from kybern.pb.v1 import images_pb2 as pb
 from kybern.pb.v1 import images_pb2_grpc
-from kybern.rpc.credentials import open_channel
+from kybern.rpc.agents import AgentAddress, AgentDialer
+from kybern.rpc.connections import PATIENT_OPTIONS
 from kybern.rpc.errors import from_rpc
 from kybern.rpc.streams import send
 
@@ -30,10 +29,7 @@ _MIN_RATE = 250_000
 _OPTIONS = [
     # Room for a listing of 150,000 blobs.
     ("grpc.max_receive_message_length", 16 << 20),
-    # On a slow link, a ping waits behind the data.
-    ("grpc.keepalive_timeout_ms", 20_000),
-    ("grpc.http2.ping_timeout_ms", 20_000),
-    ("grpc.use_local_subchannel_pool", 1),
+    *PATIENT_OPTIONS,
 ]
 
 
@@ -47,12 +43,12 @@ class StoredBlob:
 
 
 class BlobClient:
-    """Calls agents at `host:port`, each time on a new connection. Every method raises StatusError."""
+    """Calls agents, each time on a new connection. Every method raises StatusError."""
 
-    def __init__(self, tls: Tls) -> None:
-        self._tls = tls
+    def __init__(self, dialer: AgentDialer) -> None:
+        self._dialer = dialer
 
-    async def stored(self, agent: str, touch: Sequence[Blob] | None = None) -> list[StoredBlob]:
+    async def stored(self, agent: AgentAddress, touch: Sequence[Blob] | None = None) -> list[StoredBlob]:
         """All blobs of a node, or those of `touch` that it has, which then count as in use."""
         async with self._stub(agent) as stub:
             if touch is None:
@@ -62,7 +58,7 @@ class BlobClient:
                 listed = await stub.Touch(request, timeout=_CALL_TIMEOUT)
         return [StoredBlob(Blob(b.blob.digest, b.blob.size), b.idle_seconds, b.stamp) for b in listed.blobs]
 
-    async def put(self, agent: str, blob: Blob, chunks: AsyncIterable[bytes]) -> None:
+    async def put(self, agent: AgentAddress, blob: Blob, chunks: AsyncIterable[bytes]) -> None:
         """Store a blob. Nothing is taken from `chunks` unless the node has room."""
         async with self._stub(agent) as stub:
             call = stub.Put()
@@ -79,7 +75,7 @@ class BlobClient:
                 if not isinstance(await call.read(), pb.PutBlobResponse):
                     raise errors.unavailable("it has not confirmed the blob")
 
-    async def get(self, agent: str, blob: Blob) -> AsyncGenerator[bytes, None]:
+    async def get(self, agent: AgentAddress, blob: Blob) -> AsyncGenerator[bytes, None]:
         """The contents of a blob."""
         async with self._stub(agent) as stub:
             call = stub.Get(blob_message(blob))
@@ -90,26 +86,33 @@ class BlobClient:
                     return
                 yield piece.data
 
-    async def copy(self, agent: str, blob: Blob, source: str) -> None:
+    async def copy(self, agent: AgentAddress, blob: Blob, source: AgentAddress) -> None:
         """Have a node fetch a blob from the agent at `source`."""
         async with self._stub(agent) as stub:
-            await stub.Copy(pb.CopyBlobRequest(blob=blob_message(blob), source=source), timeout=_transfer_timeout(blob))
+            request = pb.CopyBlobRequest(blob=blob_message(blob), source=source.address, source_node=source.node)
+            await stub.Copy(request, timeout=_transfer_timeout(blob))
 
-    async def delete(self, agent: str, stored: StoredBlob) -> None:
+    async def delete(self, agent: AgentAddress, stored: StoredBlob) -> None:
         """Remove a blob, unless it was touched after it was listed."""
         async with self._stub(agent) as stub:
             await stub.Delete(pb.StoredBlob(blob=blob_message(stored.blob), stamp=stored.stamp), timeout=_CALL_TIMEOUT)
 
     @asynccontextmanager
-    async def _stub(self, agent: str) -> AsyncIterator[images_pb2_grpc.BlobsAsyncStub]:
+    async def _stub(self, agent: AgentAddress) -> AsyncIterator[images_pb2_grpc.BlobsAsyncStub]:
+        where = f"the agent at {agent.address}"
         try:
-            async with open_channel(agent, self._tls, list(_OPTIONS)) as channel:
-                yield images_pb2_grpc.BlobsStub(channel)
+            connection = await self._dialer.connect(agent, _OPTIONS)
+        except StatusError as error:
+            raise errors.unavailable(f"{where}: {error.message}") from None
+        try:
+            yield images_pb2_grpc.BlobsStub(connection.channel)
         except grpc.aio.AioRpcError as error:
             failure = from_rpc(error)
-            raise StatusError(failure.code, failure.reason, f"the agent at {agent}: {failure.message}") from None
-        except (TimeoutError, StartupError) as error:
-            raise errors.unavailable(f"the agent at {agent}: {str(error) or 'no answer in time'}") from None
+            raise StatusError(failure.code, failure.reason, f"{where}: {failure.message}") from None
+        except TimeoutError:
+            raise errors.unavailable(f"{where}: no answer in time") from None
+        finally:
+            await connection.close()
 
 
 def blob_message(blob: Blob) -> pb.Blob:

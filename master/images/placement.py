@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from kybern.api.types import Node
 from kybern.images.blob_client import StoredBlob
 from kybern.images.manifests import UNUSED_TIMEOUT, Blob
+from kybern.rpc.agents import AgentAddress
 
 COPIES = 2
 # A copy that was made while a node was away stays, or it would be made again at each of that node's reboots.
@@ -27,6 +28,11 @@ class Agent:
     address: str
     ready: bool = True
     architecture: str = ""
+
+    @property
+    def target(self) -> AgentAddress:
+        """What to connect to."""
+        return AgentAddress(self.node, self.address)
 
 
 @dataclass(slots=True)

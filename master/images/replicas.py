@@ -32,7 +32,7 @@ class Replicas:
         async def ask(agent: Agent) -> list[StoredBlob] | StatusError:
             try:
                 async with limit:
-                    return await self.client.stored(agent.address, touch)
+                    return await self.client.stored(agent.target, touch)
             except StatusError as error:
                 return error
 
@@ -64,7 +64,7 @@ class Replicas:
         failures = []
         for agent in survey.stored:
             try:
-                return await self.client.put(agent.address, blob, noted())
+                return await self.client.put(agent.target, blob, noted())
             except StatusError as error:
                 if started:
                     raise
@@ -81,7 +81,7 @@ class Replicas:
         for agent in survey.stored:
             if holders and len(holders) < survey.required_copies and agent not in holders:
                 try:
-                    await self.client.copy(agent.address, blob, holders[0].address)
+                    await self.client.copy(agent.target, blob, holders[0].target)
                     holders.append(agent)
                 except StatusError as error:
                     failures.append(error)

@@ -23,6 +23,7 @@ from kybern.images import references
 from kybern.pb.v1 import images_pb2 as pb
 from kybern.pb.v1 import images_pb2_grpc
 from kybern.pki import GROUP_NODES
+from kybern.rpc.agents import AgentDialer
 from kybern.rpc.credentials import peer_identity
 from kybern.rpc.errors import abort
 from kybern.rpc.registration import Context
@@ -47,8 +48,15 @@ class ImageService(images_pb2_grpc.ImagesServicer):
     """One for each API server."""
 
     def __init__(
-        self, config: MasterConfig, settings: LiveSettings, store: StoreClient, lookup: Lookup, clock: Clock
+        self,
+        config: MasterConfig,
+        settings: LiveSettings,
+        store: StoreClient,
+        lookup: Lookup,
+        clock: Clock,
+        dialer: AgentDialer,
     ) -> None:
+        self._dialer = dialer
         self._config = config
         self._settings = settings
         self._store = store
@@ -67,7 +75,7 @@ class ImageService(images_pb2_grpc.ImagesServicer):
         def agents() -> list[Agent]:
             return agents_of(decode(entry.raw, Node) for entry in self._lookup.all(resources.NODES))
 
-        return ImageStore(Catalog(self._store), Replicas(BlobClient(self._config.client_tls), agents), self._clock)
+        return ImageStore(Catalog(self._store), Replicas(BlobClient(self._dialer), agents), self._clock)
 
     def serve(self, server: RpcServer) -> None:
         """Add the service to a server that has not started."""
@@ -93,8 +101,13 @@ class ImageService(images_pb2_grpc.ImagesServicer):
             image = await self.pushed.catalog.find(references.parse(request.reference))
             if image is None:
                 return pb.ResolveImageResponse(ever_pushed=True)
-            agents = [agent.address for agent in self.pushed.replicas.agents()]
-            return pb.ResolveImageResponse(image=msgspec.json.encode(image), agents=agents, ever_pushed=True)
+            agents = self.pushed.replicas.agents()
+            return pb.ResolveImageResponse(
+                image=msgspec.json.encode(image),
+                agents=[agent.address for agent in agents],
+                nodes=[agent.node for agent in agents],
+                ever_pushed=True,
+            )
 
     async def Endpoints(  # noqa: N802
         self, request: pb.RegistryEndpointsRequest, context: Context

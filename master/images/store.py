@@ -99,7 +99,7 @@ class ImageStore:
         for agent, copies in ({} if unreadable else placement.garbage(survey, used)).items():
             try:
                 for stored in copies:
-                    await self.replicas.client.delete(agent.address, stored)
+                    await self.replicas.client.delete(agent.target, stored)
                 log.info("collected %d unused image blobs on %s", len(copies), agent.node)
             except StatusError as error:
                 problems.add(f"unused layers stay on {agent.node}: {error.message}")

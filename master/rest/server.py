@@ -18,6 +18,7 @@ from kybern.config.live import LiveSettings
 from kybern.config.models import MasterConfig
 from kybern.config.settings import configz
 from kybern.daemon import StartupError
+from kybern.rpc.agents import AgentDialer
 from kybern.rpc.server import check_address
 from kybern.tls import server_context
 from master.apiserver.audit import AuditLog
@@ -91,14 +92,16 @@ class RestServer:
         images: ImageService | None = None,
         pages: Mapping[str, StatusPage] | None = None,
         processes: Processes | None = None,
+        dialer: AgentDialer | None = None,
     ) -> None:
+        dialer = dialer or AgentDialer(config.client_tls)
         self._processes = processes
         self.settings = settings or LiveSettings(config.cluster)
         self.address = config.rest_address
         self._config = config
         self._sessions = Sessions()
         clock = clock or SystemClock()
-        self.nodes = NodeAgents(config.client_tls)
+        self.nodes = NodeAgents(dialer)
         self.queues = FairQueues(FlowClassifier(lookup))
         shells = RemoteCommandHandler(handlers, self.nodes, self._sessions)
         streams = {
@@ -135,7 +138,7 @@ class RestServer:
             definitions,
             {"/configz": self._configz, **(pages or {})},
             partial(_image_handler, handlers, images) if images is not None else None,
-            BackupListHandler(handlers, client, self.settings, config.client_tls) if client is not None else None,
+            BackupListHandler(handlers, client, self.settings, dialer) if client is not None else None,
             processes,
         )
         self._handle = router.handle

@@ -14,7 +14,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.types import Node, Object, decode
 from kybern.client.interface import Client
 from kybern.config.live import LiveSettings
-from kybern.config.models import Tls
+from kybern.rpc.agents import AgentDialer
 from master.interface import Handlers, Target, User
 
 # Each is a restic process on a node.
@@ -24,11 +24,11 @@ _MAX_PARALLEL_LISTS = 4
 class BackupListHandler:
     """Answers those who may list a namespace's claims. `client` reads the credentials, which they may not."""
 
-    def __init__(self, handlers: Handlers, client: Client, settings: LiveSettings, tls: Tls) -> None:
+    def __init__(self, handlers: Handlers, client: Client, settings: LiveSettings, dialer: AgentDialer) -> None:
         self._handlers = handlers
         self._client = client
         self._settings = settings
-        self._tls = tls
+        self._dialer = dialer
         self._limit = asyncio.Semaphore(_MAX_PARALLEL_LISTS)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -44,7 +44,7 @@ class BackupListHandler:
         if set(query) != {"namespace"} or names.label(namespace):
             raise errors.bad_request("the only parameter is `namespace`, and it must be the name of one")
         await self._handlers.permit(user, "list", Target(PERSISTENT_VOLUME_CLAIMS, namespace))
-        settings, ask = self._settings.current.volume_backup, repository.over_grpc(self._tls)
+        settings, ask = self._settings.current.volume_backup, repository.over_grpc(self._dialer)
         async with self._turns.setdefault(namespace, asyncio.Lock()), self._limit:
             nodes = [decode(item, Node) for item in (await self._client.list(resources.NODES)).items]
             try:

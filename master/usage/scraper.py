@@ -12,28 +12,21 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from kybern.api.errors import StatusError
-from kybern.client.coalescing import LARGE_CLUSTER_SIZE
 from kybern.clock import Clock
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.timing import handshake_time, usage_interval
 from master.interface import PodLocation
 from master.usage.history import History, Subject
 from master.usage.rates import PodUsage, Span
 
 log = logging.getLogger(__name__)
 
-# Seconds between two readings of a node, and between its first two.
-INTERVAL = 15.0
+# Seconds between the first two readings of a node.
 _FIRST_INTERVAL = 5.0
-# In a large cluster the interval grows to keep to this many readings a second, but stays below a minute:
-# a minute without a reading would be a gap in the history, and close the connection.
-_READINGS_PER_SECOND, MAX_INTERVAL = 40, 50.0
 # The readings of this many seconds start together, because waking gRPC's threads costs more than a call.
 _BURST_INTERVAL = 1.0
-# A master that starts in a large cluster first takes its nodes back, at about this rate. Connecting to each of them as
-# well would prolong that.
-_RETURNING_NODES_PER_SECOND = 25
-# Metrics older than this are not served; in a large cluster, older than three intervals.
-STALE_AFTER = 45.0
+# Metrics that are older than so many intervals are not served.
+STALE_INTERVALS = 3
 _MINUTE = 60
 
 FetchStats = Callable[[PodLocation], Awaitable[pb.StatsResponse]]
@@ -65,12 +58,12 @@ class Scraper:
 
     @property
     def _interval(self) -> float:
-        return min(max(INTERVAL, len(self._nodes) / _READINGS_PER_SECOND), MAX_INTERVAL)
+        return usage_interval(len(self._nodes))
 
     def span(self, node: str) -> Span | None:
         """The last two readings of a node; None when there are none, or they are too old."""
         state = self._nodes.get(node)
-        if state is None or self._clock.monotonic() - state.at > STALE_AFTER * self._interval / INTERVAL:
+        if state is None or self._clock.monotonic() - state.at > STALE_INTERVALS * self._interval:
             return None
         return state.span
 
@@ -90,20 +83,22 @@ class Scraper:
 
     async def run(self, fetch_stats: FetchStats) -> None:
         """Poll until cancelled; call it once the nodes are known."""
-        if (count := len(self._locations())) > LARGE_CLUSTER_SIZE:
-            await asyncio.sleep(count / _RETURNING_NODES_PER_SECOND)
+        # A master that starts takes its nodes back first. Then its first round makes a connection to each.
+        first_round = handshake_time(len(self._locations()))
+        await asyncio.sleep(first_round)
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self.follow()
                 nodes = list(self._nodes.values())
-                size = max(1, int(len(nodes) * _BURST_INTERVAL / self._interval))
+                seconds, first_round = max(self._interval, first_round), 0.0
+                size = max(1, int(len(nodes) * _BURST_INTERVAL / seconds))
                 for at in range(0, len(nodes), size):
                     burst = nodes[at : at + size]
                     for node in burst:
                         if not node.polling:
                             node.polling = True
                             tasks.create_task(self._read(node, fetch_stats))
-                    await asyncio.sleep(self._interval * len(burst) / len(nodes))
+                    await asyncio.sleep(seconds * len(burst) / len(nodes))
                 if not nodes:
                     await asyncio.sleep(1.0)
 

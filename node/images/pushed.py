@@ -11,6 +11,7 @@ import msgspec
 from kybern.api.errors import StatusError
 from kybern.image_archive import ARCHITECTURES
 from kybern.images.manifests import Blob, PushedImage, Variant
+from kybern.rpc.agents import AgentAddress
 from node.images.relay import pull_error
 from node.images.service import BlobService
 from node.runtime.interface import Image
@@ -19,7 +20,7 @@ from node.runtime.interface import Image
 class PushedSource:
     """Implements `relay.Source`."""
 
-    def __init__(self, document: bytes, agents: Sequence[str], blobs: BlobService) -> None:
+    def __init__(self, document: bytes, agents: Sequence[AgentAddress], blobs: BlobService) -> None:
         """`document` and `agents` are those of a master's `Resolve`.
 
         Raises:
@@ -64,8 +65,8 @@ class PushedSource:
         why = f" ({'; '.join(failures[:3])})" if failures else ""
         raise pull_error(f"no node that answers has the layer {digest[:19]} of the pushed image{why}")
 
-    def _copies(self, blob: Blob) -> Iterator[tuple[str, AsyncGenerator[bytes, None]]]:
-        yield "", self._blobs.store.read(blob)
+    def _copies(self, blob: Blob) -> Iterator[tuple[AgentAddress, AsyncGenerator[bytes, None]]]:
+        yield AgentAddress("", ""), self._blobs.store.read(blob)
         for agent in tuple(self._agents):
             yield agent, self._blobs.peers.get(agent, blob)
 

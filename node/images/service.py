@@ -20,10 +20,12 @@ from kybern.images.manifests import Blob
 from kybern.pb.v1 import images_pb2 as pb
 from kybern.pb.v1 import images_pb2_grpc
 from kybern.pki import GROUP_MASTERS, GROUP_NODES
+from kybern.rpc.agents import AgentAddress, AgentDialer
 from kybern.rpc.credentials import peer_identity
 from kybern.rpc.errors import abort
 from kybern.rpc.registration import Context
 from kybern.rpc.server import RpcServer
+from kybern.rpc.tunnels import OpenTunnel
 
 if TYPE_CHECKING:
     from node.images.blob_store import BlobStore
@@ -35,10 +37,10 @@ BLOBS_FOLDER = "image-blobs"
 class BlobService(images_pb2_grpc.BlobsServicer):
     """Serves the folder `BLOBS_FOLDER` of the node's `data_dir`."""
 
-    def __init__(self, config: NodeConfig, clock: Clock) -> None:
+    def __init__(self, config: NodeConfig, clock: Clock, open_tunnel: OpenTunnel | None = None) -> None:
         self._config = config
         self._clock = clock
-        self.peers = BlobClient(config.tls)
+        self.peers = BlobClient(AgentDialer(config.tls, open_tunnel))
 
     @cached_property
     def store(self) -> BlobStore:
@@ -91,7 +93,7 @@ class BlobService(images_pb2_grpc.BlobsServicer):
         async with (
             _admitted(context, GROUP_MASTERS),
             self.store.room_for(blob),
-            aclosing(self.peers.get(request.source, blob)) as chunks,
+            aclosing(self.peers.get(AgentAddress(request.source_node, request.source), blob)) as chunks,
         ):
             await self.store.write(blob, chunks)
             return pb.PutBlobResponse()

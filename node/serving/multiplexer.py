@@ -97,7 +97,7 @@ class Multiplexer:
                 hello = await reader.readexactly(length)
             protocols = offered(hello)
             path = self._grpc if b"h2" in protocols and b"http/1.1" not in protocols else self._https
-            answers, server = await asyncio.open_unix_connection(sock=_connected(path), limit=_CHUNK_SIZE)
+            answers, server = await asyncio.open_unix_connection(sock=connected(path), limit=_CHUNK_SIZE)
             with contextlib.closing(server):
                 server.write(head + hello)
                 async with asyncio.TaskGroup() as tasks:
@@ -106,8 +106,8 @@ class Multiplexer:
                     requests.cancel()
 
 
-def _connected(path: str) -> socket.socket:
-    """Uvloop cannot connect to abstract addresses. A Unix socket connects at once, or fails."""
+def connected(path: str) -> socket.socket:
+    """A connection to a Unix socket, which is made at once or fails. Uvloop cannot connect to abstract addresses."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.setblocking(False)
         connection.connect(path)

@@ -8,6 +8,7 @@ import secrets
 import ssl
 from collections.abc import AsyncIterator
 from functools import partial
+from typing import NamedTuple
 
 from aiohttp import web
 
@@ -24,8 +25,16 @@ from node.serving.auth import DelegatingAuth
 from node.serving.multiplexer import Multiplexer
 from node.serving.service import NodeAgentServer, NodeAgentService
 from node.serving.stats import KubeletEndpoints, Page
+from node.serving.tunnels import TunnelOpener
 
 _IDLE_TIMEOUT = 90
+
+
+class Served(NamedTuple):
+    """The agent's service, and the second way to it."""
+
+    service: NodeAgentService
+    tunnels: TunnelOpener
 
 
 @contextlib.asynccontextmanager
@@ -39,7 +48,7 @@ async def serving(
     *,
     freebind: bool = False,
     blobs: BlobService | None = None,
-) -> AsyncIterator[NodeAgentService]:
+) -> AsyncIterator[Served]:
     """Serve for as long as the block lasts. With `freebind`, the host need not have the address yet.
 
     Raises:
@@ -53,9 +62,11 @@ async def serving(
     handler = partial(_handle, agent.service.pages, DelegatingAuth(client, node, clock))
     pages = web.Server(handler, access_log=None, keepalive_timeout=_IDLE_TIMEOUT)
     port = Multiplexer(address, f"\0{grpc}", f"\0{https}", freebind=freebind)
+    tunnels = TunnelOpener(tls, f"\0{grpc}")
     async with contextlib.AsyncExitStack() as stack:
-        # It stops last, so that open calls can finish.
+        # They stop last, so that open calls can finish.
         stack.push_async_callback(port.stop)
+        stack.push_async_callback(tunnels.stop)
         await agent.start()
         stack.push_async_callback(agent.stop)
         listener = await asyncio.get_running_loop().create_unix_server(
@@ -65,7 +76,7 @@ async def serving(
         stack.callback(pages.pre_shutdown)
         stack.callback(listener.close)
         await port.start()
-        yield agent.service
+        yield Served(agent.service, tunnels)
 
 
 async def _handle(pages: KubeletEndpoints, auth: DelegatingAuth, request: web.BaseRequest) -> web.Response:

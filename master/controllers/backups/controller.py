@@ -14,6 +14,7 @@ from kybern.client.controller import Controller, ControllerContext
 from kybern.client.kinds import Kind
 from kybern.config.models import Tls
 from kybern.key import Key
+from kybern.rpc.agents import AgentDialer
 from master.controllers.backups.state import ClusterCaches
 from master.controllers.util.volumes import Item
 
@@ -27,10 +28,10 @@ class VolumeBackupController(Controller):
 
     name = "volume-backup-controller"
 
-    def __init__(self, context: ControllerContext, nodes: Tls | AskNode | None = None) -> None:
-        """`nodes` is the certificate with which to call them, or in tests what stands in for them."""
+    def __init__(self, context: ControllerContext, nodes: Tls | AgentDialer | AskNode | None = None) -> None:
+        """`nodes` connects to their agents, or in tests stands in for them."""
         super().__init__(context)
-        self._nodes = nodes
+        self._nodes = AgentDialer(nodes) if isinstance(nodes, Tls) else nodes
         self._worker: NamespaceWorker | None = None
         self._caches = ClusterCaches(
             claims=self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._of_claim),
@@ -70,6 +71,6 @@ class VolumeBackupController(Controller):
         if self._worker is None:
             from master.controllers.backups import repository, worker  # noqa: PLC0415
 
-            ask = repository.over_grpc(self._nodes) if isinstance(self._nodes, Tls) else self._nodes
+            ask = repository.over_grpc(self._nodes) if isinstance(self._nodes, AgentDialer) else self._nodes
             self._worker = worker.NamespaceWorker(self, self._caches, ask)
         return await self._worker.step(key.name)

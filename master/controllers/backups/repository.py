@@ -17,11 +17,12 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.volume_backups import PASSWORD_SECRET, Backup
 from kybern.api.types import Node, Secret, decode
 from kybern.client.interface import Client
-from kybern.config.models import Tls, VolumeBackup
+from kybern.config.models import VolumeBackup
 from kybern.config.volume_backup import is_bucket
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pb.v1 import node_agent_pb2_grpc
-from kybern.rpc.credentials import open_channel
+from kybern.rpc.agents import AgentAddress, AgentDialer
+from kybern.rpc.connections import PATIENT_OPTIONS
 from kybern.rpc.errors import from_rpc
 
 Step = pb.VolumeRequest
@@ -35,12 +36,8 @@ _SHORT_TIMEOUT, _DATA_TIMEOUT = 60.0, 24 * 3600.0
 _SHORT_STEPS = (Step.LIST, Step.INIT, Step.FIND, Step.INSPECT)
 _MAX_NODES_TRIED = 3
 # A busy node must not lose an hour's work to one late ping.
-_OPTIONS = [
-    ("grpc.keepalive_timeout_ms", 20_000),
-    ("grpc.http2.ping_timeout_ms", 20_000),
-    ("grpc.min_reconnect_backoff_ms", 10_000),
-    ("grpc.max_receive_message_length", 64 << 20),
-]
+_OPTIONS = [*PATIENT_OPTIONS, ("grpc.max_receive_message_length", 64 << 20)]
+_CONNECT_TIMEOUT = 10.0
 
 
 class BackupError(Exception):
@@ -51,18 +48,22 @@ class NoRepositoryError(BackupError):
     """A node sees no repository at the destination."""
 
 
-def over_grpc(tls: Tls) -> AskNode:
+def over_grpc(dialer: AgentDialer) -> AskNode:
     """Calls to node agents. Each has a connection of its own, which ends with it."""
 
     async def ask(node: Node, request: pb.VolumeRequest) -> pb.VolumeResponse:
         host = f"[{node.internal_ip}]" if ":" in node.internal_ip else node.internal_ip
         address = f"{host}:{node.status.daemon_endpoints.kubelet_endpoint.port or _DEFAULT_PORT}"
         timeout = _SHORT_TIMEOUT if request.step in _SHORT_STEPS else _DATA_TIMEOUT
-        async with open_channel(address, tls, _OPTIONS) as channel:
+        try:
+            connection = await dialer.connect(AgentAddress(node.name, address), _OPTIONS, patience=_CONNECT_TIMEOUT)
+        except StatusError as error:
+            raise StatusError(502, Reason.INTERNAL, f"its agent does not answer: {error.message}") from error
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(connection.close)
+            stub = node_agent_pb2_grpc.NodeAgentStub(connection.channel)
             try:
-                response: pb.VolumeResponse = await node_agent_pb2_grpc.NodeAgentStub(channel).Volume(
-                    request, timeout=timeout
-                )
+                response: pb.VolumeResponse = await stub.Volume(request, timeout=timeout)
             except grpc.aio.AioRpcError as error:
                 texts = {
                     grpc.StatusCode.UNIMPLEMENTED: "its agent is too old for backups: upgrade it",

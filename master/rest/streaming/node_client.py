@@ -1,45 +1,43 @@
-"""Connections to node agents: one per node, kept while it is used and a little longer."""
+"""Connections to node agents, kept while they are used and a little longer."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from functools import partial
 
 import grpc
 import grpc.aio
 
 from kybern.api.errors import Reason, StatusError
-from kybern.client.coalescing import LARGE_CLUSTER_SIZE
-from kybern.config.models import Tls
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pb.v1 import node_agent_pb2_grpc
-from kybern.rpc.credentials import RARE_KEEPALIVE_OPTIONS, open_channel
+from kybern.rpc.agents import AgentAddress, AgentDialer
+from kybern.rpc.connections import CONNECT_TIMEOUT, Connection, ConnectionPool
+from kybern.rpc.credentials import RARE_KEEPALIVE_OPTIONS
 from kybern.rpc.errors import from_rpc
-from kybern.tasks import spawn
+from kybern.timing import MAX_USAGE_INTERVAL
 from master.interface import PodLocation
 
-_CONNECT_TIMEOUT = 5.0
 _IDLE_TIMEOUT = 60.0
+_RETRY_INTERVAL = 0.5
+_STATS, _STATS_REQUEST = "/kybern.v1.NodeAgent/Stats", pb.StatsRequest().SerializeToString()
 _STATS_TIMEOUT = 10.0
-
-
-@dataclass(slots=True)
-class _Entry:
-    channel: grpc.aio.Channel
-    stub: node_agent_pb2_grpc.NodeAgentAsyncStub
-    users: int = 0
-    timer: asyncio.TimerHandle | None = None
+# Nobody waits for statistics, and a master that is merely slow must not ask thousands of nodes for tunnels.
+_STATS_HEAD_START = 2.0
 
 
 class NodeAgents:
-    """Channels by address. All calls of a node share one; `tls` is the master's certificate as a client."""
+    """A node has up to two connections: one that users' sessions share, and one for statistics.
 
-    def __init__(self, tls: Tls) -> None:
-        self._tls = tls
-        self._entries: dict[str, _Entry] = {}
-        self._closing: set[asyncio.Task[None]] = set()
+    The first is pinged often, so that a shell on a lost node ends. Of the second a master holds one for every node.
+    """
+
+    def __init__(self, dialer: AgentDialer) -> None:
+        self._dialer = dialer
+        self._sessions = ConnectionPool(_IDLE_TIMEOUT)
+        self._statistics = ConnectionPool(3 * MAX_USAGE_INTERVAL)
 
     @asynccontextmanager
     async def stub(self, location: PodLocation) -> AsyncIterator[node_agent_pb2_grpc.NodeAgentAsyncStub]:
@@ -48,26 +46,24 @@ class NodeAgents:
         Raises:
             StatusError: 502 when the node does not answer.
         """
-        address = location.agent_address
-        entry = self._entries.get(address)
-        if entry is None:
-            many = len(self._entries) >= LARGE_CLUSTER_SIZE
-            channel = open_channel(address, self._tls, [*RARE_KEEPALIVE_OPTIONS] if many else [])
-            entry = self._entries[address] = _Entry(channel, node_agent_pb2_grpc.NodeAgentStub(channel))
-        entry.users += 1
-        if entry.timer is not None:
-            entry.timer.cancel()
-            entry.timer = None
+        agent = AgentAddress(location.node, location.agent_address)
         try:
-            await _connected(entry.channel, location)
-            yield entry.stub
+            async with self._sessions.use(agent, partial(self._insist, agent)) as channel:
+                yield node_agent_pb2_grpc.NodeAgentStub(channel)
         except grpc.aio.AioRpcError as error:
             raise as_status(error, location) from None
-        finally:
-            entry.users -= 1
-            if not entry.users:
-                loop = asyncio.get_running_loop()
-                entry.timer = loop.call_later(_IDLE_TIMEOUT, self._drop, address, entry)
+
+    async def _insist(self, agent: AgentAddress) -> Connection:
+        """The agent may be restarting, or changing its master."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + CONNECT_TIMEOUT
+        while True:
+            try:
+                return await self._dialer.connect(agent)
+            except StatusError as error:
+                if loop.time() >= deadline:
+                    raise _unreachable(agent, error.message) from None
+            await asyncio.sleep(_RETRY_INTERVAL)
 
     async def stats(self, location: PodLocation) -> pb.StatsResponse:
         """What a node and its pods use.
@@ -75,24 +71,20 @@ class NodeAgents:
         Raises:
             StatusError: when the node does not answer in time.
         """
-        async with self.stub(location) as stub:
-            return await stub.Stats(pb.StatsRequest(), timeout=_STATS_TIMEOUT)
-
-    def _drop(self, address: str, entry: _Entry) -> None:
-        if self._entries.get(address) is entry and not entry.users:
-            del self._entries[address]
-            task = spawn(entry.channel.close(), name="node-channel-close")
-            self._closing.add(task)
-            task.add_done_callback(self._closing.discard)
+        agent = AgentAddress(location.node, location.agent_address)
+        make = partial(self._dialer.connect, agent, RARE_KEEPALIVE_OPTIONS, head_start=_STATS_HEAD_START)
+        try:
+            async with self._statistics.use(agent, make) as channel:
+                # A stub would prepare every method of the service.
+                call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_STATS)
+                return pb.StatsResponse.FromString(await call(_STATS_REQUEST, timeout=_STATS_TIMEOUT))
+        except grpc.aio.AioRpcError as error:
+            raise as_status(error, location) from None
 
     async def close(self) -> None:
         """Close every connection."""
-        entries = list(self._entries.values())
-        self._entries.clear()
-        for entry in entries:
-            if entry.timer is not None:
-                entry.timer.cancel()
-        await asyncio.gather(*(entry.channel.close() for entry in entries), *self._closing)
+        await self._sessions.close()
+        await self._statistics.close()
 
 
 def as_status(error: grpc.aio.AioRpcError, location: PodLocation) -> StatusError:
@@ -100,23 +92,12 @@ def as_status(error: grpc.aio.AioRpcError, location: PodLocation) -> StatusError
     if error.code() is not grpc.StatusCode.UNAVAILABLE:
         return from_rpc(error)
     if "grpc-status-details-bin" not in {key for key, _ in error.trailing_metadata() or ()}:
-        return _unreachable(location, error.details() or "")
+        return _unreachable(AgentAddress(location.node, location.agent_address), error.details() or "")
     # The agent's own answer: what it cannot reach is a pod's port or its runtime.
     return StatusError(502, Reason.INTERNAL, f"node {location.node}: {from_rpc(error).message}")
 
 
-async def _connected(channel: grpc.aio.Channel, location: PodLocation) -> None:
-    """Wait for a new connection: without that, a first attempt that is slow would fail the call at once."""
-    if channel.get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY:
-        return
-    try:
-        async with asyncio.timeout(_CONNECT_TIMEOUT):
-            await channel.channel_ready()
-    except TimeoutError:
-        raise _unreachable(location, f"no connection within {_CONNECT_TIMEOUT:.0f} s") from None
-
-
-def _unreachable(location: PodLocation, why: str) -> StatusError:
-    message = f"the agent of node {location.node} at {location.agent_address} does not answer: {why}"
+def _unreachable(agent: AgentAddress, why: str) -> StatusError:
+    message = f"the agent of node {agent.node} at {agent.address} does not answer: {why}"
     # Not a 503 with Retry-After, which kubectl would silently retry ten times.
     return StatusError(502, Reason.INTERNAL, message)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from itertools import zip_longest
 from typing import TYPE_CHECKING, TypeVar
 
 import grpc.aio
@@ -16,6 +17,7 @@ from kybern.api.types.base import decode
 from kybern.client.grpc import GrpcClient
 from kybern.pb.v1 import images_pb2 as pb
 from kybern.pb.v1 import images_pb2_grpc
+from kybern.rpc.agents import AgentAddress
 from node.agent.api_sources import registry_logins
 from node.agent.images.pull_secrets import Login, matching_logins
 from node.images import relay
@@ -65,7 +67,8 @@ class ClusterImages:
             return None
         from node.images.pushed import PushedSource  # noqa: PLC0415 - loaded at the first use
 
-        return PushedSource(answer.image, answer.agents, self._blobs)
+        agents = [AgentAddress(*pair) for pair in zip_longest(answer.nodes, answer.agents, fillvalue="")]
+        return PushedSource(answer.image, agents, self._blobs)
 
     async def pull(self, text: str, login: Login | None) -> Image:
         """Pull from a registry's mirrors, then from itself with a pod's login, then with the cluster's.

@@ -19,6 +19,7 @@ from kybern.clock import SystemClock
 from kybern.config.models import Cluster, NodeConfig
 from kybern.images import push as client
 from kybern.images.manifests import digest_of
+from kybern.rpc.agents import AgentDialer
 from kybern.rpc.server import RpcServer
 from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
@@ -28,7 +29,7 @@ from master.images.service import ImageService
 from master.rest.server import RestServer
 from node.images.service import BLOBS_FOLDER, BlobService
 from tests.integration.control.served import SIGNING_KEY
-from tests.integration.rest.serving import Served, make_config, tls
+from tests.integration.rest.serving import Served, make_config, node_tls, tls
 from tests.ports import free_port
 
 
@@ -47,7 +48,9 @@ class World:
         self.clock = MovableClock()
         self.config = make_config(folder)
         self.client = LocalClient(server.handlers, users.APISERVER)
-        self.images = ImageService(self.config, server.settings, store, server.lookup, self.clock)
+        self.images = ImageService(
+            self.config, server.settings, store, server.lookup, self.clock, AgentDialer(self.config.client_tls)
+        )
         self.agents: dict[str, RpcServer] = {}
         self.blobs: dict[str, BlobService] = {}
 
@@ -68,7 +71,7 @@ class World:
         return made
 
     async def join(self, name: str, *, full: bool = False, old: bool = False) -> None:
-        port, files = free_port(), tls(self.folder, "node")
+        port, files = free_port(), node_tls(self.folder, name)
         eviction = {"nodefs.available": "1Pi"} if full else {}
         config = NodeConfig(name, "127.0.0.1", f"127.0.0.1:{port}", [], files, self.folder / name, eviction=eviction)
         self.blobs[name], self.agents[name] = (

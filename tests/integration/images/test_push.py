@@ -18,6 +18,7 @@ from kybern.errors import UserError
 from kybern.images import push as client
 from kybern.images.manifests import BLOB_PATH, IMAGES_PATH, MAX_IMAGE_BYTES, UNUSED_TIMEOUT, Blob, digest_of
 from kybern.images.references import parse
+from kybern.rpc.agents import AgentAddress
 from master.images import catalog
 from master.images.keys import IMAGES
 from node.agent.images.cluster import ClusterImages
@@ -143,7 +144,7 @@ async def test_rbac_decides_by_verb_and_repository(world):
 async def test_nodes_may_only_read_blobs_and_only_nodes_may_ask_masters(world):
     await world.push(saved("app:1", ONE))
     with pytest.raises(StatusError, match="this call is for kybern:masters"):
-        await world.blobs["n3"].peers.stored(world.agents["n1"].address)
+        await world.blobs["n3"].peers.stored(AgentAddress("n1", world.agents["n1"].address))
     stranger = ClusterImages(world.grpc("admin"), FakeRuntime(world.clock), world.blobs["n3"])
     with pytest.raises(StatusError, match="only nodes"):
         await stranger.find_pushed(parse("app:1"), optional=False)

@@ -15,7 +15,7 @@ import aiohttp
 import yaml
 
 from kybern.config.models import MasterConfig, Tls
-from kybern.pki import Identity, issue, new_ca, utc_now
+from kybern.pki import Identity, issue, load_key_pair, new_ca, utc_now
 from master.apiserver.audit import AuditLog
 from master.interface import Authenticator, Handlers
 from master.rest.router import StatusPage
@@ -36,7 +36,7 @@ def make_config(folder: Path) -> MasterConfig:
     """A master's configuration with new certificates: its own, an administrator's, and those of a stranger."""
     now = utc_now()
     authority = new_ca("ca", now)
-    (folder / "ca.crt").write_bytes(authority.cert_pem)
+    authority.write(folder / "ca.crt", folder / "ca.key")
     hosts = ["kubernetes", "localhost", "127.0.0.1"]
     pairs = {
         "server": issue(authority, Identity("master"), now, hosts=hosts, server=True),
@@ -61,6 +61,16 @@ def make_config(folder: Path) -> MasterConfig:
 
 def tls(folder: Path, name: str) -> Tls:
     return Tls(folder / f"{name}.crt", folder / f"{name}.key", folder / "ca.crt")
+
+
+def node_tls(folder: Path, name: str, *, named: bool = True) -> Tls:
+    """A new certificate of a node on loopback, by the CA of `make_config`; without `named`, for its address only."""
+    authority = load_key_pair(folder / "ca.crt", folder / "ca.key")
+    hosts = ["127.0.0.1", name] if named else ["127.0.0.1"]
+    pair = issue(authority, Identity(f"system:node:{name}", ("system:nodes",)), utc_now(), hosts=hosts, server=True)
+    files = tls(folder, f"node-{name}")
+    pair.write(files.cert, files.key)
+    return files
 
 
 @dataclass

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from collections.abc import AsyncIterator
 from itertools import pairwise
 
@@ -12,9 +13,10 @@ import pytest
 from kybern.api import errors
 from kybern.clock import LoopClock, run_virtual
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.timing import MIN_USAGE_INTERVAL as INTERVAL
 from master.interface import PodLocation
 from master.usage.history import TIERS, Subject
-from master.usage.scraper import INTERVAL, STALE_AFTER, Scraper
+from master.usage.scraper import STALE_INTERVALS, Scraper
 from tests.unit.master.usage.readings import reading, running
 
 
@@ -68,7 +70,7 @@ def test_unresponsive_node_loses_its_metrics_and_blocks_no_other() -> None:
         async with nodes.running():
             await asyncio.sleep(60)
             nodes.silent.add("n1")
-            await asyncio.sleep(STALE_AFTER + INTERVAL)
+            await asyncio.sleep((STALE_INTERVALS + 1) * INTERVAL)
             assert nodes.meter.span("n1") is None
             assert nodes.meter.span("n2") is not None
             nodes.silent.clear()
@@ -96,13 +98,15 @@ def test_the_history_has_a_point_per_minute() -> None:
     run_virtual(scenario())
 
 
-def test_a_master_that_starts_in_a_large_cluster_lets_its_nodes_reconnect_first() -> None:
+@pytest.mark.parametrize("count", [200, 3000])
+def test_a_master_that_starts_lets_its_nodes_reconnect_first_and_then_connects_to_50_a_second(count: int) -> None:
     async def scenario() -> None:
-        nodes = Nodes(*(f"n{number}" for number in range(500)))
+        nodes = Nodes(*(f"n{number}" for number in range(count)))
         async with nodes.running():
-            await asyncio.sleep(19)
-            assert not nodes.asked
-            await asyncio.sleep(2)
-            assert nodes.asked
+            await asyncio.sleep(count / 50 + max(count / 50, INTERVAL) + 1)
+        first = {node: at for at, node in reversed(nodes.asked)}
+        assert len(first) == count
+        assert min(first.values()) >= count / 50
+        assert max(Counter(int(at) for at in first.values()).values()) <= 50
 
     run_virtual(scenario())

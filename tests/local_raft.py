@@ -34,6 +34,7 @@ class LocalRaft(Raft):
         self._machine: StateMachine | None = None
         self._queue: list[tuple[bytes, asyncio.Future[object]]] = []
         self._handlers: list[Callable[[bool], None]] = []
+        self._answer: Callable[[bytes], bytes] = lambda _: b""
         self._leading = False
         self._term = 0
         self._index = 0
@@ -82,6 +83,19 @@ class LocalRaft(Raft):
         await asyncio.sleep(0)
         if not self._leading:
             raise NoLeaderError("there is no leader")
+
+    @override
+    async def ask_leader(self, question: bytes) -> bytes:
+        return self._answer(question) if self._leading else b""
+
+    @override
+    def on_question(self, handler: Callable[[bytes], bytes]) -> None:
+        self._answer = handler
+
+    @property
+    @override
+    def applied_term(self) -> int:
+        return self._term
 
     @property
     @override

@@ -218,6 +218,22 @@ class Raft(Protocol):
         """
         ...
 
+    async def ask_leader(self, question: bytes) -> bytes:
+        """What the leader's `on_question` handler returns; empty if no leader answers soon.
+
+        Nothing is written, and nothing confirms that the one who answers still leads: `read_barrier` does that.
+        """
+        ...
+
+    def on_question(self, handler: Callable[[bytes], bytes]) -> None:
+        """Set the handler that answers `ask_leader` while this member leads."""
+        ...
+
+    @property
+    def applied_term(self) -> int:
+        """The term of the entry that is being applied, or was applied last."""
+        ...
+
     @property
     def is_leader(self) -> bool:
         """Whether this member leads, as far as it knows."""

@@ -52,6 +52,8 @@ class Hello(_Message, tag="hello", forbid_unknown_fields=False):
     durable_state: DurableState = EMPTY_STATE
     # The highest level of the state machine that the sender can apply.
     level: _Count = 1
+    # Whether the sender knows `Question`. Versions 0.1.0 and 0.2.0 would close the connection.
+    answers: bool = False
 
 
 class Ping(_Message, tag="ping"):
@@ -139,6 +141,20 @@ class ReadReply(_Message, tag="read"):
     index: _Count
 
 
+class Question(_Message, tag="question"):
+    """Asks the leader for something that it keeps in memory; Raft does not read `body`."""
+
+    id: _Count
+    body: bytes
+
+
+class Answer(_Message, tag="answer"):
+    """The reply to a Question; empty if the sender does not lead or has no answer."""
+
+    id: _Count
+    body: bytes
+
+
 class ChangeRequest(_Message, tag="change?"):
     """Asks the leader for a membership change."""
 
@@ -222,6 +238,8 @@ Message = (
     | ForwardRefused
     | ReadRequest
     | ReadReply
+    | Question
+    | Answer
     | ChangeRequest
     | ChangeReply
     | Removed

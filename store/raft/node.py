@@ -55,6 +55,7 @@ from store.raft.membership import exclusion
 from store.raft.membership.changes import MembershipChanges, PeerInfo, PendingChange
 from store.raft.membership.cluster_version import ClusterVersionMonitor, check_log, not_applied, unsupported
 from store.raft.membership.member_id import find_self, learn_id
+from store.raft.questions import Questions
 from store.raft.snapshot.files import Header
 from store.raft.snapshot.manager import Position, SnapshotManager
 from store.raft.storage.datadir import DataDir, Identity
@@ -95,6 +96,9 @@ class RaftNode:
         self._behind = True
         self._proposals = Proposals(secrets.randbits(63), self._refuse)
         self._reads = ReadIndexQueue(config.name, self._send, timeout=5 * config.heartbeat_interval)
+        self._questions = Questions(self._send, timeout=5 * config.heartbeat_interval)
+        self._answer: Callable[[bytes], bytes] = lambda _: b""
+        self.applied_term = 0
         self._peer_states = PeerStates()
         self._changes = MembershipChanges(config.name, config.cluster_name, self._send, config.election_timeout_max)
         self._cluster_version = ClusterVersionMonitor()
@@ -278,6 +282,18 @@ class RaftNode:
         self._counters["reads"] += 1
         self.kick()
         await future
+
+    async def ask_leader(self, question: bytes) -> bytes:
+        """The leader's answer, or none; see `Raft.ask_leader`."""
+        if self.is_leader:
+            return self._answer(question)
+        leader = self._raft.leader if self._running and self._raft is not None else None
+        hello = self._transport.hello(leader) if leader else None
+        return await self._questions.ask(leader, question) if leader and hello and hello.answers else b""
+
+    def on_question(self, handler: Callable[[bytes], bytes]) -> None:
+        """Set the handler that answers while this member leads."""
+        self._answer = handler
 
     @property
     def is_leader(self) -> bool:
@@ -465,6 +481,7 @@ class RaftNode:
         if not self._running:
             return 1  # The entry before ended this member.
         self._applier.counted()
+        self.applied_term = term
         if self._snapshots is not None:
             self._snapshots.applied(len(entry))
         self._proposals.entry_applied(term)
@@ -627,7 +644,7 @@ class RaftNode:
                 self._proposals.take_back(message.first_sequence, message.count)
                 self._refused_term = message.term
                 self._refused_until = self._clock.monotonic() + self._config.heartbeat_interval
-            case messages.ReadRequest() | messages.ReadReply():
+            case messages.ReadRequest() | messages.ReadReply() | messages.Question() | messages.Answer():
                 self._on_read(peer, message)
             case messages.Append() | messages.AppendReply():
                 if not self._on_replication(raft, peer, message):
@@ -662,11 +679,18 @@ class RaftNode:
         # sooner. The disk or the timer triggers the next turn.
         return raft.may_advance() and (disk is None or not disk.writing)
 
-    def _on_read(self, peer: str, message: messages.ReadRequest | messages.ReadReply) -> None:
-        if isinstance(message, messages.ReadRequest):
-            self._reads.add(Reader(self._clock.monotonic() + self._timeout, None, peer, message.id))
-        else:
-            self._reads.answered(peer, message)
+    def _on_read(
+        self, peer: str, message: messages.ReadRequest | messages.ReadReply | messages.Question | messages.Answer
+    ) -> None:
+        match message:
+            case messages.ReadRequest():
+                self._reads.add(Reader(self._clock.monotonic() + self._timeout, None, peer, message.id))
+            case messages.ReadReply():
+                self._reads.answered(peer, message)
+            case messages.Question():
+                self._send(peer, messages.Answer(message.id, self._answer(message.body) if self.is_leader else b""))
+            case messages.Answer():
+                self._questions.answered(peer, message)
 
     def _on_change(self, peer: str, message: messages.ChangeRequest | messages.ChangeReply) -> None:
         match message:

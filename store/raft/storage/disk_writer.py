@@ -20,6 +20,8 @@ from store.raft.storage.journal import Batch, Journal
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS = 1.0
+# After so many seconds without a write, sparing the disk matters more than the time of one read.
+_IDLE_SECONDS = 1.0
 # Out of space, or out of descriptors for a new segment (client connections may have used them up).
 _TRANSIENT_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE)
 
@@ -138,10 +140,13 @@ class DiskWriter:
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         """The thread."""
+        start = time.perf_counter()
         while (batch := self._batches.get()) is not None:
             error: Exception | None = None
-            start = time.perf_counter()
+            previous, start = start, time.perf_counter()
             try:
+                if start - previous > _IDLE_SECONDS:
+                    self._journal.uncache(batch)
                 self._journal.write(batch)
             except Exception as raised:
                 error = raised

@@ -306,6 +306,15 @@ class Journal:
         os.fdatasync(descriptor)
         failpoints.hit("append.synced")
 
+    def uncache(self, batch: Batch) -> None:
+        """Drop the zero-filled space around a batch from the page cache, before it is written; in a thread.
+
+        Linux caches that space in folios of 256 KiB or more. A small write counts as one of a whole folio, and some
+        file systems do write all of it. Without the cache, the write takes one page, which it has to read first.
+        """
+        if (descriptor := self._files.get(batch.segment)) is not None:
+            os.posix_fadvise(descriptor, max(0, batch.offset - _PREALLOCATION_BYTES), 0, os.POSIX_FADV_DONTNEED)
+
     def open(self) -> None:
         """Read and verify all segments, truncate a torn final write, and prepare for appending.
 

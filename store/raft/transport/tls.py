@@ -303,6 +303,7 @@ class TlsTransport:
             self._directory_id,
             self._peer_states.current_state(),
             self._level,
+            answers=True,
         )
 
     def _keep_dialling(self) -> None:

@@ -32,7 +32,7 @@ def lease_handlers(core: Core, clock: LeaseClock, guard: Guard) -> Any:
 
 
 class LeaseService:
-    """Grants, renewals and revocations are commands in the log, so that any member can take them."""
+    """Any member takes any call. Grants and revocations are commands in the log; for renewals, see `LeaseClock`."""
 
     def __init__(self, core: Core, clock: LeaseClock) -> None:
         self._core = core
@@ -63,17 +63,16 @@ class LeaseService:
     async def keep_alive(self, requests: AsyncIterable[lease_pb2.LeaseKeepAliveRequest], context: Context) -> None:
         """Renew leases until the client closes the stream."""
         async for request in requests:
-            outcome = await self._core.propose(StoreCommand(lease_renew=request), LeaseOutcome)
-            response = lease_pb2.LeaseKeepAliveResponse(
-                header=self._core.header(outcome.revision), ID=outcome.lease, TTL=outcome.ttl
-            )
+            ttl = await self._clock.renew(request.ID)
+            response = lease_pb2.LeaseKeepAliveResponse(header=self._core.header(), ID=request.ID, TTL=ttl)
             await context.write(response.SerializeToString())
 
     async def time_to_live(
         self, request: lease_pb2.LeaseTimeToLiveRequest, context: Context
     ) -> lease_pb2.LeaseTimeToLiveResponse:
-        """A lease's remaining time, by this member's clock."""
+        """A lease's remaining time."""
         await self._core.raft.read_barrier()
+        remaining = await self._clock.time_to_live(request.ID)
         lease = self._core.machine.leases.get(request.ID)
         header = self._core.header()
         if lease is None:
@@ -81,7 +80,7 @@ class LeaseService:
         return lease_pb2.LeaseTimeToLiveResponse(
             header=header,
             ID=lease.id,
-            TTL=self._clock.remaining(lease.id),
+            TTL=remaining,
             grantedTTL=lease.ttl,
             keys=sorted(lease.keys) if request.keys else (),
         )

@@ -74,6 +74,16 @@ class SharedRaft:
         if self.cut:
             raise NoLeaderError("cut off")
 
+    async def ask_leader(self, question: bytes) -> bytes:
+        return b"" if self.cut else self._log.rafts[0].answer(question)
+
+    def on_question(self, handler: Callable[[bytes], bytes]) -> None:
+        self.answer = handler
+
+    @property
+    def applied_term(self) -> int:
+        return 1
+
     @property
     def is_leader(self) -> bool:
         return self._log.rafts[0] is self

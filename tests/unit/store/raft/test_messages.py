@@ -27,6 +27,8 @@ MESSAGES: list[Message] = [
     messages.ForwardRefused(3, 1, 2),
     messages.ReadRequest(1),
     messages.ReadReply(1, 2),
+    messages.Question(1, b"q"),
+    messages.Answer(1, b""),
     messages.Hello("test", "s1", 2, 2**64 - 1, "h:1", "h:2"),
     messages.ChangeRequest(1, Add("", "h:1", "", learner=True)),
     messages.ChangeRequest(2, Promote(2**64 - 1)),

@@ -74,6 +74,54 @@ def test_lease_expires_without_keepalive() -> None:
     run_virtual(scenario())
 
 
+def test_keepalives_are_not_logged_but_for_the_first_of_a_term() -> None:
+    async def scenario() -> None:
+        core, raft = new_core()
+        clock = core.machine.lease_observer = LeaseClock(core, LoopClock())
+        await raft.start(core.machine)
+        ending = asyncio.create_task(clock.run())
+        await grant(core, 5, 10)
+        for logged in (0, 1):
+            for _ in range(5):
+                await asyncio.sleep(8)
+                assert await clock.renew(5) == 10
+            assert core.machine.leases.leases[5].renewals == logged
+            raft.set_leader(False)
+            raft.set_leader(True)
+        # What the first leader proposed, and another member passes on late.
+        await core.propose(StoreCommand(lease_revoke=StoreLeaseRevoke(id=5, renewals=0)), LeaseOutcome)
+        await asyncio.sleep(9.99)
+        assert 5 in core.machine.leases
+        await asyncio.sleep(0.02)
+        assert await clock.renew(5) == 0
+        ending.cancel()
+
+    run_virtual(scenario())
+
+
+def test_keepalive_while_its_expiry_is_being_committed_saves_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        core, raft = new_core()
+        clock = core.machine.lease_observer = LeaseClock(core, LoopClock())
+        await raft.start(core.machine)
+        ending = asyncio.create_task(clock.run())
+        await grant(core, 5, 10)
+        propose = raft.propose
+
+        async def slow_to_revoke(command: bytes) -> object:
+            await asyncio.sleep(3 if StoreCommand.FromString(command).HasField("lease_revoke") else 0)
+            return await propose(command)
+
+        monkeypatch.setattr(raft, "propose", slow_to_revoke)
+        await asyncio.sleep(11)
+        assert await clock.renew(5) == 10
+        await asyncio.sleep(9)
+        assert 5 in core.machine.leases
+        ending.cancel()
+
+    run_virtual(scenario())
+
+
 class RenewedLate(LeaseClock):
     """A renewal is applied after the look that finds its lease's time to be over, and before its end is proposed."""
 

@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import json
 import os
+import re
+import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -18,6 +20,9 @@ from tests.compare.control_planes import ControlPlane
 
 JSON, MERGE, APPLY = "application/json", "application/merge-patch+json", "application/apply-patch+yaml"
 SMALL_REQUEST = "/api/v1/namespaces/default"
+# The calls that can wait for the disk, and the lines of strace for those that do.
+_TRACED = "fsync,fdatasync,sync_file_range,syncfs,msync,pwritev2"
+_SYNC = re.compile(r"^.*(?:sync\w*\(|RWF_D?SYNC)", re.MULTILINE)
 _TICK = os.sysconf("SC_CLK_TCK")
 
 
@@ -88,6 +93,34 @@ class Plane:
         cpu, began = self.cpu(), time.monotonic()
         await asyncio.sleep(seconds)
         self.say(f"{row}: % of a core", (self.cpu() - cpu) / (time.monotonic() - began) * 100)
+
+    def bytes_written(self) -> int:
+        """What its processes have sent to the disk, logs included, in whole pages and without the file system's own."""
+        texts = [Path(f"/proc/{pid}/io").read_text() for pid in self._pids()]
+        return sum(int(text.split("\nwrite_bytes:")[1].split()[0]) for text in texts)
+
+    async def idle_disk(self, row: str, seconds: float) -> None:
+        """Record what it writes. strace counts the fsyncs and slows the processes, so CPU time is measured apart."""
+        with tempfile.NamedTemporaryFile("r") as calls:
+            tracer = await asyncio.create_subprocess_exec(
+                "strace", "-f", "-qq", "-o", calls.name, f"--trace={_TRACED}", "--signal=none", "-s0",
+                *(f"--attach={pid}" for pid in self._pids()),
+            )  # fmt: skip
+            written, began = self.bytes_written(), time.monotonic()
+            try:
+                await asyncio.sleep(seconds)
+                written, days = self.bytes_written() - written, (time.monotonic() - began) / 86_400
+                if tracer.returncode is not None:
+                    raise RequestError("strace cannot follow the control plane's processes")
+            finally:
+                with contextlib.suppress(ProcessLookupError):
+                    tracer.terminate()
+                await tracer.wait()
+            syncs = len(_SYNC.findall(calls.read()))
+        if syncs and not written:
+            raise RequestError("its files are not on a disk; set TMPDIR")
+        self.say(f"{row}: MB written a day", written / 1e6 / days)
+        self.say(f"{row}: fsyncs a day", syncs / days)
 
     async def many(self, row: str, count: int, request: Callable[[int], Awaitable[Any]], width: int = 32) -> None:
         """Make numbered requests, `width` at a time; without a `row`, nothing is recorded."""

@@ -4,6 +4,7 @@ Each has one store member with fsync and one master, and runs in a network names
 line of JSON for each figure, then a table of medians. Without Kubernetes' programs, only Kybern is measured.
 
 - `idle`: an empty control plane
+- `disk`: the bytes and fsyncs that it writes while idle; needs strace
 - `writes`: creating, reading and changing pods; applying a Deployment beside them
 - `reads`: gets of those pods, by the CPU time of the busiest process, which bounds their rate given enough cores
 - `lists`: heavy reads of those pods, and how long a small request waits meanwhile
@@ -46,7 +47,7 @@ from tests.compare import control_planes
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
 PODS = "/api/v1/namespaces/default/pods"
 # The parts that share a control plane.
-GROUPS = (("idle", "writes", "reads", "lists", "custom", "delete"), ("nodes", "rollout", "restart"))
+GROUPS = (("idle", "disk", "writes", "reads", "lists", "custom", "delete"), ("nodes", "rollout", "restart"))
 ONLY_IF_NAMED = ("delete", "restart")
 NODES_PER_PROCESS, REPLICAS = 1000, 100
 # Seconds between two reports of a long rollout.
@@ -88,6 +89,13 @@ async def idle(plane: Plane, options: Options) -> None:
     await asyncio.sleep(options.seconds / 2)
     await plane.idle("idle", options.seconds)
     plane.say("idle: MB", plane.megabytes())
+
+
+async def disk(plane: Plane, options: Options) -> None:
+    """What an empty control plane writes."""
+    if "idle" not in options.parts:
+        await asyncio.sleep(options.seconds)
+    await plane.idle_disk("idle", options.disk_seconds)
 
 
 async def create_pods(plane: Plane, options: Options, row: str) -> None:
@@ -370,7 +378,7 @@ async def run_part(plane: Plane, part: Callable[[Plane, Options], Awaitable[None
 
 async def run_parts(plane: Plane, parts: Sequence[str], options: Options) -> None:
     """Run some parts of one group."""
-    table = {part.__name__: part for part in (idle, writes, reads, lists, custom, delete, nodes, rollout)}
+    table = {part.__name__: part for part in (idle, disk, writes, reads, lists, custom, delete, nodes, rollout)}
     async with contextlib.AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(hollow_nodes(plane, options)) if parts[0] in GROUPS[1] else None
         for part in (part for part in parts if part != "restart"):
@@ -443,11 +451,14 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--rows", nargs="+", help="of the optional rows, only those with one of these texts")
     parser.add_argument("--seconds", type=float, default=20, help="for each measurement of idle use")
+    parser.add_argument("--disk-seconds", type=float, default=240, help="for the measurement of idle writes")
     parser.add_argument("--timeout", type=float, default=1800, help="seconds for the rollout")
     parser.add_argument("--logs", type=Path, help="an existing folder for the daemons' logs")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(known):
         parser.error(f"there is no part {min(unknown)!r}; there are {', '.join(known)}")
+    if "disk" in options.parts and shutil.which("strace") is None:
+        parser.error("the part 'disk' counts fsyncs with strace: install it, or name the other parts")
     names = [options.only] if options.only else ["kybern", "kubernetes"]
     try:
         if "kubernetes" in names:

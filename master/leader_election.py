@@ -11,6 +11,7 @@ from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.client.interface import Client
 from kybern.client.leader import LeaderElector, Leadership
+from kybern.client.store import StoreClient
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster, ControllersConfig, SchedulerConfig, Tls
@@ -58,6 +59,7 @@ class LeaderElectedComponents:
         authority: Callable[[], KeyPair | None] = lambda: None,
         ask: ApiGetter = no_metrics_api,
         sweep: Sweep | None = None,
+        store: StoreClient | None = None,
         settings: LiveSettings | None = None,
         node_tls: Tls | None = None,
         heartbeats: Heartbeats | None = None,
@@ -83,8 +85,9 @@ class LeaderElectedComponents:
         elector = controllers if CONTROLLERS in components else scheduler
         extension = heartbeats.extension if heartbeats is not None else lambda: 0.0
         self._elector = LeaderElector(
-            elector, lease_of(components), identity, clock, duration=cluster.leader_lease, extension=extension
-        )
+            elector, lease_of(components), identity, clock, duration=cluster.leader_lease, extension=extension,
+            store=store,
+        )  # fmt: skip
 
     async def run(self) -> None:
         """Campaign and lead until cancelled."""

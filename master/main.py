@@ -15,6 +15,7 @@ from kybern import daemon, pki
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import Client
 from kybern.client.settings import SettingsFollower, restart_on_change
+from kybern.client.store import StoreClient
 from kybern.clock import SystemClock
 from kybern.config import authentication, encryption
 from kybern.config.addresses import split
@@ -142,7 +143,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
         await joining.serving()
         process.ready(f"REST on {config.rest_address}, gRPC on {config.grpc_address}")
 
-    keep_address = partial(_keep_virtual_address, config, own, server.ready, rest, joining)
+    keep_address = partial(_keep_virtual_address, config, own, store, server.ready, rest, joining)
     parts: list[Coroutine[Any, Any, None]] = [
         *api.parts(),
         announce(),
@@ -166,6 +167,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
             server.settings,
             scheduler,
             controllers,
+            store,
             rest.extensions,
             server.handlers.heartbeats,
         )
@@ -183,6 +185,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
 async def _keep_virtual_address(
     config: MasterConfig,
     client: Client,
+    store: StoreClient,
     ready: Callable[[], bool],
     rest: RestServer,
     joining: JoinServer,
@@ -196,7 +199,7 @@ async def _keep_virtual_address(
     if cluster.virtual_address:
         from master.virtual_address.keeper import MasterParts, keep  # noqa: PLC0415
 
-        parts = MasterParts(config, client, SystemClock(), ready, rest.also_at, joining.record_virtual_address)
+        parts = MasterParts(config, client, store, SystemClock(), ready, rest.also_at, joining.record_virtual_address)
         await supervise("the virtual address", partial(keep, cluster.virtual_address, parts))
 
 
@@ -205,6 +208,7 @@ def _run_leader_elected(
     settings: LiveSettings,
     scheduler: Client,
     controllers: Client,
+    store: StoreClient | None = None,
     extensions: AvailabilityController | None = None,
     heartbeats: Heartbeats | None = None,
 ) -> Coroutine[Any, Any, None]:
@@ -227,6 +231,7 @@ def _run_leader_elected(
             authority=lambda: load_ca_pair(config.client_tls.ca),
             ask=partial(extensions.get, users.AUTOSCALER) if extensions is not None else no_metrics_api,
             sweep=partial(sweep, extensions) if extensions is not None else None,
+            store=store,
             settings=settings,
             node_tls=config.client_tls,
             heartbeats=heartbeats,

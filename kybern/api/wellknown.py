@@ -60,6 +60,8 @@ SECRET_TYPE_DOCKER_CONFIG_JSON: Final = "kubernetes.io/dockerconfigjson"  # noqa
 LOCAL_PROVISIONER: Final = "kybern.io/local"
 VOLUME_IDENTITY: Final = "kybern.io/volume-identity"
 NODE_LOCAL: Final = "kybern.io/node-local"
+# On a Lease in kube-system: the id of the store lease with which it ends.
+STORE_LEASE: Final = "kybern.io/store-lease"
 # On a Service: further names in its namespace, with commas between them. They may hold underscores and dots.
 DNS_NAMES: Final = "kybern.io/dns-names"
 

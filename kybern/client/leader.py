@@ -4,6 +4,10 @@ The holder renews well before expiry. It measures from just before it sent the r
 while the process is stopped, and steps down `margin` before anyone can take over. Candidates measure from when they saw
 the Lease change, so wall clocks are never compared. In addition, every write carries the leader's `Fence`, which the
 store's transaction checks.
+
+A holder that can reach the store renews without a write. It attaches the Lease to a store lease of the same duration
+and keeps that alive; when it stops, the store deletes the Lease. The Lease itself is rewritten rarely and states a
+duration that covers this, so candidates of any kind and version wait until it is gone.
 """
 
 from __future__ import annotations
@@ -11,20 +15,26 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
-from kybern.api import resources
+from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Lease
 from kybern.api.types.base import decode
 from kybern.client.fenced import LeadershipLostError
 from kybern.client.interface import Client, Fence
+from kybern.client.store import StoreClient, StoreRefusedError, StoreUnavailableError
 from kybern.clock import Clock, rfc3339_micro, until_tick
 from kybern.key import Key
 
 log = logging.getLogger(__name__)
+
+# Seconds between two writes of a Lease that is attached to a store lease.
+_REWRITE_INTERVAL = 120
+_FAILURES = (StatusError, StoreUnavailableError, StoreRefusedError)
 
 
 @dataclass
@@ -56,7 +66,10 @@ class Leadership:
 
 
 class LeaderElector:
-    """Takes part in the election for one Lease. `extension` gives seconds that each renewal adds to `duration`."""
+    """Takes part in the election for one Lease. `extension` gives seconds that each renewal adds to `duration`.
+
+    `store` is for masters, whose Leases are in `kube-system`. Without it, each renewal writes the Lease.
+    """
 
     def __init__(
         self,
@@ -68,7 +81,13 @@ class LeaderElector:
         duration: float,
         renew: float | None = None,
         extension: Callable[[], float] = lambda: 0.0,
+        store: StoreClient | None = None,
     ) -> None:
+        self._store = store
+        # The store lease with its TTL, and when the write began that is known to have attached the Lease to it.
+        self._store_lease, self._ttl, self._attached_at = 0, 0, -math.inf
+        # The count outlives a Lease that the store deletes.
+        self._transitions = -1
         self._client = client
         self._lease = lease
         self._identity = identity
@@ -93,7 +112,7 @@ class LeaderElector:
 
     async def _campaign(self) -> Leadership:
         while True:
-            with contextlib.suppress(StatusError):
+            with contextlib.suppress(*_FAILURES):
                 if (leadership := await self._try_acquire()) is not None:
                     return leadership
             await asyncio.sleep(self._renew)
@@ -103,8 +122,10 @@ class LeaderElector:
         self._duration = self._minimum + self._extension()
         lease = await self._read()
         if lease is None:
-            document = await self._client.create(resources.LEASES, self._document(None, 0), self._lease.namespace)
-            return self._begin(document, before)
+            await self._prepare_store_lease()
+            first = self._document(self._identity, self._transitions + 1)
+            return self._begin(await self._client.create(resources.LEASES, first, self._lease.namespace), before)
+        self._transitions = lease.spec.lease_transitions
         version = lease.metadata.resource_version
         if self._seen[0] != version:
             # After the read: the holder may have renewed while it was under way.
@@ -116,12 +137,14 @@ class LeaderElector:
         if lease.spec.holder_identity == self._identity:
             document = await self._write(lease.metadata.resource_version, "", lease.spec.lease_transitions)
             version = decode(document, Lease).metadata.resource_version
+        await self._prepare_store_lease()
         document = await self._write(version, self._identity, lease.spec.lease_transitions + 1)
         return self._begin(document, before)
 
     def _begin(self, document: bytes, before: float) -> Leadership:
         self._version = decode(document, Lease).metadata.resource_version
         self._transitions = decode(document, Lease).spec.lease_transitions
+        self._attached_at = before
         fence = Fence(self._lease.namespace, self._lease.name, int(self._version))
         return Leadership(fence, self._clock, before + self._duration - self._margin)
 
@@ -150,15 +173,41 @@ class LeaderElector:
             leadership.extend(before + min(leadership.remaining, self._duration - self._margin))
             try:
                 async with asyncio.timeout(leadership.remaining):
-                    document = await self._write(self._version, self._identity, self._transitions)
-            except TimeoutError:
+                    if not await self._renew_once(before):
+                        log.warning("%s could not renew %s: it has expired or was deleted", self._identity, self._lease)
+                        return
+            except (TimeoutError, StoreUnavailableError, StoreRefusedError):
                 continue
             except StatusError as error:
-                if error.reason == Reason.CONFLICT and not await self._is_holder():
+                if error.reason in (Reason.CONFLICT, Reason.NOT_FOUND) and not await self._is_holder():
                     return
                 continue
-            self._version = decode(document, Lease).metadata.resource_version
             leadership.extend(before + self._duration - self._margin)
+
+    async def _renew_once(self, now: float) -> bool:
+        """Renew for the current duration; False if the Lease is gone."""
+        if self._store is not None:
+            # Also after a restore from a backup that is older than this store lease.
+            if not await self._store.lease_keep_alive(self._store_lease):
+                return False
+            if self._ttl != math.ceil(self._duration):
+                await self._prepare_store_lease()
+            elif now < self._attached_at + _REWRITE_INTERVAL:
+                # Somebody may have edited or deleted it.
+                if (lease := await self._read()) is None:
+                    return False
+                if lease.metadata.resource_version == self._version:
+                    return True
+        self._attached_at = -math.inf
+        document = await self._write(self._version, self._identity, self._transitions)
+        self._version, self._attached_at = decode(document, Lease).metadata.resource_version, now
+        return True
+
+    async def _prepare_store_lease(self) -> None:
+        """Have a store lease that lasts for the current duration from now."""
+        ttl = math.ceil(self._duration)
+        if self._store is not None and (ttl != self._ttl or not await self._store.lease_keep_alive(self._store_lease)):
+            self._store_lease, self._ttl = await self._store.lease_grant(ttl), ttl
 
     async def _is_holder(self) -> bool:
         """After a conflict: an earlier renewal may have been stored although its answer was lost."""
@@ -190,16 +239,21 @@ class LeaderElector:
         document["metadata"]["resourceVersion"] = version
         return await self._client.update(resources.LEASES, self._lease.name, document, self._lease.namespace)
 
-    def _document(self, holder: str | None, transitions: int) -> dict[str, Any]:
+    def _document(self, holder: str, transitions: int) -> dict[str, Any]:
         now = rfc3339_micro(self._clock.now())
+        metadata: dict[str, Any] = {"name": self._lease.name, "namespace": self._lease.namespace}
+        # Whole seconds on the wire, rounded up: the others may only wait longer than we act.
+        seconds = math.ceil(self._duration)
+        if holder and self._store_lease:
+            metadata["annotations"] = {wellknown.STORE_LEASE: str(self._store_lease)}
+            seconds += _REWRITE_INTERVAL
         return {
             "apiVersion": resources.LEASES.api_version,
             "kind": resources.LEASES.kind,
-            "metadata": {"name": self._lease.name, "namespace": self._lease.namespace},
+            "metadata": metadata,
             "spec": {
-                "holderIdentity": self._identity if holder is None else holder,
-                # Whole seconds on the wire, rounded up: the others may only wait longer than we act.
-                "leaseDurationSeconds": -int(-self._duration // 1),
+                "holderIdentity": holder,
+                "leaseDurationSeconds": seconds,
                 "acquireTime": now,
                 "renewTime": now,
                 "leaseTransitions": transitions,

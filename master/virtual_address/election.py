@@ -14,6 +14,7 @@ from collections.abc import Callable
 from kybern.bootstrap.health_checks import VIRTUAL_ADDRESS_LEASE
 from kybern.client.interface import Client
 from kybern.client.leader import LeaderElector, Leadership
+from kybern.client.store import StoreClient
 from kybern.clock import Clock
 from kybern.key import Key
 from master.virtual_address.helper import Helper
@@ -21,7 +22,7 @@ from master.virtual_address.helper import Helper
 log = logging.getLogger(__name__)
 
 LEASE = Key(*VIRTUAL_ADDRESS_LEASE)
-# The others notice a renewal, and its absence, within one interval each: they take over within 4 s of the last one.
+# The others notice within one interval that the Lease has ended: they take over within 4 s of the last renewal.
 LEASE_DURATION, RENEW_INTERVAL = 3.0, 0.5
 # The kernel keeps the address for 2 s, and a leader stops a fifth of the duration before the Lease ends.
 _MIN_REMAINING = 2.0 - LEASE_DURATION / 5
@@ -47,12 +48,15 @@ class Election:
         *,
         ready: Callable[[], bool],
         report: Callable[[str], None],
+        store: StoreClient | None = None,
     ) -> None:
         self._address = address
         self._clock = clock
         self._ready = ready
         self._report = report
-        self._elector = LeaderElector(client, LEASE, name, clock, duration=LEASE_DURATION, renew=RENEW_INTERVAL)
+        self._elector = LeaderElector(
+            client, LEASE, name, clock, duration=LEASE_DURATION, renew=RENEW_INTERVAL, store=store
+        )
         self.problem = ""
 
     def note(self, problem: str) -> None:

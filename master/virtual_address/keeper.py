@@ -20,6 +20,7 @@ from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.health_checks import answers_as_master
 from kybern.client.events import WARNING, EventRecorder
 from kybern.client.interface import Client
+from kybern.client.store import StoreClient
 from kybern.clock import Clock
 from kybern.config.addresses import split
 from kybern.config.models import MasterConfig
@@ -40,6 +41,7 @@ class MasterParts:
 
     config: MasterConfig
     client: Client
+    store: StoreClient
     clock: Clock
     ready: Callable[[], bool]
     # Serves the REST API at another host address for the block. Raises OSError.
@@ -57,7 +59,7 @@ async def keep(address: str, parts: MasterParts) -> None:
         log.warning("this master cannot take the virtual address: %s", problem)
         events.record(_SUBJECT, "VirtualAddressFailed", f"master {name}: {problem}", type=WARNING)
 
-    election = Election(address, name, parts.client, parts.clock, ready=parts.ready, report=report)
+    election = Election(address, name, parts.client, parts.clock, ready=parts.ready, report=report, store=parts.store)
     backoff = Backoff(base=0.5, cap=30.0)
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(events.run(), name="virtual-address-events")

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import errors, offload, resources
+from kybern.api import errors, offload, resources, wellknown
 from kybern.api.errors import StatusError
 from kybern.api.metadata import copy_json, encode, splice_resource_version
 from kybern.api.resources import Resource
@@ -90,7 +90,7 @@ class Committer:
                 return value
             change = Change(key, 0, value, claims_of(resource, attempt), fence=options.fence, guards=guards)
             change.fences = _fences(resource, None, attempt)
-            outcome = await self._commit(resource, change)
+            outcome = await self._commit(resource, attempt, change)
             if outcome.done:
                 return splice_resource_version(value, outcome.revision)
             if outcome.current is not None:
@@ -194,7 +194,7 @@ class Committer:
             change.unfences = _fences(resource, None, before)
         else:
             change.fences = _fences(resource, before, document)
-        outcome = await self._commit(resource, change)
+        outcome = await self._commit(resource, document, change)
         if outcome.done:
             raw = splice_resource_version(value, outcome.revision)
             if not next_state.remove:
@@ -216,10 +216,17 @@ class Committer:
         while recent and (len(recent) > _MAX_RECENT or next(iter(recent.values())).revision <= cached):
             recent.popitem(last=False)
 
-    async def _commit(self, resource: Resource, change: Change) -> Outcome:
+    async def _commit(self, resource: Resource, document: Document, change: Change) -> Outcome:
         leases = self._context.event_leases
         if change.value is None:
             return await self._context.storage.commit(change)
+        if lease := _store_lease(resource, document):
+            change.lease = lease
+            try:
+                return await self._context.storage.commit(change)
+            except LeaseEndedError as error:
+                problem = f"the store lease in its annotation {wellknown.STORE_LEASE} has ended"
+                raise errors.conflict(resource.plural, resource.group, document["metadata"]["name"], problem) from error
         change.lease = await leases.lease_for(resource)
         try:
             return await self._context.storage.commit(change)
@@ -309,6 +316,14 @@ def _unchanged(document: Document, before: Document) -> bool:
     after, then = document["metadata"], before["metadata"]
     # Either may lack the version: a client's document need not have one.
     return {**after, "resourceVersion": ""} == {**then, "resourceVersion": ""}
+
+
+def _store_lease(resource: Resource, document: Document) -> int:
+    """The store lease with which the Lease of a masters' election ends (`kybern.client.leader`); 0 for none."""
+    if resource != resources.LEASES or document["metadata"].get("namespace") != "kube-system":
+        return 0
+    text = (document["metadata"].get("annotations") or {}).get(wellknown.STORE_LEASE, "")
+    return int(text) if text.isdecimal() and len(text) < 20 and int(text) < 1 << 63 else 0
 
 
 def _fences(resource: Resource, old: Document | None, new: Document) -> list[bytes]:

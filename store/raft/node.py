@@ -391,7 +391,7 @@ class RaftNode:
             # A leader without peers sends no heartbeats, so it can wake up less often.
             sole = self.is_leader and len(self._configurations.current.members) == 1
             heartbeat = self._config.heartbeat_interval
-            interval = until_tick(heartbeat * 2.5) if sole else heartbeat / 2
+            interval = until_tick(heartbeat * 5) if sole else heartbeat / 2
             self._timer = self._loop.call_later(interval, self._on_timer)
             if self._disk is not None:
                 self._disk.waited(interval)

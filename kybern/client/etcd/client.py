@@ -10,6 +10,7 @@ import asyncio
 import secrets
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import Any, TypeVar
 
 import grpc
@@ -18,6 +19,7 @@ from google.protobuf.message import Message
 from typing_extensions import override
 
 from kybern.backoff import Backoff
+from kybern.client.etcd._keep_alive import KeepAliveStreams
 from kybern.client.etcd.endpoints import Endpoint, EndpointFailedError, Endpoints
 from kybern.client.etcd.errors import (
     COMPACTED_TEXT,
@@ -44,7 +46,6 @@ from kybern.client.store import (
 )
 from kybern.config.models import Tls
 from kybern.pb.etcd import cluster_pb2, kv_pb2, lease_pb2
-from kybern.rpc.streams import send
 
 A = TypeVar("A")
 R = TypeVar("R", bound=Message)
@@ -69,6 +70,7 @@ class EtcdClient(StoreClient):
         self._timeout = timeout
         self._watch_timeout = watch_patience
         self._pipe = PipeClient(self._endpoints)
+        self._keep_alives = KeepAliveStreams()
         self._watches: set[Watching] = set()
         self._revision_request: asyncio.Task[int] | None = None
         self._next_revision_request: asyncio.Task[int] | None = None
@@ -149,22 +151,7 @@ class EtcdClient(StoreClient):
 
     @override
     async def lease_keep_alive(self, lease: int) -> bool:
-
-        async def renew(endpoint: Endpoint) -> bool:
-            call = endpoint.channel.stream_stream(
-                "/etcdserverpb.Lease/LeaseKeepAlive",
-                request_serializer=lease_pb2.LeaseKeepAliveRequest.SerializeToString,
-                response_deserializer=lease_pb2.LeaseKeepAliveResponse.FromString,
-            )(metadata=REQUIRE_LEADER)
-            try:
-                await send(call, lease_pb2.LeaseKeepAliveRequest(ID=lease))
-                async for response in call:
-                    return bool(response.TTL > 0)
-                raise EndpointFailedError(endpoint.address, "it has ended the stream")
-            finally:
-                call.cancel()
-
-        return await self._attempts(renew, repeatable=True)
+        return await self._attempts(partial(self._keep_alives.renew, lease), repeatable=True)
 
     @override
     async def lease_revoke(self, lease: int) -> None:
@@ -198,6 +185,7 @@ class EtcdClient(StoreClient):
             if task is not None:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
+        self._keep_alives.close()
         await self._pipe.close()
         await self._endpoints.close()
 

@@ -64,6 +64,9 @@ class BootstrapController:
         self._store = store
         self._cluster = cluster
         self._published: Sequence[Address] = ()
+        # The live masters, and the store's revision before they were listed.
+        self._masters: Sequence[Address] = ()
+        self._revision = 0
         self._rounds = 0
         # Set once the roles for the cluster's own components exist.
         self.authorized = asyncio.Event()
@@ -152,7 +155,10 @@ class BootstrapController:
             StatusError: when the API fails.
             StoreUnavailable: when the store does not answer.
         """
-        masters = await list_masters(self._store)
+        # Asking for the revision costs a fraction of a list, and an idle cluster's stays the same.
+        if (revision := await self._store.revision()) != self._revision:
+            self._masters, self._revision = await list_masters(self._store), revision
+        masters = self._masters
         self._rounds += 1
         if not masters or (masters == self._published and self._rounds % _RECHECK_ROUNDS):
             return

@@ -374,7 +374,7 @@ class TlsTransport:
     async def _watch(self) -> None:
         """Ping all that are connected, and close dead connections."""
         while True:
-            await asyncio.sleep(until_tick(self._ping_every / 2))
+            await asyncio.sleep(until_tick(self._ping_every / 2 if self._all else self._ping_every))
             now = self._now()
             for connection in list(self._all):
                 if connection.peer:

@@ -170,6 +170,26 @@ async def test_lease_keep_alive_works_with_any_member(group: Group, client: Etcd
     assert not await client.lease_keep_alive(lease)
 
 
+async def test_keepalive_does_not_get_the_answer_to_a_cancelled_one(group: Group, client: EtcdClient) -> None:
+    lease = await client.lease_grant(60)
+    assert await client.lease_keep_alive(lease)
+    asked, release, barrier = asyncio.Event(), asyncio.Event(), raft_of(group, 0).read_barrier
+
+    async def held() -> None:
+        asked.set()
+        await release.wait()
+        await barrier()
+
+    cast(Any, raft_of(group, 0)).read_barrier = held
+    cancelled = asyncio.create_task(client.lease_keep_alive(lease))
+    await asked.wait()
+    cancelled.cancel()
+    await asyncio.gather(cancelled, return_exceptions=True)
+    release.set()
+    assert not await client.lease_keep_alive(lease + 1)
+    assert await client.lease_keep_alive(lease)
+
+
 async def test_concurrent_revision_calls_share_a_read_barrier_but_no_earlier_one(
     group: Group, client: EtcdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,7 +30,7 @@ class Compactor:
         self._seconds = seconds
         # When this member first reached each sampled revision, oldest first.
         self._marks: deque[tuple[float, int]] = deque()
-        # Compacting a tenth of the history at a time is enough, plus occasionally by age.
+        # Compacting a tenth of the history at a time is enough, plus once in `seconds` by age: each is a write.
         self._step = max(1, revisions // 10)
         self._compacted_at = clock.monotonic()
 
@@ -50,7 +50,7 @@ class Compactor:
         gain = target - keys.compacted
         if gain <= 0:
             return 0
-        if gain >= self._step or now - self._compacted_at >= self._seconds / 5:
+        if gain >= self._step or now - self._compacted_at >= self._seconds:
             self._compacted_at = now
             return target
         if aged:

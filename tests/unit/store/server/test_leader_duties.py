@@ -301,8 +301,8 @@ def test_auto_compaction_bounds_history_by_age_and_keeps_current_values() -> Non
         if target:
             core.machine.keys.compacted = target
             chosen.append((second, target))
-    # Not an entry per revision: they are gathered for a minute.
-    assert 1 <= len(chosen) <= 5
+    # Not an entry per revision: they are gathered for five minutes.
+    assert 1 <= len(chosen) <= 2
     assert chosen[0][0] >= 299
     assert chosen[-1][1] == 101
     assert core.machine.keys.revision == 101

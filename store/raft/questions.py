@@ -23,7 +23,8 @@ class Questions:
         number = secrets.randbits(62)
         if not self._send(leader, Question(number, body)):
             return b""
-        future = self._open[leader, number] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._open[leader, number] = future
         try:
             async with asyncio.timeout(self._timeout):
                 return await future

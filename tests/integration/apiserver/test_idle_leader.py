@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -55,10 +55,10 @@ class Election:
             finally:
                 self.leading.remove(name)
 
-        link: Any = Cuttable(self.store)
+        link = Cuttable(self.store)
         elector = LeaderElector(
             LocalClient(self.api.handlers, ADMIN), LEASE, name, LoopClock(), duration=DURATION,
-            extension=lambda: self.extension, store=link if store else None,
+            extension=lambda: self.extension, store=cast(Any, link) if store else None,
         )  # fmt: skip
         # As in a crash, the Lease is not released.
         elector._release = lambda: asyncio.sleep(0)  # type: ignore[method-assign]

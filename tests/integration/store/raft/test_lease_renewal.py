@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from kybern.clock import SystemClock
@@ -13,6 +12,7 @@ from kybern.pb.etcd.lease_pb2 import LeaseGrantRequest
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import RaftUnavailableError
+from store.raft.messages import PROTOCOL, Hello
 from store.raft.node import RaftNode
 from store.server.core import Core
 from store.server.lease_expiry import LeaseClock
@@ -73,9 +73,6 @@ async def test_keepalive_goes_through_the_log_if_the_leader_is_of_version_0_2_0(
 ) -> None:
     follower = (await stores.followers())[0]
     transport, before = stores.transports[stores.name(follower)], stores.commands()
-    hello = transport.hello
-    monkeypatch.setattr(
-        transport, "hello", lambda peer: (h := hello(peer)) and msgspec.structs.replace(h, answers=False)
-    )
+    monkeypatch.setattr(transport, "hello", lambda peer: Hello("test", peer, PROTOCOL))
     assert await stores.clocks[follower].renew(LEASE) == TTL
     assert stores.commands() == before + 1

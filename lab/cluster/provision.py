@@ -7,6 +7,7 @@ import io
 import os
 import shutil
 import tempfile
+import threading
 
 from kybern.cli.main import run
 from lab.cluster import daemons
@@ -67,8 +68,10 @@ def kybern(*arguments: str) -> None:
     Raises:
         LabError: when it fails, with what it said.
     """
-    if program := shutil.which("kybern", path=os.environ.get("KYBERN_LAB_BIN", "")):
-        commands.run(program, *arguments, timeout=daemons.READY_TIMEOUT)
+    other_version = shutil.which("kybern", path=os.environ.get("KYBERN_LAB_BIN", ""))
+    # In a thread, the redirection below would swallow the output of the others.
+    if other_version or threading.current_thread() is not threading.main_thread():
+        commands.run(daemons.program("kybern"), *arguments, timeout=daemons.READY_TIMEOUT)
         return
     out, err = io.StringIO(), io.StringIO()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):

@@ -2,62 +2,67 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import signal
 import threading
-import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from lab.cluster import daemons, faults, lifecycle
-from lab.cluster.state import Lab
-from lab.host import network
-from lab.host.commands import run
-from tests.fault.cluster.history import Reboot
-from tests.fault.cluster.plan import CUT, KILL, PAUSE, RECOVERY, Fault
+from tests.fault.cluster import restores, twins
+from tests.fault.cluster.history import Outage, Reboot, Restore, Twin, uptime
+from tests.fault.cluster.hosts import Hosts
+from tests.fault.cluster.plan import ALL_MASTERS, CLONE, CUT, KILL, PAUSE, RECOVERY, RESTORE, TWIN, Fault
+from tests.lab.cluster.clusters import Cluster
 
-
-def uptime() -> float:
-    """The clock that containers read in /proc/uptime."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
-def mount_witness(lab: Lab, host: str, witness: Path) -> None:
-    """Put the witness folder where pods with hostIPC find it."""
-    run(*network.enter(lab.names, host, "mount", "--bind", str(witness), "/dev/shm"))
+_SERVING_TIMEOUT, _BACKUP_TIMEOUT = 60.0, 300.0
 
 
 class Nemesis:
-    """Call `strike` for every host, each in a thread of its own. Setting `stop` ends them."""
+    """In each round, call `strike` for every host of its faults, each in a thread of its own. `stop` ends them."""
 
-    def __init__(self, lab: Lab, plan: Sequence[Fault], witness: Path, say: Callable[[str], None]) -> None:
-        self._lab, self._plan, self._witness, self._say = lab, plan, witness, say
-        self._began = uptime()
+    def __init__(self, cluster: Cluster, hosts: Hosts, say: Callable[[str], None]) -> None:
+        self._cluster, self._lab, self._hosts, self._say = cluster, cluster.lab, hosts, say
+        # A restore needs all masters to itself.
+        self._locks = {name: threading.Lock() for name in hosts.of}
+        self._numbers = itertools.count(1)
+        # The pods that each backup has.
+        self._backups: dict[int, frozenset[str]] = {}
         self.stop = threading.Event()
-        self.done: list[Fault] = []
+        self.outages: list[Outage] = []
         self.reboots: list[Reboot] = []
+        self.restores: list[Restore] = []
+        self.twins: list[Twin] = []
         # Daemons that ended although nobody killed them.
         self.crashes: list[str] = []
 
-    def strike(self, host: str) -> None:
-        """Inject and undo a host's faults, one after the other."""
-        rest = 0.0
-        for number, fault in enumerate(self._plan, 1):
-            if fault.host != host:
-                continue
+    def strike(self, name: str, plan: Sequence[Fault], began: float) -> None:
+        """Inject and undo the faults of a master, a node or `ALL_MASTERS`, one after the other."""
+        names = self._hosts.masters if name == ALL_MASTERS else [name]
+        rested = began
+        for fault in (fault for fault in plan if fault.host == name):
+            if fault.kind == RESTORE and fault.backup not in self._backups:
+                self.stop.wait(began + fault.start / 2 - uptime())
+                self._back_up(fault.backup)
             # A busy machine falls behind the plan; the host gets its time to recover all the same.
-            if self.stop.wait(max(rest, self._began + fault.start - uptime())):
+            if self.stop.wait(max(rested, began + fault.start) - uptime()):
                 return
-            self.restart_crashed(host)
-            self._say(f"fault {number}/{len(self._plan)}: {fault}")
-            undo = self._inject(fault)
-            if self.stop.wait(fault.duration):
-                return
-            undo()
-            self.done.append(fault)
-            rest = RECOVERY
+            with contextlib.ExitStack() as stack:
+                for each in names:
+                    stack.enter_context(self._locks[each])
+                    self.restart_crashed(each)
+                self._say(f"fault {next(self._numbers)}: {fault}")
+                start = uptime()
+                self._carry_out(fault)
+                rested = uptime() + RECOVERY
+            self._wait_until_serving(names)
+            self.outages.append(Outage(fault, start, uptime()))
 
-    def restart_crashed(self, host: str) -> None:
-        """Note a host's dead daemons and start them, as systemd would."""
+    def restart_crashed(self, name: str) -> None:
+        """Note the dead daemons of a master or node and start them, as systemd would."""
+        host = self._hosts.of[name]
         for daemon in daemons.daemons_of(self._lab, host):
             process = self._lab.process(host, daemon)
             if process is None or not process.state:
@@ -65,9 +70,26 @@ class Nemesis:
                 self.crashes.append(f"{daemon} on {host} ended before {uptime():.1f}: {last_line}")
         lifecycle.start_host(self._lab, host)
 
+    def _carry_out(self, fault: Fault) -> None:
+        if fault.kind == RESTORE:
+            start = uptime()
+            restores.restore(self._lab, self._backup_file(fault.backup))
+            self.restores.append(Restore(start, uptime(), self._backups[fault.backup]))
+        elif fault.kind in (TWIN, CLONE):
+            twin = twins.strike(self._cluster, self._hosts, fault, self.stop)
+            self.twins.append(twin)
+            self._say(f"of {' and '.join(twin.hosts)}, {self._hosts.of[fault.host]} stays {fault.host}")
+        else:
+            undo = self._inject(fault)
+            if not self.stop.wait(fault.duration):
+                undo()
+
     def _inject(self, fault: Fault) -> Callable[[], None]:
         """Begin a fault; returns what undoes it."""
-        lab, host = self._lab, fault.host
+        lab, host = self._lab, self._hosts.of[fault.host]
+        if fault.flow is not None:
+            faults.drop(lab, host, replace(fault.flow, peers=tuple(self._hosts.of[p] for p in fault.flow.peers)))
+            return lambda: faults.heal(lab, host)
         if fault.kind == CUT:
             faults.cut(lab, host)
             return lambda: faults.heal(lab, host)
@@ -81,5 +103,27 @@ class Nemesis:
         faults.power_off(lab, host)
         self.reboots.append(Reboot(host, began, uptime()))
         if host in lab.file.nodes:
-            mount_witness(lab, host, self._witness)
+            self._hosts.mount_witness(host)
         return lambda: faults.power_on(lab, host)
+
+    def _wait_until_serving(self, names: Sequence[str]) -> None:
+        """On a busy machine, a daemon's start is a large part of an outage."""
+        deadline = uptime() + _SERVING_TIMEOUT
+        for name in names:
+            host = self._hosts.of[name]
+            last = daemons.daemons_of(self._lab, host)[-1]
+            while not daemons.is_ready(self._lab, host, last) and uptime() < deadline and not self.stop.wait(0.2):
+                pass
+
+    def _back_up(self, number: int) -> None:
+        deadline = uptime() + _BACKUP_TIMEOUT
+        while not self.stop.is_set():
+            if (kept := restores.save(self._cluster, self._backup_file(number))) is not None:
+                self._backups[number] = kept
+                self._say(f"backup {number} is taken")
+                return
+            assert uptime() < deadline, f"no backup could be taken in {_BACKUP_TIMEOUT:.0f} s"
+            self.stop.wait(2)
+
+    def _backup_file(self, number: int) -> Path:
+        return self._lab.folder / f"backup-{number}.snapshot"

@@ -9,7 +9,7 @@ case $ROLE in
   recreate) identity=recreate ;;
   *) identity=$POD ;;
 esac
-record start "$ROLE" "$identity" "$POD_UID" "$NODE"
+record start "$ROLE" "$identity" "$POD_UID"
 
 # Like a database, it takes a while to shut down. Its successor must wait for that.
 trap 'record term; sleep 1; record beat; exit 1' TERM

@@ -6,8 +6,27 @@ from dataclasses import replace
 
 import pytest
 
+from lab.host.packet_filter import Flow
 from tests.fault.cluster.checker import Kind, check
-from tests.fault.cluster.history import BARE, DATABASE, JOB, MEMBER, WEB, History, Reboot, Run, parse_run
+from tests.fault.cluster.history import (
+    BARE,
+    DATABASE,
+    JOB,
+    MEMBER,
+    WEB,
+    Container,
+    History,
+    Loss,
+    Outage,
+    Reboot,
+    Restore,
+    Run,
+    Silence,
+    Twin,
+    Watched,
+    parse_run,
+)
+from tests.fault.cluster.plan import AGENT_PORT, CUT, GRPC_PORT, KILL, PARTITION, PAUSE, RAFT_PORT, Fault
 
 DB = Run(DATABASE, "database-0", "db", "n1", 0, 1001, acknowledged=["a", "b"])
 LEADER = Run(MEMBER, "member-0", "member", "n1", 0, 1001)
@@ -50,12 +69,12 @@ def test_a_volume_that_cannot_be_read_does_not_pass() -> None:
 
 @pytest.mark.parametrize(("start", "expected"), [(49.9, {Kind.DOUBLE_RUN}), (50.1, set())])
 def test_an_identity_that_runs_twice_at_once_is_found(start: float, expected: set[Kind]) -> None:
-    history = swapped(LEADER, replace(LEADER, last=50), replace(LEADER, pod_uid="new", node="n2", start=start))
+    history = swapped(LEADER, replace(LEADER, last=50), replace(LEADER, pod_uid="new", host="n2", start=start))
     assert kinds(replace(history, deleted=frozenset({"member"}))) == expected
 
 
 def test_a_job_index_that_runs_twice_at_once_is_found_but_two_indexes_may_overlap() -> None:
-    other = replace(WORK, pod_uid="new", node="n1", start=105, last=115)
+    other = replace(WORK, pod_uid="new", host="n1", start=105, last=115)
     assert kinds(swapped(WORK, WORK, other)) == {Kind.DOUBLE_RUN}
     assert kinds(swapped(WORK, WORK, replace(other, identity="job-0/1"))) == set()
 
@@ -109,7 +128,117 @@ def test_a_container_whose_pod_is_gone_and_a_replica_too_many_are_found() -> Non
     assert kinds(swapped(SITE, SITE, replace(SITE, identity="web-2", pod_uid="new"))) == {Kind.NOT_CONVERGED}
 
 
+@pytest.mark.parametrize("reported", [[], ["stale"], [""], ["id", "ended"]])
+def test_the_api_must_name_exactly_the_containers_that_run(reported: list[str]) -> None:
+    running = frozenset({Container("n1", "db", "id")})
+    history = replace(GOOD, containers=running, reported=frozenset(Container("n1", "db", id_) for id_ in reported))
+    assert kinds(history) == {Kind.WRONG_STATUS}
+    assert kinds(replace(history, reported=running)) == set()
+
+
+@pytest.mark.parametrize(
+    ("restore", "expected"),
+    [
+        (Restore(40, 45, frozenset()), set()),
+        (Restore(40, 45, frozenset({"member"})), {Kind.NEEDLESS_KILL}),
+        (Restore(60, 65, frozenset()), {Kind.NEEDLESS_KILL}),
+    ],
+)
+def test_a_restore_may_end_only_a_pod_that_is_not_in_the_backup(restore: Restore, expected: set[Kind]) -> None:
+    history = swapped(LEADER, replace(LEADER, last=50, terminated=True), replace(LEADER, pod_uid="new", start=100))
+    assert kinds(replace(history, restores=[restore])) == expected
+
+
+@pytest.mark.parametrize(("host", "expected"), [("n2", set()), ("n1", {Kind.DOUBLE_RUN})])
+def test_after_a_restore_one_host_still_runs_a_name_only_once(host: str, expected: set[Kind]) -> None:
+    history = swapped(LEADER, replace(LEADER, last=50), replace(LEADER, pod_uid="new", host=host, start=48))
+    assert kinds(replace(history, restores=[Restore(40, 45, frozenset({"new"}))])) == expected
+
+
+@pytest.mark.parametrize(("start", "expected"), [(150, set()), (20, {Kind.REPEATED_JOB}), (300, {Kind.REPEATED_JOB})])
+def test_a_finished_job_may_run_again_after_a_restore(start: float, expected: set[Kind]) -> None:
+    history = swapped(WORK, WORK, replace(WORK, pod_uid="new", start=200, last=210))
+    assert kinds(replace(history, restores=[Restore(start, start + 5, frozenset())])) == expected
+
+
+TWIN = Twin("n1", ("n1", "n3"), 30, 60, frozenset({"n3"}), told=True)
+
+
+@pytest.mark.parametrize(
+    ("twin", "expected"),
+    [
+        (TWIN, set()),
+        (replace(TWIN, told=False), {Kind.TWO_MACHINES}),
+        (replace(TWIN, took_over=False), {Kind.TWO_MACHINES}),
+        (replace(TWIN, running=frozenset({"n1", "n3"})), {Kind.TWO_MACHINES}),
+        (replace(TWIN, running=frozenset()), {Kind.TWO_MACHINES}),
+        (replace(TWIN, end=45), {Kind.DOUBLE_RUN, Kind.NEEDLESS_KILL}),
+        (replace(TWIN, hosts=("n2", "n3")), {Kind.DOUBLE_RUN, Kind.NEEDLESS_KILL}),
+    ],
+)
+def test_twins_may_overlap_until_one_gives_way_and_the_operator_is_told(twin: Twin, expected: set[Kind]) -> None:
+    history = swapped(LEADER, replace(LEADER, last=50), replace(LEADER, host="n3", start=40))
+    assert kinds(replace(history, twins=[twin])) == expected
+
+
+def outage(kind: str, host: str, daemon: str = "", flow: Flow | None = None) -> Outage:
+    return Outage(Fault(0, 30, kind, host, daemon, flow), 100, 130)
+
+
+def partition(host: str, *peers: str, port: int = 0) -> Outage:
+    return outage(PARTITION, host, flow=Flow(True, peers, port))
+
+
+WATCHED = Watched("watcher", {"a": 5})
+
+
+@pytest.mark.parametrize(
+    ("watched", "outages", "expected"),
+    [
+        (WATCHED, [], set()),
+        (replace(WATCHED, falls=["4 after 5"]), [], {Kind.FALLEN_REVISION}),
+        (replace(WATCHED, marks={}), [], {Kind.DEAF_WATCHER}),
+        (replace(WATCHED, marks={"a": 4}), [], {Kind.DEAF_WATCHER}),
+        (replace(WATCHED, marks={"a": 5, "not in the backup": 6}), [], {Kind.DEAF_WATCHER}),
+        (replace(WATCHED, silences=[Silence("m1", 100, 150)]), [partition("m1", "m2", "m3")], {Kind.DEAF_WATCHER}),
+        (replace(WATCHED, silences=[Silence("m1", 100, 150)]), [outage(PAUSE, "m2")], {Kind.DEAF_WATCHER}),
+        (replace(WATCHED, silences=[Silence("m1", 100, 150)]), [outage(PAUSE, "m1")], set()),
+        (replace(WATCHED, silences=[Silence("m1", 60, 120)]), [], set()),
+    ],
+)
+def test_a_watcher_must_hear_of_every_change(watched: Watched, outages: list[Outage], expected: set[Kind]) -> None:
+    assert kinds(replace(GOOD, marked=[105], marks={"a": 5}, watchers=[watched], outages=outages)) == expected
+
+
+@pytest.mark.parametrize(
+    ("outages", "allowed"),
+    [
+        ([], False),
+        ([outage(CUT, "n1")], True),
+        ([outage(CUT, "n2")], False),
+        ([replace(outage(CUT, "n1"), start=10, end=40)], False),
+        ([outage(KILL, "n1", "node")], True),
+        ([outage(KILL, "n1", "docker")], False),
+        ([outage(CUT, "m1"), outage(CUT, "m2"), outage(CUT, "m3")], False),
+        ([partition("n1", "m1", "m2")], False),
+        ([partition("n1", "m1", "m2", "m3")], True),
+        ([partition("n1", "m1", "m2", "m3", port=AGENT_PORT)], False),
+        ([partition("n1", "m1", "m2"), outage(PAUSE, "m3")], True),
+        ([partition("n1", "m1", "m2"), outage(PAUSE, "m2")], False),
+        ([partition("n1", "m1", "m2"), partition("m3", "n1", "n2")], True),
+        ([partition("n1", "m1", "m2"), partition("m3", "m1", port=RAFT_PORT)], True),
+        ([partition("n1", "m1", "m2"), partition("m3", "m1", port=GRPC_PORT)], False),
+    ],
+)
+def test_a_node_that_reaches_a_master_must_not_be_lost(outages: list[Outage], allowed: bool) -> None:
+    history = replace(GOOD, masters=["m1", "m2", "m3"], outages=outages, losses=[Loss("n1", 110)])
+    assert kinds(history) == (set() if allowed else {Kind.FALSE_LOSS})
+    assert kinds(replace(history, losses=[Loss("n1", 110, starved=True)])) == set()
+
+
 def test_records_are_read_up_to_the_last_whole_line() -> None:
-    text = "1.50 start database database-0 db n1\n2.00 ack a\n2.50 term\n3.50 beat\n4.00 ack hal"
-    assert parse_run(text) == Run(DATABASE, "database-0", "db", "n1", 1.5, 3.5, terminated=True, acknowledged=["a"])
-    assert parse_run("1.50 sta") is None
+    text = "1.50 start database database-0 db\n2.00 ack a\n2.50 term\n3.50 beat\n4.00 ack hal"
+    assert parse_run(text, "n1") == Run(
+        DATABASE, "database-0", "db", "n1", 1.5, 3.5, terminated=True, acknowledged=["a"]
+    )
+    assert parse_run("1.50 sta", "n1") is None

@@ -24,7 +24,6 @@ _JOB_STEPS = 20
 _FIELDS = {
     "POD": "metadata.name",
     "POD_UID": "metadata.uid",
-    "NODE": "spec.nodeName",
 }
 
 
@@ -49,7 +48,13 @@ def services(nodes: Sequence[str]) -> list[Document]:
     documents = []
     for role, (kind, spec) in controllers.items():
         common = {"replicas": replicas(nodes)[role], "selector": {"matchLabels": {"role": role}}}
-        documents.append(_document("apps/v1", kind, role, {**common, **spec, "template": _template(role)}))
+        template = _template(role)
+        if role == DATABASE:
+            # The last node gets twins, which lack its volumes or have copies of them.
+            term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": nodes[-1:]}]}
+            required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
+            template["spec"]["affinity"] = {"nodeAffinity": required}
+        documents.append(_document("apps/v1", kind, role, {**common, **spec, "template": template}))
     for node in nodes:
         documents.append(_document("v1", "Pod", f"{BARE}-{node}", {**_template(BARE)["spec"], "nodeName": node}))
     return documents

@@ -62,6 +62,14 @@ class Cluster:
             command, cwd=ROOT, env=given, input=stdin, capture_output=True, text=True, check=False, timeout=timeout
         )
 
+    def attempt(self, *words: str, stdin: str = "") -> str | None:
+        """Standard output of kubectl, or None if it fails, as it may while masters are away."""
+        try:
+            done = self.try_kubectl("--request-timeout=10s", *words, stdin=stdin, timeout=30)
+        except subprocess.TimeoutExpired:
+            return None
+        return done.stdout if done.returncode == 0 else None
+
     def get(self, *words: str) -> Any:
         """An object or a list, as JSON."""
         return json.loads(self.kubectl("get", *words, "--output=json"))

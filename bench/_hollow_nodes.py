@@ -215,9 +215,9 @@ class Agent(HollowNode):
 
     async def create_node(self, metadata: Document) -> None:
         """Create its Node, with a claim."""
-        claim = node_claims.parse(text := '{"generation":1,"token":"hollow"}')
-        assert claim is not None
-        node = {"metadata": {**metadata, "annotations": {node_claims.CLAIM: text}}, "status": self.status()}
+        claim = node_claims.Claim(1, "hollow")
+        annotations = {node_claims.CLAIM: node_claims.encode(claim)}
+        node = {"metadata": {**metadata, "annotations": annotations}, "status": self.status()}
         self._uid = msgspec.json.decode(await self._client.create(resources.NODES, node))["metadata"]["uid"]
         self._client.registration = claim.registration(self._uid)
 

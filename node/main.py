@@ -153,12 +153,13 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
                 config.name,
                 freebind=config.network,
                 blobs=blobs,
-            ) as (service, _),
+            ) as (service, tunnels),
             network_of(config, client, clock, informers, settings) as network,
         ):
             images = ClusterImages(client, runtime, blobs)
             agent = Agent(config, client, clock, runtime, network.pods, informers, gate=network.gate, images=images)
             speak_for(client, agent)
+            client.on_tunnel = tunnels.open
             network.follow(agent.pods)
             network.report_to(agent.registration)
             network.follow_claim(agent.claim)

@@ -208,7 +208,7 @@ class Agent(HollowNode):
     def __init__(self, number: int, tls: Tls, options: argparse.Namespace) -> None:
         super().__init__(number, tls, options)
         self.status_interval = timing(Cluster(), options.nodes).refresh_interval
-        masters = [f"127.0.0.{1 + n}:6444" for n in range(options.masters)]
+        masters = [f"{host}:6444" for host in options.masters]
         self._client = NodeClient(masters, tls)
         self._config = NodeConfig(self.name, HOST, "", masters, tls, options.folder)
         self._uid = ""
@@ -420,8 +420,9 @@ def main() -> None:
     """Run until standard input ends."""
     parser = argparse.ArgumentParser(description="Hollow nodes for bench.kubernetes.")
     parser.add_argument("folder", type=Path, help="the control plane's")
-    for name in ("first", "count", "nodes", "proxies", "masters"):
+    for name in ("first", "count", "nodes", "proxies"):
         parser.add_argument(f"--{name}", type=int, required=True)
+    parser.add_argument("--masters", nargs="+", required=True, help="their IP addresses")
     parser.add_argument("--url", help="of kube-apiserver; without it, the nodes are Kybern's")
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

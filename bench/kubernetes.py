@@ -12,7 +12,7 @@ line of JSON for each figure, then a table of medians. Without Kubernetes' progr
 - `delete`: deleting all those pods in one request while a Service selects them, if it is named
 - `nodes`: idle hollow nodes (`bench/_hollow_nodes.py`), and the loss of one
 - `rollout`: Deployments of 100 pods with a Service each, on those nodes
-- `restart`: killing the API server after that, if it is named
+- `restart`: killing the API server after that, if it is named; with `--masters 3`, the leader's machine, for good
 
     python -m bench.kubernetes [PART...] [--kubernetes FOLDER] [--nodes 500] [--pods 10000] [--rounds 3]
 """
@@ -25,6 +25,7 @@ import compileall
 import contextlib
 import itertools
 import math
+import re
 import shutil
 import statistics
 import subprocess
@@ -42,6 +43,7 @@ import yaml
 from bench._plane import APPLY, MERGE, Plane, RequestError
 from kybern.document import Document
 from kybern.errors import UserError
+from master.leader_election import ELECTION
 from tests.compare import control_planes
 
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
@@ -82,6 +84,11 @@ def deployment(name: str, replicas: int, **metadata: object) -> Document:
 def chosen(options: Options, row: str) -> bool:
     """Whether `--rows` asks for a row."""
     return not options.rows or any(text in row for text in options.rows)
+
+
+def masters(options: Options) -> list[str]:
+    """The masters' addresses. Several find each other in an EndpointSlice, which lists no loopback address."""
+    return ["127.0.0.1"] if options.masters == 1 else [f"198.51.100.{1 + n}" for n in range(options.masters)]
 
 
 async def idle(plane: Plane, options: Options) -> None:
@@ -242,7 +249,7 @@ class Cluster:
             count = min(NODES_PER_PROCESS, options.nodes - first)
             self.processes.append(await asyncio.create_subprocess_exec(
                 sys.executable, "-m", "bench._hollow_nodes", control.folder, f"--first={first}", f"--count={count}",
-                f"--nodes={options.nodes}", f"--proxies={options.proxies}", "--masters=1", *url,
+                f"--nodes={options.nodes}", f"--proxies={options.proxies}", *url, "--masters", *masters(options),
                 stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
             ))  # fmt: skip
             await self.tell(self.processes[-1], "")
@@ -358,10 +365,34 @@ async def set_api_workers(plane: Plane, options: Options) -> None:
     await asyncio.sleep(options.seconds / 2)
 
 
+async def leader(http: aiohttp.ClientSession) -> int:
+    """The index of Kybern's leading master."""
+    async with http.get(f"/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{ELECTION.name}") as response:
+        holder = re.match(r"m(\d+)", (await response.json()).get("spec", {}).get("holderIdentity", ""))
+    if holder is None:
+        raise RequestError("no master leads")
+    return int(holder[1]) - 1
+
+
+async def lose_leader(plane: Plane, options: Options) -> None:
+    """Kill the leading master and its store member."""
+    index = await leader(plane.http)
+    if f"//{masters(options)[index]}:" in plane.control.url:
+        raise RequestError("the master that the benchmark talks to has become the leader")
+    for _ in ("store", "master"):
+        process = plane.control.processes.pop(2 * index)
+        process.kill()
+        await process.wait()
+
+
 async def restart(plane: Plane, options: Options) -> None:
     """A restart, and one more Deployment, which needs the controllers and a hundred nodes' watches."""
     began = time.monotonic()
-    plane.say("restart, until it serves: s", await restart_api(plane))
+    if options.masters > 1:
+        await lose_leader(plane, options)
+        await plane.control.answers("/api/v1/namespaces/default")
+    else:
+        plane.say("restart, until it serves: s", await restart_api(plane))
     await asyncio.wait_for(roll_out(plane, "restarted", 1), options.timeout)
     plane.say("restart, until a new Deployment is available: s", time.monotonic() - began)
     # A node that it wrongly takes for lost would show now.
@@ -398,16 +429,30 @@ async def run_parts(plane: Plane, parts: Sequence[str], options: Options) -> Non
     plane.say(f"{'+'.join(parts)}: leadership lost", lost)
 
 
+@contextlib.asynccontextmanager
+async def follower_session(
+    control: control_planes.ControlPlane, options: Options
+) -> AsyncIterator[aiohttp.ClientSession]:
+    """A client of the only master, or of one that does not lead."""
+    if options.masters > 1:
+        async with control.session() as http:
+            control.url = f"https://{masters(options)[await leader(http) - 1]}:6443"
+        await control.answers("/readyz")
+    async with control.session() as http:
+        yield http
+
+
 async def measure(name: str, parts: Sequence[str], options: Options, figures: Figures) -> None:
     """Start a control plane, and run some parts on it."""
     with tempfile.TemporaryDirectory() as temporary:
         folder, began = Path(temporary), time.monotonic()
         if name == "kybern":
-            starting = control_planes.kybern(folder, init=["--pod-cidr", "10.128.0.0/10"])
+            first, *others = masters(options)
+            starting = control_planes.kybern(folder, address=first, others=others, init=["--pod-cidr", "10.128.0.0/10"])
         else:
             starting = control_planes.kubernetes(options.kubernetes, folder, flags=KUBERNETES_FLAGS)
         try:
-            async with starting as control, control.session() as http:
+            async with starting as control, follower_session(control, options) as http:
                 plane = Plane(name, control, http, figures)
                 plane.say("start, with certificates: s", time.monotonic() - began)
                 if name == "kybern" and options.api_workers is not None:
@@ -445,6 +490,7 @@ def main() -> None:
     parser.add_argument("--kubernetes", type=Path, help="the folder of its programs; default: from conda-forge")
     parser.add_argument("--only", choices=["kybern", "kubernetes"])
     parser.add_argument("--nodes", type=int, default=500)
+    parser.add_argument("--masters", type=int, choices=[1, 3, 5], default=1, help="several need --only kybern")
     parser.add_argument("--proxies", type=int, default=10, help="how many nodes follow the rollout's EndpointSlices")
     parser.add_argument("--pods", type=int, default=10_000)
     parser.add_argument("--api-workers", type=int, help="the setting of Kybern's master")
@@ -459,6 +505,8 @@ def main() -> None:
         parser.error(f"there is no part {min(unknown)!r}; there are {', '.join(known)}")
     if "disk" in options.parts and shutil.which("strace") is None:
         parser.error("the part 'disk' counts fsyncs with strace: install it, or name the other parts")
+    if options.masters > 1 and options.only != "kybern":
+        parser.error("--masters above 1 needs --only kybern")
     names = [options.only] if options.only else ["kybern", "kubernetes"]
     try:
         if "kubernetes" in names:
@@ -469,6 +517,8 @@ def main() -> None:
         print(f"measuring only Kybern: {error}", file=sys.stderr)
         names = ["kybern"]
     control_planes.isolate()
+    for address in masters(options) if options.masters > 1 else ():
+        subprocess.run(["/sbin/ip", "address", "add", f"{address}/32", "dev", "lo"], check=True)
     if "kubernetes" in names:
         warn_of_old_etcd(options.kubernetes)
     # As pip does. With PYTHONDONTWRITEBYTECODE, each start would compile the source, which also takes memory.

@@ -1,4 +1,4 @@
-"""Starts a control plane of one master as processes: Kubernetes' own programs, or Kybern's.
+"""Starts a control plane as processes: Kubernetes' own programs, or Kybern's.
 
 Both use the certificates that `kybern init` makes, and write only into the folder that they are given.
 """
@@ -115,13 +115,18 @@ def _python(module: str) -> list[str]:
 async def _init(folder: Path, address: str, arguments: Sequence[str], environment: Mapping[str, str]) -> ControlPlane:
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
     plane = ControlPlane(folder, f"https://{address}:6443")
-    await plane.start(
-        "init", *_python("kybern.cli.main"), "init", "--name", "m1", "--address", address, "--dir", folder / "etc",
-        "--data-dir", folder / "data", *arguments, environment=environment,
-    )  # fmt: skip
-    if await plane.processes.pop().wait():
-        raise UserError(f"kybern init failed: {(folder / 'init.log').read_text()}")
+    await _kybern(plane, environment, "init", "--name", "m1", "--address", address, *_folders(folder), *arguments)
     return plane
+
+
+def _folders(host: Path) -> list[object]:
+    return ["--dir", host / "etc", "--data-dir", host / "data"]
+
+
+async def _kybern(plane: ControlPlane, environment: Mapping[str, str], command: str, *arguments: object) -> None:
+    await plane.start(command, *_python("kybern.cli.main"), command, *arguments, environment=environment)
+    if await plane.processes.pop().wait():
+        raise UserError(f"kybern {command} failed: {(plane.folder / f'{command}.log').read_text()}")
 
 
 @contextlib.asynccontextmanager
@@ -186,6 +191,7 @@ async def kybern(
     folder: Path,
     *,
     address: str = "127.0.0.1",
+    others: Sequence[str] = (),
     source: Path | None = None,
     init: Sequence[str] = (),
     cluster: Mapping[str, Any] | None = None,
@@ -193,18 +199,27 @@ async def kybern(
     """kybern-store and kybern-master on their default ports, so one at a time in a network namespace.
 
     `source` is another tree to run, with its kybern/pb; `init` has further arguments for `kybern init`, and `cluster`
-    settings that replace the defaults.
+    settings that replace the defaults. `others` has the addresses of the masters m2, m3 and so on; `processes` then
+    has each one's store and master in turn.
     """
     environment = {"PYTHONPATH": str(source)} if source else {}
-    plane = await _init(folder, address, init, environment)
+    hosts = {f"m{number}": host for number, host in enumerate([address, *others], 1)}
+    members = [f"--member={name}={host}" for name, host in hosts.items()] if others else []
+    plane = await _init(folder, address, [*init, *members], environment)
     if cluster:
         master = yaml.safe_load((folder / "etc/master.yaml").read_text())
         master["cluster"] = {**master.get("cluster", {}), **cluster}
         (folder / "etc/master.yaml").write_text(yaml.safe_dump(master))
+    homes = {"": folder}
+    for name in list(hosts)[1:]:
+        bundle, homes[f"-{name}"] = folder / f"{name}.tar", folder / name
+        await _kybern(plane, environment, "certs", "master", name, "--out", bundle, "--dir", folder / "etc")
+        await _kybern(plane, environment, "join", "master", "--bundle", bundle, *_folders(folder / name))
     try:
-        for name in ("store", "master"):
-            config = folder / "etc" / f"{name}.yaml"
-            await plane.start(f"kybern-{name}", *_python(f"{name}.main"), "--config", config, environment=environment)
+        for suffix, home in homes.items():
+            for name in ("store", "master"):
+                command = *_python(f"{name}.main"), "--config", home / "etc" / f"{name}.yaml"
+                await plane.start(f"kybern-{name}{suffix}", *command, environment=environment)
         await plane.answers("/api/v1/namespaces/default/serviceaccounts/default")
         yield plane
     finally:

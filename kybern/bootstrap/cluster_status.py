@@ -8,16 +8,22 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Layout
-from kybern.bootstrap.health_checks import Health
+from kybern.bootstrap.health_checks import Health, NodeInfo
 from kybern.bootstrap.masters import current_cluster
 from kybern.config import settings
 from kybern.config.addresses import split
 from kybern.config.models import Tls
 from kybern.document import Document
 from kybern.errors import UserError
+from kybern.rpc.agents import AgentAddress, through_tunnel
+from kybern.rpc.tunnels import TunnelClient
+
+# Fewer than a master allows one node, on which this may run.
+_MAX_PARALLEL_TUNNELS = 32
 
 
 class DaemonRow(msgspec.Struct, frozen=True):
@@ -193,13 +199,18 @@ async def _master_version(host: str, port: int, tls: Tls, health: Health) -> str
 
 
 async def _nodes(file: ClusterFile, tls: Tls) -> list[DaemonRow] | None:
-    nodes = await health_checks.list_nodes([f"{a}:{file.ports.grpc}" for a in file.members.values()], tls)
+    masters = [f"{a}:{file.ports.grpc}" for a in file.members.values()]
+    nodes = await health_checks.list_nodes(masters, tls)
     if nodes is None:
         return None
     healths = await asyncio.gather(*(_node_health(n.address, tls) for n in nodes))
+    # A Node that is ready has a connection to a master, even if its address leads nowhere from here.
+    hidden = [n for n, health in zip(nodes, healths, strict=True) if n.ready and n.address and health.state == "Down"]
+    tunnelled = await _health_through_tunnels(hidden, masters, tls)
     rows = []
-    for node, health in zip(nodes, healths, strict=True):
-        row = _row("node", node.name, node.address, health, version=node.version)
+    for node, direct in zip(nodes, healths, strict=True):
+        health, detail = (tunnelled[node.name], "through a tunnel") if node.name in tunnelled else (direct, "")
+        row = _row("node", node.name, node.address, health, detail=detail, version=node.version)
         if health.serves and not node.ready:
             row = msgspec.structs.replace(row, state="NotReady", detail="it is serving, but its Node is not ready")
         if node.twin:
@@ -211,6 +222,30 @@ async def _nodes(file: ClusterFile, tls: Tls) -> list[DaemonRow] | None:
 
 async def _node_health(address: str, tls: Tls) -> Health:
     return await health_checks.health(address, tls) if address else Health("Down", "its Node has no address")
+
+
+async def _health_through_tunnels(nodes: list[NodeInfo], masters: list[str], tls: Tls) -> dict[str, Health]:
+    """By name, of those nodes that open a tunnel."""
+    tunnels = TunnelClient(tls, lambda: masters)
+    limit = asyncio.Semaphore(_MAX_PARALLEL_TUNNELS)
+    healths = {}
+
+    async def ask(node: NodeInfo) -> None:
+        async with limit:
+            try:
+                connection = await through_tunnel(tunnels.open, AgentAddress(node.name, node.address), tls)
+            except StatusError:
+                return
+            try:
+                healths[node.name] = await health_checks.health_over(connection.channel)
+            finally:
+                await connection.close()
+
+    try:
+        await asyncio.gather(*map(ask, nodes))
+    finally:
+        await tunnels.close()
+    return healths
 
 
 def _row(

@@ -165,15 +165,20 @@ def channel(address: str, tls: Tls) -> grpc.aio.Channel:
 async def health(address: str, tls: Tls) -> Health:
     """Query a daemon's health service."""
     async with channel(address, tls) as connection:
-        check: Check = connection.unary_unary(
-            "/grpc.health.v1.Health/Check",
-            request_serializer=health_pb2.HealthCheckRequest.SerializeToString,
-            response_deserializer=health_pb2.HealthCheckResponse.FromString,
-        )
-        try:
-            response = await check(health_pb2.HealthCheckRequest(), timeout=REQUEST_TIMEOUT)
-        except grpc.aio.AioRpcError as error:
-            return Health("Down", describe_rpc_error(error))
+        return await health_over(connection)
+
+
+async def health_over(connection: grpc.aio.Channel) -> Health:
+    """Query the health service at the other end of a channel."""
+    check: Check = connection.unary_unary(
+        "/grpc.health.v1.Health/Check",
+        request_serializer=health_pb2.HealthCheckRequest.SerializeToString,
+        response_deserializer=health_pb2.HealthCheckResponse.FromString,
+    )
+    try:
+        response = await check(health_pb2.HealthCheckRequest(), timeout=REQUEST_TIMEOUT)
+    except grpc.aio.AioRpcError as error:
+        return Health("Down", describe_rpc_error(error))
     if response.status == health_pb2.HealthCheckResponse.SERVING:
         return Health("Serving")
     return Health("NotServing", "it runs, but says that it does not serve")

@@ -63,7 +63,7 @@ class AgentDialer:
         """
         ways = [partial(self._direct, agent, options, patience)]
         if self._open_tunnel is not None and agent.node:
-            ways.append(partial(self._through, self._open_tunnel, agent, options, patience))
+            ways.append(partial(through_tunnel, self._open_tunnel, agent, self._tls, options, patience))
         outcome = await first_of(ways, 0 if agent.node in self._tunnelled else head_start)
         self._tunnelled.discard(agent.node)
         if isinstance(outcome, list):
@@ -101,29 +101,35 @@ class AgentDialer:
                     writer.transport.abort()
         return ""
 
-    async def _through(
-        self, open_tunnel: OpenTunnel, agent: AgentAddress, options: Options, patience: float
-    ) -> Connection:
-        """A gRPC channel cannot be given a socket, so it connects to an abstract one that leads into the tunnel."""
-        name = f"kybern-tunnel-{secrets.token_hex(16)}"
-        tunnel = await open_tunnel(agent.node)
-        try:
-            listener = socket.create_server(f"\0{name}", family=socket.AF_UNIX)
-        except OSError as error:
-            await tunnel.close()
-            raise errors.unavailable(f"cannot open a socket: {error.strerror}") from error
-        listener.setblocking(False)
-        relay = spawn(_relay(listener, tunnel), name="tunnel", expected=(OSError,))
-        try:
-            # A task that is cancelled before its start would close nothing.
-            await asyncio.sleep(0)
-            # The master has checked that the other end is this node.
-            expected = (_EXPECTED_NAME, agent.address)
-            connection = await connect(f"unix-abstract:{name}", self._tls, [*options, expected], patience)
-        except BaseException:
-            relay.cancel()
-            raise
-        return Connection(connection.channel, relay)
+
+async def through_tunnel(
+    open_tunnel: OpenTunnel, agent: AgentAddress, tls: Tls, options: Options = (), patience: float = CONNECT_TIMEOUT
+) -> Connection:
+    """A new connection that does not try the agent's address. The caller closes it.
+
+    Raises:
+        StatusError: when there is no tunnel, or the handshake in it fails.
+    """
+    # A gRPC channel cannot be given a socket, so it connects to an abstract one that leads into the tunnel.
+    name = f"kybern-tunnel-{secrets.token_hex(16)}"
+    tunnel = await open_tunnel(agent.node)
+    try:
+        listener = socket.create_server(f"\0{name}", family=socket.AF_UNIX)
+    except OSError as error:
+        await tunnel.close()
+        raise errors.unavailable(f"cannot open a socket: {error.strerror}") from error
+    listener.setblocking(False)
+    relay = spawn(_relay(listener, tunnel), name="tunnel", expected=(OSError,))
+    try:
+        # A task that is cancelled before its start would close nothing.
+        await asyncio.sleep(0)
+        # The master has checked that the other end is this node.
+        expected = (_EXPECTED_NAME, agent.address)
+        connection = await connect(f"unix-abstract:{name}", tls, [*options, expected], patience)
+    except BaseException:
+        relay.cancel()
+        raise
+    return Connection(connection.channel, relay)
 
 
 async def _relay(listener: socket.socket, tunnel: Pipe) -> None:

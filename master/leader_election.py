@@ -14,9 +14,10 @@ from kybern.client.leader import LeaderElector, Leadership
 from kybern.client.store import StoreClient
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
-from kybern.config.models import Cluster, ControllersConfig, SchedulerConfig, Tls
+from kybern.config.models import Cluster, ControllersConfig, SchedulerConfig
 from kybern.key import Key
 from kybern.pki import KeyPair
+from kybern.rpc.agents import AgentDialer
 from master.controllers.api.namespaces import Sweep
 from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_api
 from master.controllers.main import run_controllers
@@ -61,7 +62,7 @@ class LeaderElectedComponents:
         sweep: Sweep | None = None,
         store: StoreClient | None = None,
         settings: LiveSettings | None = None,
-        node_tls: Tls | None = None,
+        dialer: AgentDialer | None = None,
         heartbeats: Heartbeats | None = None,
         relay: Relay | None = None,
         rng: Random | None = None,
@@ -81,7 +82,7 @@ class LeaderElectedComponents:
         self._load_ca = authority
         self._ask = ask
         self._sweep = sweep
-        self._node_tls = node_tls
+        self._dialer = dialer
         elector = controllers if CONTROLLERS in components else scheduler
         extension = heartbeats.extension if heartbeats is not None else lambda: 0.0
         self._elector = LeaderElector(
@@ -135,6 +136,6 @@ class LeaderElectedComponents:
             authority=self._load_ca,
             ask=self._ask,
             sweep=self._sweep,
-            node_tls=self._node_tls,
+            dialer=self._dialer,
             monitor=NodeMonitor(context, self._heartbeats, self._relay, lambda: leadership.remaining),
         )

@@ -25,6 +25,8 @@ from kybern.config.models import Cluster, MasterConfig
 from kybern.daemon import StartupError
 from kybern.errors import UserError
 from kybern.pki import KeyPair
+from kybern.rpc.agents import AgentDialer
+from kybern.rpc.tunnels import TunnelClient
 from kybern.tasks import supervise
 from kybern.version import version
 from master.apiserver.bootstrap.controller import BootstrapController
@@ -112,7 +114,10 @@ async def serve(config: MasterConfig, process: daemon.Daemon) -> None:
             process.ready(f"{', '.join(config.components)} at {', '.join(config.api_servers)}")
             settings = LiveSettings(config.cluster)
             follower = SettingsFollower(client, config.cluster, settings)
-            elected = after(follower.synced.wait, _run_leader_elected(config, settings, client, client))
+            tunnels = TunnelClient(config.client_tls, lambda: config.api_servers)
+            stack.push_async_callback(tunnels.close)
+            dialer = AgentDialer(config.client_tls, tunnels.open)
+            elected = after(follower.synced.wait, _run_leader_elected(config, settings, client, client, dialer))
             await until_stopped(process, [follower.run(), elected])
 
 
@@ -167,6 +172,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
             server.settings,
             scheduler,
             controllers,
+            api.dialer,
             store,
             rest.extensions,
             server.handlers.heartbeats,
@@ -208,6 +214,7 @@ def _run_leader_elected(
     settings: LiveSettings,
     scheduler: Client,
     controllers: Client,
+    dialer: AgentDialer,
     store: StoreClient | None = None,
     extensions: AvailabilityController | None = None,
     heartbeats: Heartbeats | None = None,
@@ -233,7 +240,7 @@ def _run_leader_elected(
             sweep=partial(sweep, extensions) if extensions is not None else None,
             store=store,
             settings=settings,
-            node_tls=config.client_tls,
+            dialer=dialer,
             heartbeats=heartbeats,
             relay=relay,
         ).run()

@@ -27,6 +27,7 @@ from kybern.config.models import NodeConfig
 from kybern.config.settings import KEY, NODE_RESTART, configz
 from kybern.daemon import StartupError
 from kybern.key import Key
+from kybern.rpc.tunnels import TunnelClient
 from kybern.struct import replace
 from kybern.version import version
 from node.agent.agent import Agent
@@ -130,9 +131,10 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
     clock = SystemClock()
     runtime = runtime_of(config, clock)
     client = NodeClient(config.masters, config.tls)
+    informers = Informers(client)
+    masters = MasterDiscovery(config, informers.of(kinds.ENDPOINT_SLICES), client.learn)
+    to_peers = TunnelClient(config.tls, masters.addresses)
     try:
-        informers = Informers(client)
-        masters = MasterDiscovery(config, informers.of(kinds.ENDPOINT_SLICES), client.learn)
         await masters.start()
         base, settings = config.cluster, LiveSettings(config.cluster)
         follower = SettingsFollower(client, base, settings, config.data_dir / KEY)
@@ -142,7 +144,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         async def settings_page() -> Page:
             return Page("application/json", configz(base, settings.current))
 
-        blobs = BlobService(config, clock)
+        blobs = BlobService(config, clock, to_peers.open)
         async with (
             serving(
                 config.agent_address,
@@ -171,6 +173,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             node = _Node(config, client, agent, network, informers, masters, follower)
             await node.run(process)
     finally:
+        await to_peers.close()
         await runtime.close()
         await client.close()
 

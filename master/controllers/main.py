@@ -15,8 +15,9 @@ from kybern.api import resources
 from kybern.api.resources import Registry, Resource
 from kybern.backoff import Backoff
 from kybern.client.controller import Controller, ControllerContext
-from kybern.config.models import ControllersConfig, PowerOffHook, Tls
+from kybern.config.models import ControllersConfig, PowerOffHook
 from kybern.pki import KeyPair
+from kybern.rpc.agents import AgentDialer
 from master.controllers.api.api_services import ApiServiceController
 from master.controllers.api.crd import CrdController
 from master.controllers.api.flow_schemas import FlowSchemaController
@@ -83,8 +84,8 @@ class Settings:
     power_off: PowerOffHook | None = None
     # Empties a namespace in other API servers.
     sweep: Sweep | None = None
-    # The certificate for calls to node agents.
-    node_tls: Tls | None = None
+    # Connects to node agents.
+    dialer: AgentDialer | None = None
 
 
 ControllerFactory = Callable[[ControllerContext, Settings], Controller]
@@ -146,7 +147,7 @@ TABLE: Mapping[str, ControllerFactory] = {
     TokenSecretController.name: lambda context, settings: TokenSecretController(context, settings.ca_pem),
     RootCaPublisher.name: lambda context, settings: RootCaPublisher(context, settings.ca_pem),
     PowerOffController.name: lambda context, settings: PowerOffController(context, settings.power_off),
-    VolumeBackupController.name: lambda context, settings: VolumeBackupController(context, settings.node_tls),
+    VolumeBackupController.name: lambda context, settings: VolumeBackupController(context, settings.dialer),
 }
 
 
@@ -173,13 +174,13 @@ async def run_controllers(
     ask: ApiGetter = no_metrics_api,
     sweep: Sweep | None = None,
     monitor: NodeMonitor | None = None,
-    node_tls: Tls | None = None,
+    dialer: AgentDialer | None = None,
 ) -> None:
     """Run every controller that is not disabled until cancelled; the caller runs `context.informers`."""
     config = config or ControllersConfig()
     if config.disabled:
         log.info("disabled controllers: %s", ", ".join(config.disabled))
-    settings = Settings(ca_pem, tuple(served), authority, ask, monitor, config.power_off, sweep, node_tls)
+    settings = Settings(ca_pem, tuple(served), authority, ask, monitor, config.power_off, sweep, dialer)
     controllers = [(make, make(context, settings)) for name, make in TABLE.items() if name not in config.disabled]
     async with asyncio.TaskGroup() as tasks:
         for make, controller in controllers:

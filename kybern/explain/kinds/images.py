@@ -61,7 +61,7 @@ def _of_the_cluster(image: str, said: str) -> Finding | None:
         step = Next("Build it for this node's platform, and push it again", push)
         return Finding("ImagePlatformMissing", f"Image {image} cannot run on the node: {why}.", step)
     if "of the pushed image" in said:
-        step = Next("Bring back the nodes that store it and open port 10250 between nodes, or push it again", push)
+        step = Next("Bring back the nodes that store it, or push it again", push)
         return Finding("PushedImageUnavailable", f"Image {image} cannot be fetched: {why}.", step)
     if "the setting registries is wrong" in said:
         step = Next("Create the Secret, or correct its name in the setting", "kybern config get registries")

@@ -12,7 +12,6 @@ from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.kinds import Kind
-from kybern.config.models import Tls
 from kybern.key import Key
 from kybern.rpc.agents import AgentDialer
 from master.controllers.backups.state import ClusterCaches
@@ -28,10 +27,10 @@ class VolumeBackupController(Controller):
 
     name = "volume-backup-controller"
 
-    def __init__(self, context: ControllerContext, nodes: Tls | AgentDialer | AskNode | None = None) -> None:
+    def __init__(self, context: ControllerContext, nodes: AgentDialer | AskNode | None = None) -> None:
         """`nodes` connects to their agents, or in tests stands in for them."""
         super().__init__(context)
-        self._nodes = AgentDialer(nodes) if isinstance(nodes, Tls) else nodes
+        self._nodes = nodes
         self._worker: NamespaceWorker | None = None
         self._caches = ClusterCaches(
             claims=self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._of_claim),

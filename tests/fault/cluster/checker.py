@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from tests.fault.cluster.history import BARE, JOB, WEB, History, Loss, Restore, Run
-from tests.fault.cluster.plan import AGENT_PORT, ALL_MASTERS, CUT, GRPC_PORT, KILL, PAUSE, REBOOT, Fault
+from tests.fault.cluster.history import BARE, JOB, WEB, History, Loss, Restore, Run, Twin
+from tests.fault.cluster.plan import AGENT_PORT, ALL_MASTERS, CLONE, CUT, GRPC_PORT, KILL, PAUSE, REBOOT, Fault
 
 # How many seconds a container's last record may lie before the power cut that ended it, on a busy machine.
 MAX_SILENCE = 20.0
@@ -89,7 +89,11 @@ def _repeated_jobs(history: History, runs: list[Run]) -> Iterator[Violation]:
 
 
 def _ended_as_twin(history: History, run: Run) -> bool:
-    return any(run.host in t.hosts and t.start - MAX_SILENCE <= run.last <= t.end for t in history.twins)
+    """Whether it ended because its host gave way. The host that stays has no excuse."""
+    return any(
+        run.host in set(twin.hosts) - twin.running and twin.start - MAX_SILENCE <= run.last <= twin.end
+        for twin in history.twins
+    )
 
 
 def _forgotten(history: History, run: Run) -> bool:
@@ -194,8 +198,17 @@ def _twins(history: History) -> Iterator[Violation]:
             yield Violation(Kind.TWO_MACHINES, f"{what}; the second ran no pods while the first was cut off")
         if len(twin.running) != 1:
             yield Violation(Kind.TWO_MACHINES, f"{what}; {len(twin.running)} of them ran pods in the end")
+        elif twin.running != {_rightful(history, twin)}:
+            yield Violation(Kind.TWO_MACHINES, f"{what}; {_rightful(history, twin)} had to give way")
         elif not twin.told:
             yield Violation(Kind.TWO_MACHINES, f"{what}; nothing told the operator")
+
+
+def _rightful(history: History, twin: Twin) -> str:
+    """A replacement keeps the node. A clone gets it only if the original is lost."""
+    first, second = twin.hosts
+    lost = any(loss.node == twin.node and twin.start <= loss.time <= twin.end for loss in history.losses)
+    return first if twin.clone and not (lost and second in twin.running) else second
 
 
 def _false_losses(history: History) -> Iterator[Violation]:
@@ -211,7 +224,7 @@ def explained(history: History, loss: Loss) -> bool:
     severed: set[str] = set()
     for fault in (outage.fault for outage in outages):
         if fault.flow is None:
-            if fault.host == loss.node and (fault.kind != KILL or fault.daemon == "node"):
+            if fault.host == loss.node and fault.kind != CLONE and (fault.kind != KILL or fault.daemon == "node"):
                 return True
         elif fault.flow.port != AGENT_PORT and loss.node in (fault.host, *fault.flow.peers):
             severed |= set(fault.flow.peers) if fault.host == loss.node else {fault.host}

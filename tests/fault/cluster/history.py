@@ -81,6 +81,8 @@ class Twin:
     told: bool
     # False if the second host ran no pods although the first was cut off.
     took_over: bool = True
+    # Whether the second host was a copy that started beside the first.
+    clone: bool = False
 
 
 @dataclass(frozen=True, slots=True)

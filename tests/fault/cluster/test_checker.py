@@ -26,7 +26,7 @@ from tests.fault.cluster.history import (
     Watched,
     parse_run,
 )
-from tests.fault.cluster.plan import AGENT_PORT, CUT, GRPC_PORT, KILL, PARTITION, PAUSE, RAFT_PORT, Fault
+from tests.fault.cluster.plan import AGENT_PORT, CLONE, CUT, GRPC_PORT, KILL, PARTITION, PAUSE, RAFT_PORT, Fault
 
 DB = Run(DATABASE, "database-0", "db", "n1", 0, 1001, acknowledged=["a", "b"])
 LEADER = Run(MEMBER, "member-0", "member", "n1", 0, 1001)
@@ -170,7 +170,9 @@ TWIN = Twin("n1", ("n1", "n3"), 30, 60, frozenset({"n3"}), told=True)
         (TWIN, set()),
         (replace(TWIN, told=False), {Kind.TWO_MACHINES}),
         (replace(TWIN, took_over=False), {Kind.TWO_MACHINES}),
-        (replace(TWIN, running=frozenset({"n1", "n3"})), {Kind.TWO_MACHINES}),
+        (replace(TWIN, running=frozenset({"n1", "n3"})), {Kind.TWO_MACHINES, Kind.DOUBLE_RUN, Kind.NEEDLESS_KILL}),
+        (replace(TWIN, running=frozenset({"n1"})), {Kind.TWO_MACHINES, Kind.DOUBLE_RUN, Kind.NEEDLESS_KILL}),
+        (replace(TWIN, clone=True), {Kind.TWO_MACHINES}),
         (replace(TWIN, running=frozenset()), {Kind.TWO_MACHINES}),
         (replace(TWIN, end=45), {Kind.DOUBLE_RUN, Kind.NEEDLESS_KILL}),
         (replace(TWIN, hosts=("n2", "n3")), {Kind.DOUBLE_RUN, Kind.NEEDLESS_KILL}),
@@ -179,6 +181,13 @@ TWIN = Twin("n1", ("n1", "n3"), 30, 60, frozenset({"n3"}), told=True)
 def test_twins_may_overlap_until_one_gives_way_and_the_operator_is_told(twin: Twin, expected: set[Kind]) -> None:
     history = swapped(LEADER, replace(LEADER, last=50), replace(LEADER, host="n3", start=40))
     assert kinds(replace(history, twins=[twin])) == expected
+
+
+def test_a_clone_must_not_disturb_the_pods_of_its_original() -> None:
+    clone = replace(TWIN, running=frozenset({"n1"}), clone=True)
+    assert kinds(replace(GOOD, twins=[clone])) == set()
+    restarted = swapped(LEADER, replace(LEADER, last=50), replace(LEADER, start=52))
+    assert kinds(replace(restarted, twins=[clone])) == {Kind.NEEDLESS_KILL}
 
 
 def outage(kind: str, host: str, daemon: str = "", flow: Flow | None = None) -> Outage:
@@ -216,6 +225,7 @@ def test_a_watcher_must_hear_of_every_change(watched: Watched, outages: list[Out
         ([], False),
         ([outage(CUT, "n1")], True),
         ([outage(CUT, "n2")], False),
+        ([outage(CLONE, "n1")], False),
         ([replace(outage(CUT, "n1"), start=10, end=40)], False),
         ([outage(KILL, "n1", "node")], True),
         ([outage(KILL, "n1", "docker")], False),

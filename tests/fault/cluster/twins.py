@@ -39,7 +39,7 @@ def strike(cluster: Cluster, hosts: Hosts, fault: Fault, stop: threading.Event) 
     running, told = _outcome(cluster, hosts, node, (first, second), stop)
     hosts.of[node], other = (second, first) if running == {second} else (first, second)
     faults.power_off(lab, other)
-    return Twin(node, (first, second), start, uptime(), running, told, took_over)
+    return Twin(node, (first, second), start, uptime(), running, told, took_over, fault.kind == CLONE)
 
 
 def _outcome(

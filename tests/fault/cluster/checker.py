@@ -186,7 +186,7 @@ def _misled_watchers(history: History) -> Iterator[Violation]:
             ]
             if any(outage.start <= silence.end and silence.start <= outage.end for outage in mute):
                 continue
-            if any(silence.start < time < silence.end - MAX_DEAFNESS for time in history.marked):
+            if any(silence.start < began and ended < silence.end - MAX_DEAFNESS for began, ended in history.marked):
                 span = f"from {silence.start:.1f} to {silence.end:.1f}"
                 yield Violation(Kind.DEAF_WATCHER, f"{silence.master} left {watcher.name} without changes {span}")
 

@@ -151,8 +151,8 @@ class History:
     restores: Sequence[Restore] = ()
     twins: Sequence[Twin] = ()
     losses: Sequence[Loss] = ()
-    # When marks were created, and the revision of each that the API has; None if it gave no answer.
-    marked: Sequence[float] = ()
+    # Between which times each mark was created, and the revision of each that the API has; None if it gave no answer.
+    marked: Sequence[tuple[float, float]] = ()
     marks: Mapping[str, int] | None = field(default_factory=dict)
     watchers: Sequence[Watched] = ()
 

@@ -213,10 +213,12 @@ WATCHED = Watched("watcher", {"a": 5})
         (replace(WATCHED, silences=[Silence("m1", 100, 150)]), [outage(PAUSE, "m2")], {Kind.DEAF_WATCHER}),
         (replace(WATCHED, silences=[Silence("m1", 100, 150)]), [outage(PAUSE, "m1")], set()),
         (replace(WATCHED, silences=[Silence("m1", 60, 120)]), [], set()),
+        # The silence began with this mark, which the watcher saw before its creator had an answer.
+        (replace(WATCHED, silences=[Silence("m1", 104.5, 150)]), [], set()),
     ],
 )
 def test_a_watcher_must_hear_of_every_change(watched: Watched, outages: list[Outage], expected: set[Kind]) -> None:
-    assert kinds(replace(GOOD, marked=[105], marks={"a": 5}, watchers=[watched], outages=outages)) == expected
+    assert kinds(replace(GOOD, marked=[(104, 105)], marks={"a": 5}, watchers=[watched], outages=outages)) == expected
 
 
 @pytest.mark.parametrize(

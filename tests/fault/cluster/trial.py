@@ -46,7 +46,7 @@ class Trial:
         self._job_results: dict[str, str] = {}
         self._deleted: set[str] = set()
         self._next_deletion = 0.0
-        self._marked: list[float] = []
+        self._marked: list[tuple[float, float]] = []
         self._losses: list[tuple[str, float]] = []
         self._watchers = [Watcher(cluster.lab, _MARKS, first) for first in range(len(self._hosts.masters))]
         self._background: list[Future[None]] = []
@@ -171,10 +171,11 @@ class Trial:
 
     def _mark(self) -> bool:
         """Give the watchers something to see."""
-        mark = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": f"mark-{uptime():.1f}"}}
+        began = uptime()
+        mark = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": f"mark-{began:.1f}"}}
         created = self._cluster.attempt("create", f"--raw={_MARKS}", "-f-", stdin=json.dumps(mark)) is not None
         if created:
-            self._marked.append(uptime())
+            self._marked.append((began, uptime()))
         return created
 
     def _tend_jobs(self, *, create: bool) -> None:

@@ -200,26 +200,32 @@ class Cacher:
             raise _stale()
 
     async def _check_sync(self) -> None:
-        """Notice a lost store or a stuck watch. Watches end then: their bookmarks would say that nothing changes."""
         await self._synced.wait()
-        loop = asyncio.get_running_loop()
-        failing_since = -math.inf
         while True:
             await asyncio.sleep(until_tick(_SYNC_CHECK_INTERVAL))
-            if self.fresh_within(_SYNC_CHECK_INTERVAL / 2):
-                continue
-            began = loop.time()
-            try:
-                await self.fresh()
-            except StatusError as error:
-                # Counted from the first failure, not the last success: this process may have been paused.
-                if failing_since <= self._fresh_at:
-                    failing_since = began
-                elif not self.stale and loop.time() - failing_since >= STALE_AFTER:
-                    log.warning("%s; answering 503 until it has caught up", error)
-                    self.stale = True
-                    for watcher in [w for cache in self._caches.values() for w in cache.watchers()]:
-                        watcher.end(_stale())
+            if not self.fresh_within(_SYNC_CHECK_INTERVAL / 2):
+                try:
+                    await self.fresh()
+                except StatusError as error:
+                    log.log(logging.DEBUG if self.stale else logging.INFO, "%s", error)
+
+    async def _notice_stale(self) -> None:
+        """Notice a lost store or a stuck watch. Watches end then: their bookmarks would say that nothing changes.
+
+        Apart from the checks, since a call to a lost store may take longer than `STALE_AFTER` to fail.
+        """
+        await self._synced.wait()
+        # Counted in rounds, not on the clock: this process may have been paused.
+        unconfirmed = 0.0
+        while True:
+            before = self._fresh_at
+            await asyncio.sleep(until_tick(_SYNC_CHECK_INTERVAL))
+            unconfirmed = 0.0 if self._fresh_at > before else unconfirmed + _SYNC_CHECK_INTERVAL
+            if unconfirmed > STALE_AFTER and not self.stale:
+                log.warning("%s; answering 503 until it has", _stale())
+                self.stale = True
+                for watcher in [w for cache in self._caches.values() for w in cache.watchers()]:
+                    watcher.end(_stale())
 
     async def reached(self, revision: int) -> None:
         """Wait until the cache has seen every change up to a revision.
@@ -260,6 +266,7 @@ class Cacher:
             tasks.create_task(self._bookmarks(), name="watch-bookmarks")
             tasks.create_task(self._ask_for_progress(), name="watch-progress")
             tasks.create_task(self._check_sync(), name="watch-sync-check")
+            tasks.create_task(self._notice_stale(), name="watch-stale-check")
 
     async def _follow(self) -> None:
         backoff = Backoff(base=0.1, cap=2.0)

@@ -110,6 +110,30 @@ def test_master_with_a_stuck_watch_answers_503_and_recovers() -> None:
     run_virtual(main())
 
 
+def test_master_ends_its_watches_after_10_s_without_the_store_however_long_calls_hang(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        async with two_masters() as (world, other, store):
+            answering, revision = asyncio.Event(), store.revision
+
+            async def hanging() -> int:
+                await answering.wait()
+                return await revision()
+
+            monkeypatch.setattr(store, "revision", hanging)
+            await asyncio.sleep(8)
+            assert other.ready()
+            with pytest.raises(StatusError, match="not caught up"):
+                async with asyncio.timeout(5):
+                    async for _ in ServedClient(other).watch(SECRETS, since=other.cacher.revision):
+                        pass
+            answering.set()
+            await world.until(other.ready)
+
+    run_virtual(main())
+
+
 def test_lagging_master_selects_webhooks_by_the_current_labels_of_a_namespace() -> None:
     async def main() -> None:
         async with two_masters() as (world, other, store):

@@ -115,11 +115,11 @@ def test_master_ends_its_watches_after_10_s_without_the_store_however_long_calls
 ) -> None:
     async def main() -> None:
         async with two_masters() as (world, other, store):
-            answering, revision = asyncio.Event(), store.revision
+            answering = asyncio.Event()
 
             async def hanging() -> int:
                 await answering.wait()
-                return await revision()
+                return await world.server.storage.revision()
 
             monkeypatch.setattr(store, "revision", hanging)
             await asyncio.sleep(8)

@@ -14,14 +14,16 @@ from kybern.api.errors import Reason, StatusError
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.agents import AgentAddress, AgentDialer
-from kybern.rpc.connections import CONNECT_TIMEOUT, Connection, ConnectionPool
-from kybern.rpc.credentials import RARE_KEEPALIVE_OPTIONS
+from kybern.rpc.connections import CONNECT_TIMEOUT, PATIENT_OPTIONS, Connection, ConnectionPool
+from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS, RARE_KEEPALIVE_OPTIONS
 from kybern.rpc.errors import from_rpc
 from kybern.timing import MAX_USAGE_INTERVAL
 from master.interface import PodLocation
 
 _IDLE_TIMEOUT = 60.0
 _RETRY_INTERVAL = 0.5
+# A session may copy large files over a slow link. The fixed window bounds the data behind which pings and shells wait.
+_SESSION_OPTIONS = (*PATIENT_OPTIONS, *FIXED_WINDOW_OPTIONS)
 _STATS, _STATS_REQUEST = "/kybern.v1.NodeAgent/Stats", pb.StatsRequest().SerializeToString()
 _STATS_TIMEOUT = 10.0
 # Nobody waits for statistics, and a master that is merely slow must not ask thousands of nodes for tunnels.
@@ -59,7 +61,7 @@ class NodeAgents:
         deadline = loop.time() + CONNECT_TIMEOUT
         while True:
             try:
-                return await self._dialer.connect(agent)
+                return await self._dialer.connect(agent, _SESSION_OPTIONS)
             except StatusError as error:
                 if loop.time() >= deadline:
                     raise _unreachable(agent, error.message) from None

@@ -8,6 +8,7 @@ import os
 import socket
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Any
 
 import grpc.aio
 import pytest
@@ -179,6 +180,30 @@ async def test_a_dead_stream_at_this_master_does_not_hide_the_live_one_at_anothe
     node = await world.join("n1", world.masters[0])
     with world.masters[1].nodes.attached("n1", lambda _: None):
         assert await world.masters[1].name_of(node) == "n1"
+
+
+class SlowPipe:
+    """Brings the node's bytes at 2 Mbit/s."""
+
+    def __init__(self, pipe: tunnels.Pipe) -> None:
+        self._pipe, self.write, self.close = pipe, pipe.write, pipe.close
+
+    async def read(self) -> bytes:
+        data = await self._pipe.read()
+        await asyncio.sleep(len(data) / 250_000)
+        return data
+
+
+async def test_a_session_outlives_a_ping_that_waits_behind_its_data_on_a_slow_link(world: World) -> None:
+    async def open_slowly(name: str) -> Any:
+        return SlowPipe(await world.masters[0].tunnels.open(name))
+
+    node, size = await world.join("n1", world.masters[0]), 1_500_000
+    world.served["n1"].service.pages.add("large", lambda: asyncio.sleep(0, Page("text/plain", bytes(size))))
+    agents = NodeAgents(AgentDialer(tls(world.folder, "master"), open_slowly))
+    world.stack.push_async_callback(agents.close)
+    async with agents.stub(PodLocation(*node, "", "")) as stub:
+        assert sum([len(page.data) async for page in stub.Page(pb.PageRequest(path="large"))]) == size
 
 
 async def accept(world: World, certificate: str, tunnel: str) -> grpc.aio.StreamStreamCall[TunnelFrame, TunnelFrame]:

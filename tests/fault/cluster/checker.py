@@ -20,6 +20,8 @@ MAX_SILENCE = 20.0
 AFTERMATH = 15.0
 # For so many seconds, a watch may stay open without bringing a change that has been made.
 MAX_DEAFNESS = 30.0
+# A runtime that is killed within so many seconds of a container's exit may lose the exit code, and report 255.
+EXIT_WINDOW = 1.0
 
 
 class Kind(StrEnum):
@@ -78,9 +80,11 @@ def _double_runs(history: History, runs: list[Run]) -> Iterator[Violation]:
 
 
 def _repeated_jobs(history: History, runs: list[Run]) -> Iterator[Violation]:
-    """Finished work runs again only if the knowledge of it was lost: with a node's power, its host, or in a restore."""
+    """Finished work runs again only if a power cut, the runtime's death, a twin or a restore took the news of it."""
     for first, second in itertools.pairwise(runs):
         if not first.done or second.start < first.last or _lost_power(history, first):
+            continue
+        if any(host == first.host and abs(time - first.last) <= EXIT_WINDOW for host, time in history.runtime_kills):
             continue
         twins = [twin for twin in history.twins if first.host in twin.hosts or second.host in twin.hosts]
         between = [(t.start, t.end) for t in twins] + [(r.start, _known_until(history, r)) for r in history.restores]

@@ -132,6 +132,8 @@ class History:
     # A run with a record after this time still runs. All faults were undone before it.
     observed: float
     reboots: Sequence[Reboot] = ()
+    # The host and the time of each kill of Docker or containerd.
+    runtime_kills: Sequence[tuple[str, float]] = ()
     # UIDs of the pods that the test itself deleted.
     deleted: frozenset[str] = frozenset()
     # How many pods of each role must run.

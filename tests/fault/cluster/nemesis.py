@@ -33,6 +33,7 @@ class Nemesis:
         self.stop = threading.Event()
         self.outages: list[Outage] = []
         self.reboots: list[Reboot] = []
+        self.runtime_kills: list[tuple[str, float]] = []
         self.restores: list[Restore] = []
         self.twins: list[Twin] = []
         # Daemons that ended although nobody killed them.
@@ -97,6 +98,8 @@ class Nemesis:
             faults.pause(lab, host)
             return lambda: faults.resume(lab, host)
         if fault.kind == KILL:
+            if host in lab.file.nodes and fault.daemon != "node":
+                self.runtime_kills.append((host, uptime()))
             faults.kill(lab, host, fault.daemon, signal.SIGKILL)
             return lambda: lifecycle.start_host(lab, host)
         began = uptime()

@@ -161,6 +161,22 @@ def test_a_finished_job_may_run_again_after_a_restore(start: float, expected: se
     assert kinds(replace(history, restores=[Restore(start, start + 5, frozenset())])) == expected
 
 
+@pytest.mark.parametrize(
+    ("host", "after", "expected"),
+    [
+        (WORK.host, 0.1, set()),
+        (WORK.host, 3, {Kind.REPEATED_JOB}),
+        (WORK.host, -3, {Kind.REPEATED_JOB}),
+        ("other", 0.1, {Kind.REPEATED_JOB}),
+    ],
+)
+def test_a_runtime_loses_an_exit_code_only_if_it_is_killed_at_that_moment(
+    host: str, after: float, expected: set[Kind]
+) -> None:
+    history = swapped(WORK, WORK, replace(WORK, pod_uid="new", start=200, last=210))
+    assert kinds(replace(history, runtime_kills=[(host, WORK.last + after)])) == expected
+
+
 TWIN = Twin("n1", ("n1", "n3"), 30, 60, frozenset({"n3"}), told=True)
 
 

@@ -140,6 +140,7 @@ class Trial:
             runs=runs,
             observed=observed,
             reboots=nemesis.reboots,
+            runtime_kills=nemesis.runtime_kills,
             deleted=frozenset(self._deleted),
             replicas=replicas,
             jobs=self._jobs,

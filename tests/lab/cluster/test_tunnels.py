@@ -11,6 +11,8 @@ from datetime import UTC, datetime
 import pytest
 
 from kybern.host.example_images import images
+from lab.cluster import faults
+from lab.host.packet_filter import Flow
 from tests.image_archives import saved, tar
 from tests.lab.cluster.test_settings import on_host, shell
 
@@ -41,14 +43,14 @@ def hidden(cluster):
     try:
         shell(cluster, f"kybern config set volume_backup.destination={destination} volume_backup.schedule=never")
         for node in cluster.lab.file.nodes:
-            cluster.command("cut", node, "--from", "all", "--new")
+            faults.drop(cluster.lab, node, Flow(outbound=False, new=True))
             # Connections that are open would go on.
             cluster.command("kill", node, "node")
             cluster.command("start", node, "node")
         yield cluster
     finally:
         for node in cluster.lab.file.nodes:
-            cluster.command("heal", node)
+            faults.heal(cluster.lab, node)
         cluster.kubectl("delete", "pod/hidden", "pvc/hidden", "--ignore-not-found")
         shell(cluster, "kybern image remove hidden:1", check=False)
         shell(cluster, "kybern config unset volume_backup", check=False)

@@ -193,7 +193,8 @@ class HollowNode(ABC):
                 for c in pod["spec"]["containers"]
             ],
         }  # fmt: skip
-        await self.patch(resources.PODS, meta["name"], {"status": status}, meta["namespace"], "status")
+        if pod.get("status", {}).get("phase") != "Running":
+            await self.patch(resources.PODS, meta["name"], {"status": status}, meta["namespace"], "status")
         self.pods[meta["uid"]] = {"namespace": meta["namespace"], "pod": meta["name"], "pod_uid": meta["uid"]}
 
 

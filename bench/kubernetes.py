@@ -505,6 +505,8 @@ def main() -> None:
         parser.error(f"there is no part {min(unknown)!r}; there are {', '.join(known)}")
     if "disk" in options.parts and shutil.which("strace") is None:
         parser.error("the part 'disk' counts fsyncs with strace: install it, or name the other parts")
+    if options.logs and not options.logs.is_dir():
+        parser.error(f"--logs: there is no folder {options.logs}")
     if options.masters > 1 and options.only != "kybern":
         parser.error("--masters above 1 needs --only kybern")
     names = [options.only] if options.only else ["kybern", "kubernetes"]

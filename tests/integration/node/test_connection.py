@@ -59,6 +59,7 @@ class Scene:
 
     def client(self, *addresses, name="n1", tls=None):
         client = NodeClient(addresses, tls or self.tls(name))
+        client.registration = "uid/1/token"
         self.stack.push_async_callback(client.close)
         return client
 
@@ -263,8 +264,12 @@ async def test_a_master_that_is_found_later_is_used(scene):
 
 async def test_only_the_holder_of_the_claim_is_heard_and_asked_for_tunnels(scene):
     master = await scene.master()
-    await add_node(master, "n1", annotations={node_claims.CLAIM: '{"generation":2,"token":"t"}'})
+    claimed = {"name": "n1", "annotations": {node_claims.CLAIM: '{"generation":2,"token":"t"}'}}
+    earlier = scene.client(master.address)
+    await earlier.create(resources.NODES, {"metadata": claimed})
+    await earlier.close()
     uid = read((await master.api.list(resources.NODES, "")).items[0])["metadata"]["uid"]
+    master.heard.clear()
     client, asked = scene.client(master.address), []
     client.on_tunnel = lambda *request: asked.append(request)
     client.registration = f"{uid}/1/s"

@@ -100,7 +100,7 @@ class WatchOptions:
     bookmarks: bool = False
     # WatchList: initial events, then a bookmark annotated `k8s.io/initial-events-end: "true"`.
     send_initial_events: bool = False
-    # Send only one of this many bookmarks.
+    # Send only one of this many bookmarks; with 0, none.
     bookmark_every: int = 1
     # Of Nodes: leave out changes of nothing but the times of heartbeats.
     skip_heartbeats: bool = False

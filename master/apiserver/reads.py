@@ -205,8 +205,10 @@ class Reader:
             since = cacher.revision
             initial = list(cache.candidates(selection))
         watcher = cache.watch(selection, since, cacher.revision, skip_heartbeats=options.skip_heartbeats)
-        # Watches that start together, as after a restart, must not get their rare bookmarks together.
-        watcher.skip_bookmarks(options.bookmark_every, next(self._watches))
+        if options.bookmark_every:
+            # Watches that start together, as after a restart, must not get their rare bookmarks together.
+            watcher.skip_bookmarks(options.bookmark_every, next(self._watches))
+            cache.bookmarked.add(watcher)
         if options.on_start is not None:
             options.on_start(watcher.is_current)
         try:

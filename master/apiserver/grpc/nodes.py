@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
-import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from functools import partial
@@ -176,7 +175,7 @@ class _Stream:
         watch = self._reads.watch(
             self._caller,
             request.watch,
-            bookmark_every=sys.maxsize,
+            bookmark_every=0,
             page_bytes=MESSAGE_BYTES,
             on_start=partial(self._is_current.__setitem__, request.id),
         )

@@ -368,7 +368,7 @@ class Cacher:
         while True:
             await asyncio.sleep(BOOKMARK_INTERVAL)
             for cache in self._caches.values():
-                for watcher in cache.watchers():
+                for watcher in cache.bookmarked:
                     watcher.bookmark(self.revision)
 
     async def _ask_for_progress(self) -> None:

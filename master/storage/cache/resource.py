@@ -66,6 +66,8 @@ class ResourceCache:
         self._watchers: set[Watcher] = set()
         # Those of Nodes that skip heartbeats.
         self._quiet_watchers: set[Watcher] = set()
+        # Those that get bookmarks. The nodes' watches do not, and merely visiting them all would cost much.
+        self.bookmarked: set[Watcher] = set()
         self.listeners: list[Listener] = []
         self._indexed = _INDEXED.get((resource.group, resource.kind))
         # By the value of the indexed field, or by `_NAMED` and the name, that they select.
@@ -171,6 +173,7 @@ class ResourceCache:
         """End a watch."""
         self._watchers.discard(watcher)
         self._quiet_watchers.discard(watcher)
+        self.bookmarked.discard(watcher)
         watched = self._watched_value(watcher.selection)
         if watched and (bucket := self._watchers_at.get(watched)) is not None:
             bucket.discard(watcher)

@@ -12,6 +12,7 @@ from typing import Any
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import node_leases
+from kybern.api.types import Lease, decode
 from kybern.client.interface import Client, WriteOptions
 from kybern.clock import Clock, rfc3339_micro
 from kybern.config.models import NodeConfig
@@ -46,6 +47,8 @@ class NodeLease:
         self._own_timing = timing(config.cluster, 1)
         # The seconds that a stopping agent has asked for.
         self._extension = 0.0
+        # Those that the previous agent had asked for; None until they are needed.
+        self._previous: float | None = None
         self._owner = ""
         self._failing = False
         self._attempts: list[asyncio.Task[None]] = []
@@ -144,14 +147,13 @@ class NodeLease:
         """`lasting` is the duration of a Lease beside heartbeats; the grace period then goes into an annotation."""
         if not (uid := self._uid()):
             return
+        asked = self._extension or await self._inherited()
         name, now = self._config.name, rfc3339_micro(self._clock.now())
         # Beside heartbeats, the masters add what the cluster's size asks for.
-        grace = max(1, round(max(self._extension, (self._own_timing if lasting else self._timing).grace_period)))
+        grace = max(1, round(max(asked, (self._own_timing if lasting else self._timing).grace_period)))
         spec = {"holderIdentity": name, "leaseDurationSeconds": max(grace, round(lasting)), "renewTime": now}
         annotations = {node_leases.GRACE_PERIOD: node_leases.annotation(grace, now) if lasting else None}
         patch: dict[str, Any] = {"metadata": {"annotations": annotations}, "spec": dict(spec)}
-        if not self._extension and not self._started():
-            del patch["metadata"]["annotations"], patch["spec"]["leaseDurationSeconds"]
         # A Node may be replaced.
         owners = {"ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid}]}
         if uid != self._owner:
@@ -164,6 +166,20 @@ class NodeLease:
             annotated = {"annotations": annotations} if lasting else {}
             await self._create({"name": name, "namespace": NAMESPACE, **annotated, **owners}, spec)
         self._owner = uid
+
+    async def _inherited(self) -> float:
+        """The previous agent's grace period, until this one has started. The Lease's duration may be far longer."""
+        if self._started():
+            return 0.0
+        if self._previous is None:
+            try:
+                document = await self._client.get(resources.LEASES, self._config.name, NAMESPACE)
+            except StatusError as error:
+                if error.reason != Reason.NOT_FOUND:
+                    raise
+                return 0.0
+            self._previous = node_leases.grace_period(decode(document, Lease))
+        return self._previous
 
     async def _create(self, metadata: dict[str, object], spec: dict[str, object]) -> None:
         lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -12,7 +13,8 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import unavailable
-from kybern.api.types import Condition
+from kybern.api.helpers import node_leases
+from kybern.api.types import Condition, Lease, decode
 from kybern.client import kinds
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer
@@ -270,5 +272,28 @@ def test_the_lease_is_extended_until_the_next_agent_has_started(tmp_path: Path, 
         assert await duration() == seconds
         node.runtime.restore()
         assert await duration() == usual
+
+    scenario(tmp_path, steps)
+
+
+def test_an_agent_that_dies_while_it_starts_has_the_usual_grace_period(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        def lease() -> Lease:
+            return decode(json.dumps(node.client.all(resources.LEASES)[0]).encode(), Lease)
+
+        node.start()
+        await asyncio.sleep(15)
+        await node.stop()
+        # As beside heartbeats.
+        renewed = node.client.all(resources.LEASES)[0]["spec"]["renewTime"]
+        annotations = {node_leases.GRACE_PERIOD: node_leases.annotation(8, renewed)}
+        patch = {"metadata": {"annotations": annotations}, "spec": {"leaseDurationSeconds": 480}}
+        await node.client.patch(resources.LEASES, "n1", patch, "kube-node-lease")
+        before = lease()
+        node.runtime.lose()
+        node.start()
+        await asyncio.sleep(15)
+        assert lease().spec.renew_time != before.spec.renew_time
+        assert node_leases.grace_period(lease()) == 8
 
     scenario(tmp_path, steps)

@@ -480,6 +480,16 @@ def warn_of_old_etcd(tools: Path) -> None:
         print(f"etcd {text} slows Kubernetes' lists down; put 3.5.13 or later into {tools}", file=sys.stderr)
 
 
+def check(options: Options, parser: argparse.ArgumentParser) -> None:
+    """Refuse now what would fail only after minutes."""
+    if "disk" in options.parts and shutil.which("strace") is None:
+        parser.error("the part 'disk' counts fsyncs with strace: install it, or name the other parts")
+    if options.logs and not options.logs.is_dir():
+        parser.error(f"--logs: there is no folder {options.logs}")
+    if options.masters > 1 and options.only != "kybern":
+        parser.error("--masters above 1 needs --only kybern")
+
+
 def main() -> None:
     """Measure, and print the table."""
     known = [part for group in GROUPS for part in group]
@@ -503,12 +513,7 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.parts) - set(known):
         parser.error(f"there is no part {min(unknown)!r}; there are {', '.join(known)}")
-    if "disk" in options.parts and shutil.which("strace") is None:
-        parser.error("the part 'disk' counts fsyncs with strace: install it, or name the other parts")
-    if options.logs and not options.logs.is_dir():
-        parser.error(f"--logs: there is no folder {options.logs}")
-    if options.masters > 1 and options.only != "kybern":
-        parser.error("--masters above 1 needs --only kybern")
+    check(options, parser)
     names = [options.only] if options.only else ["kybern", "kubernetes"]
     try:
         if "kubernetes" in names:

@@ -205,10 +205,8 @@ class Reader:
             since = cacher.revision
             initial = list(cache.candidates(selection))
         watcher = cache.watch(selection, since, cacher.revision, skip_heartbeats=options.skip_heartbeats)
-        if options.bookmark_every:
-            # Watches that start together, as after a restart, must not get their rare bookmarks together.
-            watcher.skip_bookmarks(options.bookmark_every, next(self._watches))
-            cache.bookmarked.add(watcher)
+        # Watches that start together, as after a restart, must not get their rare bookmarks together.
+        cache.send_bookmarks(watcher, options.bookmark_every, next(self._watches))
         if options.on_start is not None:
             options.on_start(watcher.is_current)
         try:

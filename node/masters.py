@@ -42,7 +42,7 @@ def current_masters(configured: Sequence[str], known: Sequence[str], api: Endpoi
     listed = {f"[{host}]:{port}" if host.version == 6 else f"{host}:{port}" for host in hosts}
     members = map(ip.parse_address, api.metadata.annotations.get(machines.MASTERS_ANNOTATION, "").split(","))
     # Unless every master is a member of the store, one that is only down cannot be told from one that was removed.
-    return sorted(listed if hosts.issubset(members) else listed.union(known, configured))
+    return sorted(listed if hosts.issubset(members) else listed.union(known or configured))
 
 
 class MasterDiscovery:

@@ -17,6 +17,7 @@ import msgspec
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.bootstrap import tokens
+from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
@@ -36,6 +37,8 @@ CERTIFICATES = "kybern.v1.Certificates"
 _BAD_TOKEN_DELAY = 1.0
 _MAX_CONCURRENT_JOINS = 16
 _CLEANUP_INTERVAL = 60.0
+# Seconds for a master to accept a connection; enough for one lost packet.
+_PROBE_TIMEOUT = 2.0
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -97,6 +100,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
                     grpc.StatusCode.PERMISSION_DENIED,
                     "this token is for nodes; `kybern token create --master` makes one for a master",
                 )
+            await _check_master_is_gone(file, request.name, request.address)
             issued = self._issuer.master(request.name, request.address)
         elif request.kind == joining_pb2.HOST_KIND_NODE:
             name, address = request.name, request.address
@@ -151,6 +155,33 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
                 "the token is unknown or has expired; `kybern token create` on a master makes another one",
             )
         return token, stored["metadata"].get("creationTimestamp", "")
+
+
+async def _check_master_is_gone(file: ClusterFile, name: str, address: str) -> None:
+    """Joining takes the place of that name's member of the store, and two hosts may well have one host name.
+
+    Raises:
+        JoinRefusedError: when a daemon of that master listens at another address.
+    """
+    known = file.members.get(name, address)
+    if known != address and any(
+        await asyncio.gather(*(_listens(known, p) for p in (file.ports.store, file.ports.grpc)))
+    ):
+        raise JoinRefusedError(
+            grpc.StatusCode.ALREADY_EXISTS,
+            f"there is a master {name} already, and it runs at {known}: choose another --name, or stop "
+            "kybern-master and kybern-store there first",
+        )
+
+
+async def _listens(host: str, port: int) -> bool:
+    try:
+        async with asyncio.timeout(_PROBE_TIMEOUT):
+            _, writer = await asyncio.open_connection(host, port)
+    except OSError:
+        return False
+    writer.close()
+    return True
 
 
 async def _nodes(client: Client) -> list[dict[str, Any]]:

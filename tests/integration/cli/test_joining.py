@@ -227,3 +227,13 @@ async def test_a_node_gets_no_certificate_for_the_api_s_name_or_another_address(
         assert await asyncio.to_thread(run, ["certs", "renew", "--dir", str(folder)]) == 1
     assert "must be the one in the node's certificate" in capsys.readouterr().err
     assert certified(folder) == [ADDRESS]
+
+
+async def test_a_running_master_keeps_its_name(first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    before = (first / "cluster.yaml").read_bytes()
+    async with letting_in(first) as door:
+        taken = "--name", "m1", "--address", "127.0.0.2"
+        assert await door.join(tmp_path / "twin", door.token(masters=True), "master", *taken) == 1
+    assert "there is a master m1 already, and it runs at 127.0.0.1" in " ".join(capsys.readouterr().err.split())
+    assert (first / "cluster.yaml").read_bytes() == before
+    assert not (tmp_path / "twin" / "master.yaml").exists()

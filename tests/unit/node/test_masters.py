@@ -40,7 +40,8 @@ def api_slice(up: Sequence[str], members: Sequence[str], name: str = "kubernetes
     ("configured", "known", "up", "members", "masters"),
     [
         pytest.param([A], [A, B], [C], [C, D], [C, D], id="removed ones go, one that is down stays"),
-        pytest.param([A], [B], [C], [], [A, B, C], id="masters of 0.2.0 name no members"),
+        pytest.param([A], [], [C], [], [A, C], id="masters of 0.2.0 name no members"),
+        pytest.param([A], [B, C], [B, C], [C], [B, C], id="a removed one still runs; no former address returns"),
         pytest.param([A], [B], [], [], [B], id="nothing is listed"),
         pytest.param(["[fd00::1]:7"], [], ["[fd00::2]:1"], ["[fd00::2]:1"], ["[fd00::2]:7"], id="IPv6"),
         pytest.param([A, "10.0.0.2:1"], [], [C], [C], [], id="the port is unknown"),

@@ -40,6 +40,7 @@ def data_paths(layout: Layout, member: str) -> list[Path]:
     paths = [layout.data / name for name, lock in _LOCKS.items() if (layout.data / name / lock).is_file()]
     if member and (backups := layout.data / "store-copies").is_dir():
         paths += [Path(backup.file) for backup in snapshots.list_backups(backups, member)]
+        paths += _matching(backups, rf"{re.escape(member)}\.epoch")
     return [*paths, *_matching(layout.data / "run", _RUN), *_matching(layout.data / "volumes", _VOLUMES)]
 
 

@@ -60,7 +60,15 @@ def is_lost(node: Node) -> bool:
     return any(c.type == "Ready" and c.status == "Unknown" for c in node.status.conditions)
 
 
-def decide(node: Node, me: Machine, record: Record, *, asked: int | None = None, abandoned: bool = False) -> Step:
+def decide(
+    node: Node,
+    me: Machine,
+    record: Record,
+    *,
+    asked: int | None = None,
+    unanswered: bool = False,
+    abandoned: bool = False,
+) -> Step:
     """The next step.
 
     Args:
@@ -68,6 +76,7 @@ def decide(node: Node, me: Machine, record: Record, *, asked: int | None = None,
         me: this machine.
         record: what it remembers.
         asked: the generation whose holder it has asked for a sign of life.
+        unanswered: whether that question has stood for as long as a holder needs to find a master.
         abandoned: whether the holder's machine has become another node.
     """
     holder = holder_of(node)
@@ -80,7 +89,8 @@ def decide(node: Node, me: Machine, record: Record, *, asked: int | None = None,
         return Step.TAKE
     if _is_superseded(holder, me, record) or (asked is not None and holder.generation > asked):
         return Step.REFUSE
-    return Step.TAKE if is_lost(node) else Step.ASK
+    # The loss may come from a backup, and the holder be on its way back.
+    return Step.TAKE if is_lost(node) and unanswered else Step.ASK
 
 
 def _own_claim(me: Machine, record: Record) -> Claim | None:

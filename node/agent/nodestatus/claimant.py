@@ -27,6 +27,7 @@ from kybern.clock import Clock, rfc3339
 from kybern.config import agent_files
 from kybern.config.models import NodeConfig
 from kybern.key import Key
+from kybern.timing import timing
 from node.agent.nodestatus import claim_rules
 from node.agent.nodestatus.claim_rules import Machine, Record, Step, holder_of
 from node.volumes.interface import Blocking
@@ -56,7 +57,7 @@ class Claimant:
     def __init__(
         self, config: NodeConfig, client: Client, clock: Clock, nodes: Informer[Node], me: Machine, blocking: Blocking
     ) -> None:
-        self._name = config.name
+        self._name, self._cluster = config.name, config.cluster
         self._client = client
         self._clock = clock
         self._nodes = nodes
@@ -77,6 +78,8 @@ class Claimant:
         # The store's revision when the Node was last known to exist; None if it never was.
         self._existed_at: int | None = None
         self._asked: int | None = None
+        # Since when that question has been in the Node.
+        self._asked_at = math.inf
         self._reported_at = -math.inf
         # The twin's last report, and when it was first seen.
         self._twin: tuple[str, float] = ("", 0.0)
@@ -137,7 +140,15 @@ class Claimant:
             abandoned = any(
                 n.name != node.name and n.ready and holder_of(n).machine == machine for n in self._nodes.all()
             )
-        return claim_rules.decide(node, self._me, self._record, asked=self._asked, abandoned=abandoned)
+        pace, waited = timing(self._cluster, len(self._nodes)), self._clock.monotonic() - self._asked_at
+        unanswered = self._question_stands(node) and waited >= pace.grace_period + pace.reconnect_window
+        return claim_rules.decide(
+            node, self._me, self._record, asked=self._asked, unanswered=unanswered, abandoned=abandoned
+        )
+
+    def _question_stands(self, node: Node) -> bool:
+        twin = twin_of(node.metadata.annotations)
+        return twin is not None and twin.asks == self._asked == holder_of(node).generation
 
     async def _read(self) -> Node | None:
         try:
@@ -208,7 +219,9 @@ class Claimant:
         return node
 
     async def _stand_back(self, node: Node, *, refused: bool) -> None:
-        holder, twin = holder_of(node), twin_of(node.metadata.annotations)
+        holder, unasked = holder_of(node), not refused and not self._question_stands(node)
+        if unasked:
+            self._asked_at = math.inf
         text = f"the machine at {holder.address} is node {self._name}"
         if refused:
             self._record = msgspec.structs.replace(self._record, refused=True)
@@ -219,10 +232,11 @@ class Claimant:
             self._asked = holder.generation
             self._stand(Standing.UNDECIDED, f"{text}; this one takes over if the masters find that one lost")
         asks, now = None if refused else holder.generation, self._clock.monotonic()
-        unasked = asks is not None and (twin is None or twin.asks != asks)
         if unasked or now - self._reported_at >= _TWIN_INTERVAL:
             await self._annotate(node, {TWIN: encode(Twin(self._me.address, rfc3339(self._clock.now()), asks))})
             self._reported_at = now
+        # Not only after a write: one may be stored although its answer is lost.
+        self._asked_at = min(self._asked_at, self._clock.monotonic())
 
     async def _annotate(self, node: Node, annotations: dict[str, str | None]) -> Node:
         metadata = {"uid": node.uid, "resourceVersion": node.metadata.resource_version, "annotations": annotations}

@@ -106,6 +106,8 @@ class NodeRegistration:
             try:
                 async with asyncio.timeout(10.0):
                     await self._sync()
+                if self._claimant.standing is Standing.UNDECIDED:
+                    wait = retry
             except StatusError as error:
                 if error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS):
                     wait = _CONFLICT_RETRY_INTERVAL

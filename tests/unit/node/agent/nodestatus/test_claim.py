@@ -212,7 +212,7 @@ async def test_a_machine_that_could_not_record_its_claim_is_not_refused(site: Si
         await site.boot(bench)
         assert claim(bench).standing is Standing.HOLDS
         await site.lose(bench)
-    await site.boot(bench, 1)
+    await site.boot(bench)
     assert claim(bench).standing is Standing.HOLDS
 
 
@@ -295,6 +295,22 @@ async def test_a_restore_of_an_earlier_claim_changes_no_machine(site: Site) -> N
     site.restore(backup)
     await asyncio.sleep(15)
     assert (await pods(old), await new.containers(), site.address()) == (set(), before, "192.168.7.2")
+
+
+@on_site
+async def test_a_loss_that_a_restore_brings_back_does_not_give_the_node_to_a_clone(site: Site) -> None:
+    original = await site.first()
+    await site.lose(original)
+    backup = site.node()
+    clone = await site.boot(site.machine(2, disk_of=original), 3)
+    # Each restore drops the clone's question, so the original gets its time anew.
+    for _ in range(10):
+        site.restore(copy.deepcopy(backup))
+        await asyncio.sleep(3)
+    original.start()
+    await asyncio.sleep(15)
+    assert (await pods(original), await pods(clone), site.address()) == (BOTH, set(), "192.168.7.1")
+    assert claim(clone).standing is Standing.REFUSED
 
 
 @on_site

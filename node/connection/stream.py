@@ -7,6 +7,7 @@ import contextlib
 import dataclasses
 import enum
 import itertools
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -27,6 +28,9 @@ from kybern.timing import Timing
 
 # Seconds between HTTP/2 pings. Heartbeats do their job.
 _KEEPALIVE = 3600.0
+# Heartbeats are sent at whole multiples of this many seconds. Where clocks agree, a master wakes once for many of them,
+# and waking costs it more than answering.
+_BURST_INTERVAL = 0.5
 _OPTIONS: list[tuple[str, Any]] = [
     *FIXED_WINDOW_OPTIONS,
     # Also the socket's TCP_USER_TIMEOUT. A short outage of the network should not cost the stream.
@@ -97,7 +101,8 @@ class MasterStream:
     def _schedule(self, seconds: float) -> None:
         if self._next_beat is not None:
             self._next_beat.cancel()
-        self._next_beat = asyncio.get_running_loop().call_later(seconds, self.beat)
+        step, now = min(_BURST_INTERVAL, seconds / 4), time.time()
+        self._next_beat = asyncio.get_running_loop().call_later(round((now + seconds) / step) * step - now, self.beat)
 
     def _expect(self, seconds: float, otherwise: State) -> None:
         def overdue() -> None:

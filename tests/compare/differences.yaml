@@ -580,7 +580,8 @@
   kybern: >-
     There is a file `/.dockerenv`. Each container has its own UTS namespace, with the pod's host name. An image's `VOLUME`
     is a slave mount. A command without a terminal has no `TERM` in a container with one. A privileged container, or one that
-    adds `ALL`, does not start where Docker itself lacks a capability. In a log line above 16 KiB, a character of
+    adds `ALL`, does not start where Docker itself lacks a capability. On Docker 20.10, the last output of an
+    exec can be lost if the process exits while a slow client still reads. In a log line above 16 KiB, a character of
     several bytes can be replaced by U+FFFD.
   reason: Docker has no option for these.
   lines:

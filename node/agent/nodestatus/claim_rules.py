@@ -131,5 +131,8 @@ def next_claim(node: Node | None, me: Machine, record: Record) -> Claim:
     """The claim with which this machine replaces the Node's."""
     holder = holder_of(node) if node is not None else Claim(0, "")
     remembered = record.claim.generation if record.claim is not None else 0
-    step = _TAKEOVER_STEP if holder.address and holder.machine != me.fingerprint else 1
-    return Claim(max(holder.generation, remembered) + step, me.token, me.fingerprint, me.address)
+    generation, takes_over = max(holder.generation, remembered), holder.address and holder.machine != me.fingerprint
+    if node is not None and takes_over and _own_claim(me, record) is None:
+        # A new machine must also outrank the holders that a restore has erased. Revisions never fall.
+        generation = max(generation, node.revision)
+    return Claim(generation + (_TAKEOVER_STEP if takes_over else 1), me.token, me.fingerprint, me.address)

@@ -17,11 +17,12 @@ from kybern import atomic_file
 from kybern.api import resources
 from kybern.api.errors import unavailable
 from kybern.api.helpers.node_claims import CLAIM, TWIN, UNREGISTERED, Claim, encode
+from kybern.api.types import Node, decode
 from kybern.client.fake import FakeClient
 from kybern.clock import LoopClock, run_virtual
 from kybern.struct import replace
 from node.agent.nodestatus import machine_info
-from node.agent.nodestatus.claim_rules import Machine
+from node.agent.nodestatus.claim_rules import Machine, Record, Step, decide, next_claim
 from node.agent.nodestatus.claimant import Claimant, Standing
 from tests.unit.node.agent.bench import Bench, container
 
@@ -345,3 +346,19 @@ def test_a_copy_of_the_data_directory_is_another_machine(tmp_path: Path) -> None
     assert me == machine_info.machine(tmp_path, "192.168.7.1")
     assert (moved.token == me.token, moved.fingerprint == me.fingerprint) == (True, False)
     assert machine_info.machine(tmp_path / "copy", "192.168.7.1").token != me.token
+
+
+def test_a_machine_that_takes_over_after_a_restore_is_newer_than_the_holders_that_the_backup_lacks() -> None:
+    def claimed(claim: Claim, revision: int) -> Node:
+        metadata = {"name": "n1", "uid": "u", "resourceVersion": str(revision), "annotations": {CLAIM: encode(claim)}}
+        return decode(msgspec.json.encode({"metadata": metadata}), Node)
+
+    machines = [Machine(f"token{n}", f"machine{n}", f"10.0.0.{n}") for n in range(4)]
+    in_backup = last = next_claim(None, machines[0], Record("n1"))
+    for machine in machines[1:3]:
+        last = next_claim(claimed(last, 5000), machine, Record("n1"))
+    epoch = 1_800_000_000_000_000
+    newest = next_claim(claimed(in_backup, epoch), machines[3], Record("n1"))
+    returning = Record("n1", last, "u")
+    assert decide(claimed(in_backup, epoch), machines[2], returning) is Step.TAKE
+    assert decide(claimed(newest, epoch + 1), machines[2], returning) is Step.REFUSE

@@ -93,14 +93,29 @@ class Scene:
             cable.connections.append(number := len(cable.connections))
             if not cable.open:
                 cable.cut.add(number)
-            self.stack.callback(writer.close)
+            writers.append(writer)
+            handlers.append(asyncio.current_task())
             with contextlib.suppress(ConnectionError):
                 far_reader, far_writer = await asyncio.open_connection(*split(master.address))
-                self.stack.callback(far_writer.close)
-                self.run(copy(reader, far_writer, number))
-                self.run(copy(far_reader, writer, number))
+                writers.append(far_writer)
+                await asyncio.gather(copy(reader, far_writer, number), copy(far_reader, writer, number))
 
-        self.stack.callback((await asyncio.start_server(accept, *split(cable.address))).close)
+        async def close():
+            server.close()
+            # A connection that has just been accepted reaches its handler a few iterations later.
+            for _ in range(10):
+                await asyncio.sleep(0)
+            while not all(handler.done() for handler in handlers):
+                for writer in writers:
+                    writer.transport.abort()
+                await asyncio.wait(handlers, timeout=0.1)
+            for writer in writers:
+                writer.transport.abort()
+            await asyncio.sleep(0)
+
+        writers, handlers = [], []
+        server = await asyncio.start_server(accept, *split(cable.address))
+        self.stack.push_async_callback(close)
         return cable
 
 

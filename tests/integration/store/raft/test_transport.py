@@ -84,10 +84,10 @@ async def dialled(config: StoreConfig, tls: Tls) -> AsyncIterator[tuple[asyncio.
 
 
 async def closes(reader: asyncio.StreamReader) -> bool:
-    """Whether the other side closes without saying more than its hello."""
+    """Whether the other side closes without saying more than its hello and a few keep-alives."""
     try:
         async with asyncio.timeout(10):
-            return len(await reader.read(1 << 20)) < 200 and await reader.read() == b""
+            return len(await reader.read()) < 200
     except OSError:
         return True
 

@@ -88,6 +88,8 @@ async def closes(reader: asyncio.StreamReader) -> bool:
     try:
         async with asyncio.timeout(10):
             return len(await reader.read()) < 200
+    except TimeoutError:
+        return False
     except OSError:
         return True
 

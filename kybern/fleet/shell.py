@@ -136,21 +136,29 @@ class Shell:
 
     @contextlib.asynccontextmanager
     async def _started(self, command: list[str], data: bytes) -> AsyncGenerator[asyncio.StreamReader, None]:
-        pipe = asyncio.subprocess.PIPE
-        # In a session of its own, Ctrl-C does not reach a local script, and ssh cannot ask questions.
-        process = await asyncio.create_subprocess_exec(
-            *command, stdin=pipe, stdout=pipe, stderr=asyncio.subprocess.STDOUT, limit=_MAX_LINE_LENGTH,
-            start_new_session=True,
-        )  # fmt: skip
-        assert process.stdin is not None and process.stdout is not None  # noqa: S101 - they are pipes
+        # A pipe of our own, which can be closed: the shared connection holds its other end until the script ends.
+        output, (ours, theirs) = asyncio.StreamReader(_MAX_LINE_LENGTH), os.pipe()
+        with os.fdopen(theirs, "wb") as given:
+            pipe, _ = await asyncio.get_running_loop().connect_read_pipe(
+                lambda: asyncio.StreamReaderProtocol(output), os.fdopen(ours, "rb")
+            )
+            # In a session of its own, Ctrl-C does not reach a local script, and ssh cannot ask questions.
+            process = await asyncio.create_subprocess_exec(
+                *command, stdin=asyncio.subprocess.PIPE, stdout=given, stderr=given, start_new_session=True
+            )
+        assert process.stdin is not None  # noqa: S101 - it is a pipe
         process.stdin.write(data)
         process.stdin.close()
         try:
-            yield process.stdout
+            yield output
+        except asyncio.CancelledError:
+            if self.ssh:
+                pipe.close()
+            raise
         finally:
             if self.ssh:
                 terminate(process)
-            await process.stdout.read()
+            await output.read()
             await process.wait()
 
 

@@ -217,6 +217,9 @@ def _run(wanted: Inventory, login: Login, work: Callable[[Connections], Awaitabl
 
     try:
         return asyncio.run(connected())
+    except KeyboardInterrupt:
+        typer.echo("Interrupted. A step that has begun on a machine finishes there; run the command again.", err=True)
+        raise
     except UserError as error:
         again = isinstance(error, HostError) and not isinstance(error, BusyError)
         hint = error.hint or "run the command again when that is fixed: it goes on from there" * again

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from kybern.fleet import facts, maintenance, masters, ssh, up
 from kybern.fleet.inventory import Host, Inventory
 from kybern.fleet.shell import HostError, Report, Shell
 from kybern.fleet.ssh import Destination, Login
+from tests.waiting import eventually_async
 
 PROGRAMS = {
     "ssh": """echo "$@" >>"$(dirname "$0")/commands"
@@ -134,6 +136,24 @@ async def test_a_script_whose_archive_is_cut_short_does_not_run(tmp_path: Path) 
     with pytest.raises(HostError, match="a: cannot run commands"):
         await cutting.ask(f"touch {tmp_path}/ran")
     assert not (tmp_path / "ran").exists()
+
+
+async def test_ctrl_c_does_not_wait_for_a_script_that_goes_on(tmp_path: Path) -> None:
+    # As with a shared connection, the output stays open when the ssh that asked for it is ended.
+    shell, begun = Shell("a", ("sh", "-c", 'cat | sh -c "$0"')), asyncio.Event()
+    script = f"echo begun; for i in $(seq 200); do [ -e {tmp_path}/go ] && break; sleep .1; done; touch {tmp_path}/done"
+
+    async def follow() -> None:
+        async for _ in shell.lines(script):
+            begun.set()
+
+    task = asyncio.create_task(follow())
+    await begun.wait()
+    task.cancel()
+    await asyncio.wait([task])
+    assert not (tmp_path / "done").exists()
+    (tmp_path / "go").touch()
+    await eventually_async((tmp_path / "done").exists)
 
 
 def test_facts_leave_out_the_addresses_of_containers() -> None:

@@ -341,8 +341,12 @@ def candidates(machine: Machine, inventory: Inventory) -> list[str]:
     network = IPv4Network(inventory.network or "0.0.0.0/0", strict=False)
     if machine.host.address:
         network = IPv4Network(machine.host.address)
+    addresses = [address for address in machine.facts.addresses if IPv4Address(address) in network]
+    # A node behind NAT has no address in the masters' network, and needs none.
+    if not (addresses or machine.is_master or machine.host.address):
+        addresses = list(machine.facts.addresses)
     # In the same order on every machine, so that they choose the same of two private networks.
-    return sorted((a for a in machine.facts.addresses if IPv4Address(a) in network), key=lambda a: (_rank(a), a))
+    return sorted(addresses, key=lambda address: (_rank(address), address))
 
 
 def _dials(master: Machine, address: str, machines: Sequence[Machine]) -> list[Dial]:
@@ -423,6 +427,7 @@ def plan(inventory: Inventory, machines: Sequence[Machine], reach: Reach, versio
     notes = list(_notes(machines, version, transport if is_public or outsiders else "", port))
     endpoint = _endpoint(inventory, machines) if outsiders else inventory.endpoint
     notes += [f"{name} reaches the masters only through {urlsplit(endpoint).hostname}." for name in sorted(outsiders)]
+    notes += _outside_network(inventory, machines, addresses)
     steps = [
         dataclasses.replace(step, endpoint=endpoint)
         if step.action is Action.INIT or step.machine.name in outsiders
@@ -430,6 +435,12 @@ def plan(inventory: Inventory, machines: Sequence[Machine], reach: Reach, versio
         for step in _steps(machines, addresses)
     ]
     return Plan(steps, addresses, settings, notes)
+
+
+def _outside_network(inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[str]:
+    for machine in (m for m in machines if inventory.network and m.joins and not m.host.address):
+        if IPv4Address(address := addresses[machine.name]) not in IPv4Network(inventory.network, strict=False):
+            yield f"{machine.name} has no address in {inventory.network}, and uses {address}."
 
 
 def _require_wireguard_port(machines: Sequence[Machine], port: int) -> None:

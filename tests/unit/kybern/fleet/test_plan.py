@@ -97,6 +97,14 @@ def test_a_single_machine_takes_the_address_at_which_ssh_arrives() -> None:
     assert planned(bare(1)).addresses == {"m1": "203.0.113.1"}
 
 
+def test_the_chosen_network_binds_masters_but_not_a_node_behind_nat() -> None:
+    home, public = bare(2, addresses=("192.168.1.10",)), Inventory(network="203.0.113.0/24")
+    result = planned(bare(1), home, wanted=public)
+    assert result.addresses == {"m1": "203.0.113.1", "m2": "192.168.1.10"}
+    assert "m2 has no address in 203.0.113.0/24, and uses 192.168.1.10." in result.notes
+    assert refusals(bare(1), home, wanted=public, masters=2) == [("root@h2", "it has no address in 203.0.113.0/24")]
+
+
 def test_a_node_outside_a_cloud_s_network_joins_through_the_public_address_of_a_master() -> None:
     cloud = [bare(n, addresses=(f"10.0.0.{n}",), arrives_at=f"10.0.0.{n}") for n in (1, 2, 3)]
     home = bare(4, addresses=("192.168.1.4",))

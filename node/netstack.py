@@ -18,9 +18,9 @@ from kybern.client.events import EventRecorder
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client
 from kybern.clock import Clock
-from kybern.config.dualstack import Ipv6Ranges
 from kybern.config.live import LiveSettings
 from kybern.config.models import NodeConfig
+from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.daemon import StartupError, require_root
 from kybern.explain.formatting import sentence, several
 from kybern.findings import Finding, Next

@@ -18,7 +18,7 @@ from kybern.backups.repository import CLUSTER, IMAGES, Link, Repository
 from kybern.backups.restic import CREDENTIALS
 from kybern.backups.steps import OWNER, Step, Steps
 from kybern.config.models import VolumeBackup
-from kybern.config.volume_backup import is_bucket, is_directory, is_sftp
+from kybern.config.rules.volume_backup import is_bucket, is_directory, is_sftp
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 __all__ = ["CLUSTER", "IMAGES", "OWNER", "Destination", "Ownership", "access_to", "is_repository_name"]

@@ -17,7 +17,7 @@ import msgspec
 
 from kybern.backups import restic_program, stalls
 from kybern.backups.errors import WRONG_PASSWORD, BackupError, LockedError, NoRepositoryError, from_words
-from kybern.config.volume_backup import is_bucket, is_sftp
+from kybern.config.rules.volume_backup import is_bucket, is_sftp
 from kybern.errors import UserError
 from kybern.linux import memory_file
 from kybern.pb.v1 import node_agent_pb2 as pb

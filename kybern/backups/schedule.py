@@ -8,7 +8,7 @@ from kybern.api.helpers import schedules
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.api.types import Object
-from kybern.config.volume_backup import NEVER, schedule_problem
+from kybern.config.rules.volume_backup import NEVER, schedule_problem
 
 RETRY_INTERVAL = timedelta(minutes=10)
 # A backup is late after one more interval of its schedule, within these bounds.

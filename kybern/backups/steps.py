@@ -15,7 +15,7 @@ from kybern import command
 from kybern.backups import damage, legacy, snapshots
 from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.backups.restic import OPEN_TIMEOUT, Restic
-from kybern.config.volume_backup import is_directory
+from kybern.config.rules.volume_backup import is_directory
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 Step = pb.VolumeRequest

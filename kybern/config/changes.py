@@ -13,7 +13,7 @@ from pathlib import PurePosixPath
 from kybern.api import ip
 from kybern.config import validation
 from kybern.config.models import Cluster
-from kybern.config.reboots import zone_problem
+from kybern.config.rules.reboots import zone_problem
 from kybern.config.validation import FieldNamer
 
 _DAY = 86_400

@@ -14,16 +14,16 @@ from typing import Any
 
 from kybern.api import ip, names, quantity
 from kybern.api.helpers import sysctls
-from kybern.config import thresholds
 from kybern.config.addresses import split
-from kybern.config.alerts import check_alerts
-from kybern.config.dns import check_dns
-from kybern.config.dualstack import ipv6_ranges
-from kybern.config.ingress import check_acme, check_ingress
 from kybern.config.models import NODES_OWN, Cluster, DockerRuntime, MasterConfig, NodeConfig, StoreConfig
-from kybern.config.reboots import check_reboots
-from kybern.config.registries import check_registries
-from kybern.config.volume_backup import check_volume_backup
+from kybern.config.rules import thresholds
+from kybern.config.rules.alerts import check_alerts
+from kybern.config.rules.dns import check_dns
+from kybern.config.rules.dualstack import ipv6_ranges
+from kybern.config.rules.ingress import check_acme, check_ingress
+from kybern.config.rules.reboots import check_reboots
+from kybern.config.rules.registries import check_registries
+from kybern.config.rules.volume_backup import check_volume_backup
 
 FieldNamer = Callable[[str], str]
 

@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 
-from kybern.config.alerts import namespace_of
+from kybern.config.rules.alerts import namespace_of
 from kybern.explain.formatting import count, several
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
 from master.alerts.model import Alert, Phase, age

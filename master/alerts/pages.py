@@ -9,7 +9,7 @@ import msgspec
 from kybern.api import errors
 from kybern.api.helpers.alerts import AlertList, ListedAlert, Probe
 from kybern.clock import SystemClock
-from kybern.config.alerts import is_silenced
+from kybern.config.rules.alerts import is_silenced
 from kybern.struct import replace
 from master.alerts import transport
 from master.alerts.ledger import Ledger

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
-from kybern.config.alerts import is_silenced, namespace_of
 from kybern.config.models import Alerts
+from kybern.config.rules.alerts import is_silenced, namespace_of
 from kybern.findings import CLUSTER, MASTER, Finding, Ref, Severity
 from kybern.struct import replace
 from master.alerts import budget

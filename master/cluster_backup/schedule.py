@@ -17,7 +17,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.types import ConfigMap, Object, decode
 from kybern.backups.errors import BackupError
 from kybern.config.models import VolumeBackup
-from kybern.config.volume_backup import NEVER
+from kybern.config.rules.volume_backup import NEVER
 from kybern.duration import format_age
 from kybern.findings import CLUSTER, Finding, Next, Severity
 from kybern.key import Key

@@ -10,7 +10,7 @@ from kybern.api import resources, wellknown
 from kybern.api.types import Secret
 from kybern.api.types.base import decode
 from kybern.config.models import ImageRegistry
-from kybern.config.registries import ANY_REGISTRY
+from kybern.config.rules.registries import ANY_REGISTRY
 from kybern.pb.v1 import images_pb2 as pb
 from master.storage.lookup import Lookup
 

@@ -14,9 +14,9 @@ from kybern.client.events import WARNING, EventRecorder
 from kybern.client.informer import Informers
 from kybern.client.interface import Client
 from kybern.clock import Clock
-from kybern.config import thresholds
-from kybern.config.dualstack import ipv6_ranges
 from kybern.config.models import FakeRuntime, NodeConfig
+from kybern.config.rules import thresholds
+from kybern.config.rules.dualstack import ipv6_ranges
 from kybern.tasks import supervise
 from node.agent.admission import PodAdmitter
 from node.agent.api_sources import ApiSources

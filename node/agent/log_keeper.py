@@ -18,7 +18,7 @@ from kybern.api.types import Object, Pod, decode
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.clock import Clock
-from kybern.config.thresholds import IMAGE_DISK, IMAGE_INODES, NODE_DISK, NODE_INODES, Threshold
+from kybern.config.rules.thresholds import IMAGE_DISK, IMAGE_INODES, NODE_DISK, NODE_INODES, Threshold
 from kybern.findings import Finding, Next, Severity
 from kybern.problems import problems
 from node.agent.eviction.manager import SignalObservation, threshold_met

@@ -13,7 +13,7 @@ from kybern.backups.errors import BackupError, to_status
 from kybern.backups.marks import PARTIAL
 from kybern.backups.restic import Restic
 from kybern.backups.steps import RepositorySteps
-from kybern.config.volume_backup import is_directory
+from kybern.config.rules.volume_backup import is_directory
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, contents, directories

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_address
 
-from kybern.config.dns import labels_of
 from kybern.config.live import LiveSettings
 from kybern.config.models import ClusterDns
+from kybern.config.rules.dns import labels_of
 from node.dns import wire
 from node.dns.records import Answer, Labels, Record, Type
 from node.dns.responder import Resolver

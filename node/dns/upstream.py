@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple, cast
 
 from kybern.clock import Clock
-from kybern.config.dns import name_server
+from kybern.config.rules.dns import name_server
 from node.dns import wire
 from node.dns.cache import ForwardCache
 from node.dns.records import Labels, Rcode, Type

@@ -13,8 +13,8 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-from kybern.config import thresholds
 from kybern.config.models import CriRuntime
+from kybern.config.rules import thresholds
 from kybern.findings import Finding
 from node.agent.agent import Agent
 from node.findings import on_node

@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from node.dns import wire
 from node.dns.records import Labels, Rcode, Type
 from node.network.overlay.peers import Peer

@@ -16,8 +16,8 @@ from itertools import islice
 from pathlib import Path
 
 from kybern.api.types import Node
-from kybern.config.dns import labels_of
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dns import labels_of
+from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.explain.formatting import several
 from kybern.findings import Finding, Next, Ref
 from kybern.key import Key

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from kybern.config.thresholds import NODE_DISK, NODE_INODES, Threshold
+from kybern.config.rules.thresholds import NODE_DISK, NODE_INODES, Threshold
 from kybern.explain.formatting import size
 from kybern.findings import Severity
 

@@ -17,7 +17,7 @@ from kybern import atomic_file
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
 from kybern.clock import Clock
-from kybern.config.thresholds import IMAGE_DISK, NODE_DISK, Threshold
+from kybern.config.rules.thresholds import IMAGE_DISK, NODE_DISK, Threshold
 from kybern.images.blob_client import NO_ROOM, StoredBlob
 from kybern.images.manifests import CHUNK_BYTES, UNUSED_TIMEOUT, Blob, is_digest
 

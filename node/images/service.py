@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
 from kybern.clock import Clock
-from kybern.config import thresholds
 from kybern.config.models import NodeConfig
+from kybern.config.rules import thresholds
 from kybern.images.blob_client import BlobClient, StoredBlob, blob_message
 from kybern.images.manifests import Blob
 from kybern.pb.v1 import images_pb2 as pb

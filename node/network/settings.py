@@ -7,9 +7,9 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from pathlib import Path
 
 from kybern.config import validation
-from kybern.config.dualstack import Ipv6Ranges, ipv6_ranges
 from kybern.config.host_ports import reserved_host_ports
 from kybern.config.models import Cluster, NodeConfig
+from kybern.config.rules.dualstack import Ipv6Ranges, ipv6_ranges
 from kybern.daemon import StartupError
 from node.network.ipam import Address, parse_any
 

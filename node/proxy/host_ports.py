@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from kybern.api.types import Pod
 from kybern.api.types.pods import ContainerPort
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from node.network.ipam import Address, parse_any
 from node.network.local_pods import PlacedPod

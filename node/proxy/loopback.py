@@ -15,7 +15,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from kybern.tasks import spawn
 from node.network.ipam import parse_any

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from kybern.api.types import EndpointSlice, Service
 from kybern.api.types.base import Object
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from node.network.ipam import Address
 from node.network.local_pods import PlacedPod

@@ -12,7 +12,7 @@ from kybern.api.helpers.machines import API_SERVICE
 from kybern.api.types.network import Endpoint
 from kybern.api.wellknown import LABEL_ZONE
 from kybern.clock import Clock
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from kybern.problems import problems
 from kybern.struct import replace

@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar
 from kybern.api.helpers.volume_faults import VolumeFault
 from kybern.api.types import ConfigMap, Pod, Secret
 from kybern.client.interface import Client
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from node.volumes.disk_pool import DiskPool
 
 T = TypeVar("T")

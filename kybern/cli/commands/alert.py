@@ -23,8 +23,8 @@ from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.rest import Api
 from kybern.clock import rfc3339
 from kybern.config import paths, settings
-from kybern.config.alerts import in_force, silence_problem
 from kybern.config.models import AlertSilence
+from kybern.config.rules.alerts import in_force, silence_problem
 from kybern.document import Document
 from kybern.duration import format_age, parse_duration
 from kybern.errors import UserError

@@ -35,8 +35,8 @@ from kybern.cli.util.options import DataOption, FolderOption
 from kybern.cli.util.tables import format_size, render
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
-from kybern.config import volume_backup
 from kybern.config.models import Cluster, VolumeBackup
+from kybern.config.rules import volume_backup
 from kybern.errors import UserError
 from kybern.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.host.systemd import service_manager, start_command

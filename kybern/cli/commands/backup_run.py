@@ -28,7 +28,7 @@ from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.volume_requests import VolumeRequests
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient, path
-from kybern.config.volume_backup import NEVER
+from kybern.config.rules.volume_backup import NEVER
 from kybern.errors import UserError
 from kybern.host.paths import CONFIG_DIR
 

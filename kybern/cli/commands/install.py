@@ -12,7 +12,7 @@ import typer
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.membership import enable_joining
 from kybern.bootstrap.migration import migrate_defaults
-from kybern.config.ingress import check_provider
+from kybern.config.rules.ingress import check_provider
 from kybern.errors import UserError
 from kybern.host import dns_library, installer, package_data
 from kybern.host.installer import InstallPaths

@@ -18,8 +18,8 @@ from kybern.api import errors
 from kybern.api.errors import Cause, CauseType, StatusError
 from kybern.api.field_errors import forbidden, show
 from kybern.api.resources import Resource
-from kybern.config.dualstack import ipv6_ranges
 from kybern.config.live import LiveSettings
+from kybern.config.rules.dualstack import ipv6_ranges
 from kybern.document import Document
 from master.storage.keys import Claim
 

@@ -32,7 +32,7 @@ from kybern.backups.steps import Step
 from kybern.client.controller import Controller
 from kybern.client.events import WARNING
 from kybern.config.models import VolumeBackup
-from kybern.config.volume_backup import is_directory
+from kybern.config.rules.volume_backup import is_directory
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import planning

@@ -32,7 +32,7 @@ from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
 from kybern.config.models import VolumeBackup
-from kybern.config.volume_backup import is_directory
+from kybern.config.rules.volume_backup import is_directory
 from kybern.document import Document
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.agents import AskNode

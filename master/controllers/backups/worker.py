@@ -15,7 +15,7 @@ from kybern.backups import schedule
 from kybern.backups.destination import OWNER
 from kybern.backups.errors import BackupError
 from kybern.client.informer import Informer
-from kybern.config.volume_backup import NEVER, schedule_problem
+from kybern.config.rules.volume_backup import NEVER, schedule_problem
 from master.controllers.backups import planning
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless

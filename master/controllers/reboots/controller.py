@@ -27,7 +27,7 @@ from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.informer import Informer
 from kybern.client.kinds import Kind
-from kybern.config.reboots import Window, next_window
+from kybern.config.rules.reboots import Window, next_window
 from kybern.errors import UserError
 from kybern.explain.formatting import sentence
 from kybern.host import drain

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 
 from kybern.api.helpers.reboots import Phase, State
 from kybern.config.models import Reboots
-from kybern.config.reboots import zone_problem
+from kybern.config.rules.reboots import zone_problem
 from kybern.explain.formatting import ago, several
 from kybern.findings import CLUSTER, Finding, Next, Severity
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from datetime import datetime
 
 from kybern.api.helpers.reboots import REBOOTED, Due, Run, State, Target
-from kybern.config.reboots import Window
+from kybern.config.rules.reboots import Window
 from kybern.pb.v1.machine_pb2 import MachineDescription
 from kybern.struct import replace
 from master.controllers.reboots import turns

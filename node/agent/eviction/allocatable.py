@@ -15,7 +15,7 @@ from kybern import atomic_file
 from kybern.api import quantity
 from kybern.clock import until_tick
 from kybern.config.models import NodeConfig
-from kybern.config.thresholds import MEMORY
+from kybern.config.rules.thresholds import MEMORY
 from kybern.explain.formatting import sentence, size
 from kybern.findings import Finding, Next
 from kybern.problems import FindingSet

@@ -15,7 +15,16 @@ from typing import Protocol
 from kybern.api import quantity
 from kybern.api.helpers.pods.pod_requests import total_requests
 from kybern.api.types import Pod
-from kybern.config.thresholds import IMAGE_DISK, IMAGE_INODES, MEMORY, NODE_DISK, NODE_INODES, PIDS, SIGNALS, Threshold
+from kybern.config.rules.thresholds import (
+    IMAGE_DISK,
+    IMAGE_INODES,
+    MEMORY,
+    NODE_DISK,
+    NODE_INODES,
+    PIDS,
+    SIGNALS,
+    Threshold,
+)
 from kybern.problems import problems
 from node.agent.state.model import EVICTED, SYSTEM_CRITICAL_PRIORITY, Eviction, is_sidecar
 from node.findings import see_log, warning

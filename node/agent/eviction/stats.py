@@ -16,7 +16,7 @@ from pathlib import Path
 from typing_extensions import override
 
 from kybern.api.types import Pod
-from kybern.config.thresholds import IMAGE_DISK, IMAGE_INODES, MEMORY, NODE_DISK, NODE_INODES, PIDS
+from kybern.config.rules.thresholds import IMAGE_DISK, IMAGE_INODES, MEMORY, NODE_DISK, NODE_INODES, PIDS
 from node.agent.eviction.files import FileCount, count_in_turns
 from node.agent.eviction.manager import PodUsage, SignalObservation, StatsProvider
 from node.agent.images.volumes import directories_of

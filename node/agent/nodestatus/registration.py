@@ -24,8 +24,8 @@ from kybern.api.types.network import PORT_ERRORS
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.clock import Clock
-from kybern.config import thresholds
 from kybern.config.models import NodeConfig
+from kybern.config.rules import thresholds
 from kybern.explain.formatting import sentence
 from kybern.findings import Finding
 from kybern.problems import problems

@@ -14,7 +14,7 @@ from kybern.api.types.ingresses import PROXY_READY
 from kybern.api.types.network import NETWORK_DEGRADED
 from kybern.clock import rfc3339
 from kybern.config.models import NodeConfig
-from kybern.config.thresholds import MEMORY, NODE_DISK, PIDS, Threshold, parse
+from kybern.config.rules.thresholds import MEMORY, NODE_DISK, PIDS, Threshold, parse
 from node.agent.nodestatus.machine_info import Capacity, Pressure
 
 _PID_PRESSURE_RATIO = 0.9

@@ -25,7 +25,7 @@ from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 from pyroute2.netlink.rtnl.ndmsg import NTF_SELF, NUD_PERMANENT, ndmsg
 
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from node.network.ipam import gateway_of, mac_of
 from node.network.linux.netlink import EXCLUSIVE, REPLACE, Netlink, NetlinkError, Request, message, read
 from node.network.overlay.peers import Peer

@@ -25,7 +25,7 @@ from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
 from kybern import command
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from node.network.ipam import gateway_of, parse_address
 from node.network.linux import sysctl
 from node.network.linux.netlink import EXCLUSIVE, REPLACE, Netlink, NetlinkError, Request, message

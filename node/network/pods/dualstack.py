@@ -17,7 +17,7 @@ from pyroute2.netlink.rtnl import RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR, RTM_NEW
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from node.network.ipam import gateway_of
 from node.network.linux import arp
 from node.network.linux.links import BRIDGE, POD_INTERFACE, Uplink

@@ -23,7 +23,7 @@ from typing import Generic, TypeVar
 
 from kybern.api.selectors import Operator, Selector
 from kybern.api.types.policies import NetworkPolicy
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from node.network.ipam import Address
 from node.network.linux.nft import Element, RulesetFragment

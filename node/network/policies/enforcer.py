@@ -22,7 +22,7 @@ from kybern.api.types.policies import NetworkPolicy
 from kybern.client import kinds
 from kybern.client.informer import Informer, Informers
 from kybern.clock import Clock
-from kybern.config.dualstack import Ipv6Ranges
+from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from node.network.ipam import gateway_of, parse_address
 from node.network.linux.commands import RoutingError, offload

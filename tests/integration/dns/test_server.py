@@ -19,7 +19,7 @@ from kybern.api import resources
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import SystemClock
-from kybern.config.dns import name_server
+from kybern.config.rules.dns import name_server
 from node.dns import server as server_module
 from node.dns import upstream as upstream_module
 from node.dns.records import Rcode

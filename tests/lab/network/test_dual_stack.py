@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from kybern.config.dualstack import ipv6_ranges
 from kybern.config.models import Cluster
+from kybern.config.rules.dualstack import ipv6_ranges
 from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, Node, lab, node_document, retry
 from tests.lab.network.test_findings import dropping, finds
 from tests.lab.network.test_host_ports import pod_document

@@ -10,8 +10,8 @@ from kybern.api.types.ingresses import proxy_ports
 from kybern.api.types.policies import NetworkPolicy
 from kybern.client import kinds
 from kybern.client.informer import Informer, Informers
-from kybern.config.dualstack import ipv6_ranges
 from kybern.config.models import Cluster
+from kybern.config.rules.dualstack import ipv6_ranges
 from kybern.key import Key
 from node.network.informers import NetworkInformers
 from node.network.ipam import Address, parse_any

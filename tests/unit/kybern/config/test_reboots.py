@@ -8,7 +8,7 @@ import pytest
 
 from kybern.config import settings
 from kybern.config.models import Cluster, Reboots
-from kybern.config.reboots import next_window
+from kybern.config.rules.reboots import next_window
 
 BERLIN = "Europe/Berlin"
 

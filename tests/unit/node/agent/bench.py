@@ -20,7 +20,7 @@ from kybern.client.informer import Informers
 from kybern.clock import LoopClock, run_virtual
 from kybern.config.models import Cluster, NodeConfig, Tls
 from kybern.config.models import FakeRuntime as FakeRuntimeConfig
-from kybern.config.thresholds import MEMORY, NODE_DISK
+from kybern.config.rules.thresholds import MEMORY, NODE_DISK
 from kybern.findings import Finding
 from kybern.problems import PROBLEMS, Problems
 from node.agent.agent import Agent, AgentDependencies

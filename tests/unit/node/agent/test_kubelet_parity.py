@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.config.thresholds import IMAGE_INODES, MEMORY, NODE_DISK, NODE_INODES, PIDS, parse
+from kybern.config.rules.thresholds import IMAGE_INODES, MEMORY, NODE_DISK, NODE_INODES, PIDS, parse
 from node.agent.eviction.manager import PodUsage, SignalObservation, storage_message
 from node.agent.state.restarts import with_exit_reasons
 from node.agent.status.images import node_images, repository_digest

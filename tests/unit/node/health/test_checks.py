@@ -21,7 +21,7 @@ from kybern.client import kinds
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer
 from kybern.clock import LoopClock, SystemClock, run_virtual
-from kybern.config import thresholds
+from kybern.config.rules import thresholds
 from kybern.findings import Ref
 from kybern.key import Key
 from kybern.struct import replace

@@ -18,8 +18,8 @@ import dns.message
 import dns.nameserver
 import dns.resolver
 
-from kybern.config.dns import name_server
 from kybern.config.models import AcmeDns
+from kybern.config.rules.dns import name_server
 from master.controllers.network.acme.dns01.messages import Record
 from master.controllers.network.acme.schedule import AcmeError
 

@@ -26,7 +26,7 @@ from lexicon.config import ConfigResolver
 from lexicon.exceptions import AuthenticationError
 from lexicon.interfaces import Provider
 
-from kybern.config.dns import name_server
+from kybern.config.rules.dns import name_server
 from kybern.host import dns_library
 from master.controllers.network.acme.dns01.messages import Outcome, Record, Request
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.config.thresholds import IMAGE_DISK, MEMORY, NODE_DISK, parse
+from kybern.config.rules.thresholds import IMAGE_DISK, MEMORY, NODE_DISK, parse
 from node.agent.eviction.manager import (
     PodUsage,
     SignalObservation,

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from ipaddress import ip_network
 
 from kybern.api import names
-from kybern.config.dns import name_server
 from kybern.config.models import Acme, AcmeDns, ClusterIngress
+from kybern.config.rules.dns import name_server
 
 MAX_BALANCER_RANGES = 1000
 MAX_DNS_DOMAINS, MAX_RESOLVERS = 200, 4

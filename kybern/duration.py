@@ -1,6 +1,6 @@
 """Durations in Kybern's own flags and files, and ages as kubectl prints them. Pure.
 
-Fields of the Kubernetes API take Go's grammar, which has signs and no days: that is in `kybern.api.formats`.
+Fields of the Kubernetes API take Go's grammar, which has signs and no days: that is in `kybern.api.syntax.formats`.
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from kybern import atomic_file
-from kybern.api import ip
 from kybern.api.helpers import machines
+from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice
 from kybern.client.informer import Informer
 from kybern.config import agent_files

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field, fields
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
-from kybern.api import names
 from kybern.api.errors import Cause
+from kybern.api.syntax import names
 from kybern.document import Document
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from kybern.api import names
+from kybern.api.syntax import names
 
 # The length of a selector's text; as much as a request's URL holds.
 MAX_TEXT_LENGTH = 32 * 1024

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.backups import keys, marks
 from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.backups.keys import Password

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 from kybern.config import changes, paths, validation, yaml_file
 from kybern.config.loading import to_builtins
 from kybern.config.models import (

@@ -17,7 +17,7 @@ from typing import Any
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.names import derived
+from kybern.api.syntax.names import derived
 from kybern.api.types.base import Object
 from kybern.client.interface import Client
 from kybern.clock import Clock, rfc3339

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from ipaddress import ip_network
 from pathlib import PurePosixPath
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 from kybern.config import validation
 from kybern.config.models import Cluster
 from kybern.config.rules.reboots import zone_problem

@@ -12,8 +12,9 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, summar
 from pathlib import PurePath
 from typing import Any
 
-from kybern.api import ip, names, quantity
+from kybern.api import quantity
 from kybern.api.helpers import sysctls
+from kybern.api.syntax import ip, names
 from kybern.config.addresses import split
 from kybern.config.models import NODES_OWN, Cluster, DockerRuntime, MasterConfig, NodeConfig, StoreConfig
 from kybern.config.rules import thresholds

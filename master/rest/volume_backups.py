@@ -10,9 +10,10 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from kybern.api import errors, names
+from kybern.api import errors
 from kybern.api.helpers.backups.backup_state import Overview
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.syntax import names
 from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.client.interface import Client
 from kybern.clock import SystemClock

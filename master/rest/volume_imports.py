@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kybern.api import errors, names, resources
+from kybern.api import errors, resources
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.syntax import names
 from kybern.api.types import Node, decode
 from kybern.client.interface import Client
 from kybern.pb.v1 import node_agent_pb2 as pb

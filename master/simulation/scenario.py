@@ -8,7 +8,8 @@ from typing import Annotated, Any
 import msgspec
 import yaml
 
-from kybern.api import names, quantity
+from kybern.api import quantity
+from kybern.api.syntax import names
 from kybern.config import yaml_file
 from kybern.document import Document
 from kybern.duration import parse_duration

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Network, collapse_addresses
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 
 Address = IPv4Address | IPv6Address
 Network = IPv4Network | IPv6Network

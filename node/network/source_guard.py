@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 from typing_extensions import override
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 from kybern.api.types import Namespace
 from kybern.client.informer import Informer
 from kybern.clock import Clock

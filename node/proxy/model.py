@@ -13,7 +13,7 @@ from itertools import islice
 from typing import NamedTuple
 from zlib import crc32
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 from kybern.api.types import Endpoint, EndpointSlice, Service, ServicePort
 from kybern.api.types.network import EndpointHints, Hint
 from kybern.api.wellknown import NODE_LOCAL

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from kybern.api import ip
 from kybern.api.helpers.machines import API_SERVICE, master_addresses
+from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice, Node
 from kybern.api.types.ingresses import proxy_ports
 from node.network.ipam import Address, Network, parse_any

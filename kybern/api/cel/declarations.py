@@ -12,8 +12,8 @@ from datetime import UTC, datetime, time
 from functools import cached_property
 from typing import Any
 
-from kybern.api import formats
 from kybern.api.cel.interpreter import KEYWORDS, unescaped
+from kybern.api.syntax import formats
 
 # As many bytes as a request has at most.
 MAX_REQUEST_BYTES = 3 * 1024 * 1024

@@ -7,13 +7,14 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import names, wellknown
+from kybern.api import wellknown
 from kybern.api.cel import BudgetError
 from kybern.api.custom import structural_validation
 from kybern.api.custom.cel_rules import check_cost, compile_rules
 from kybern.api.custom.jsonpath import Path, PathError
 from kybern.api.custom.structural import slim
 from kybern.api.field_errors import IMMUTABLE, Causes, forbidden, invalid, not_supported, one_of, required
+from kybern.api.syntax import names
 from kybern.document import Document
 
 FINALIZER = wellknown.FINALIZER_CRD_CLEANUP

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import regex
 from kybern.api.custom.defaulting import complete_value
 from kybern.api.custom.structural import EMBEDDED, INT_OR_STRING, PRESERVES, RULES
 from kybern.api.custom.validation import validate_value
 from kybern.api.field_errors import Causes, forbidden, invalid, not_supported, required
+from kybern.api.syntax import regex
 from kybern.api.validation.checks import among
 
 Schema = Mapping[str, Any]

@@ -6,12 +6,12 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from kybern.api import formats, regex
 from kybern.api.cel.values import equal
 from kybern.api.custom.structural import EMBEDDED, INT_OR_STRING, Structural
 from kybern.api.decoding import MAX_SHOWN_KEY
 from kybern.api.errors import Cause, CauseType
 from kybern.api.field_errors import Causes, duplicate, not_supported, required, show, too_long, too_many
+from kybern.api.syntax import formats, regex
 
 _INTEGERS = {"int32": 2**31, "int64": 2**63}
 _TYPE_META = frozenset({"apiVersion", "kind", "metadata"})

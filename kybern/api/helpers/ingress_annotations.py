@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from kybern.api import names
+from kybern.api.syntax import names
 
 NGINX = "nginx.ingress.kubernetes.io/"
 MAX_ADDRESSES = 5000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice, Node
 from kybern.key import Key
 

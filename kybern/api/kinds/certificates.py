@@ -6,13 +6,14 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api import names, printers
+from kybern.api import printers
 from kybern.api.field_errors import same_spec
 from kybern.api.helpers.pods.pod_certificates import DEFAULT_SECONDS, outcome
 from kybern.api.kind import STATUS, Kind, Resource, Subresource
 from kybern.api.kinds.validators import certificates, pod_certificates
 from kybern.api.metadata import copy_json
 from kybern.api.printers.base import NAME, NONE, Cell, Column, table
+from kybern.api.syntax import names
 from kybern.document import Document
 
 

@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api import names, wellknown
+from kybern.api import wellknown
 from kybern.api.field_errors import IMMUTABLE, invalid, required
 from kybern.api.kind import STATUS, Causes, Kind, Resource
 from kybern.api.kinds.validators import ingresses_policies, services
 from kybern.api.printers.base import AGE, NAME, NONE, Cell, Column, selector, table
+from kybern.api.syntax import names
 from kybern.document import Document
 
 

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import invalid, non_negative, one_of
 from kybern.api.kind import STATUS, Causes, Kind, Resource
 from kybern.api.kinds.validators import apps, selectors, status
 from kybern.api.printers.base import AGE, NAME, Cell, Column, number, table
+from kybern.api.syntax import names
 from kybern.document import Document
 
 _UNHEALTHY = frozenset({"IfHealthyBudget", "AlwaysAllow"})

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from kybern.api import names, printers
+from kybern.api import printers
 from kybern.api.defaults import rbac as defaults
 from kybern.api.kind import Kind, Resource
 from kybern.api.kinds.validators import rbac
+from kybern.api.syntax import names
 
 ROLES = Resource(
     defaults.GROUP, "v1", "Role", "roles",

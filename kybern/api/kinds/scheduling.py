@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import IMMUTABLE, forbidden, invalid, one_of, required
 from kybern.api.kind import STATUS, Causes, Kind, Resource
 from kybern.api.kinds.validators import containers
 from kybern.api.printers.base import AGE, NAME, Cell, Column, flag, number, table
+from kybern.api.syntax import names
 from kybern.document import Document
 
 # Higher values belong to the classes of the system.

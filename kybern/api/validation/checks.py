@@ -9,8 +9,9 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from kybern.api import names, quantity
+from kybern.api import quantity
 from kybern.api.field_errors import Causes, duplicate, forbidden, in_range, invalid, not_supported, required
+from kybern.api.syntax import names
 
 # Gets a value, its path, and the list that it adds complaints to.
 Check = Callable[[Any, str, Causes], None]
@@ -49,7 +50,7 @@ def between(low: int, high: int = 2**63 - 1) -> Check:
 
 
 def named(rule: Callable[[str], tuple[str, ...]]) -> Check:
-    """A name by one of the rules of `kybern.api.names`."""
+    """A name by one of the rules of `kybern.api.syntax.names`."""
 
     def check(value: str, path: str, out: Causes) -> None:
         if wrong := rule(value):

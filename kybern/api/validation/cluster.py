@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import Causes, forbidden, invalid, non_negative, required
+from kybern.api.syntax import names
 from kybern.api.validation.pod.scheduling import validate_taints
 
 

@@ -8,8 +8,9 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import names, wellknown
+from kybern.api import wellknown
 from kybern.api.field_errors import IMMUTABLE, Causes, forbidden, invalid, required, too_long
+from kybern.api.syntax import names
 
 # Bytes of all values together: what fits a transaction of the store.
 _DATA_LIMIT = 1024 * 1024

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import IMMUTABLE, Causes, forbidden, invalid, non_negative, required, show, too_long
 from kybern.api.kind import Resource
+from kybern.api.syntax import names
 
 # Bytes of all annotations of an object together.
 _ANNOTATIONS_LIMIT = 256 * 1024

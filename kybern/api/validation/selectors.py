@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import Causes, forbidden, invalid, not_supported, required
+from kybern.api.syntax import names
 
 _OPERATORS = frozenset({"In", "NotIn", "Exists", "DoesNotExist"})
 

@@ -6,8 +6,9 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kybern.api import names, quantity
+from kybern.api import quantity
 from kybern.api.field_errors import Causes, duplicate, forbidden, invalid, non_negative, one_of, required
+from kybern.api.syntax import names
 from kybern.api.validation.checks import DRIVER, LABEL, SUBDOMAIN, among, matching, needs
 from kybern.api.validation.pod import scheduling
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import names, quantity, wellknown
+from kybern.api import quantity, wellknown
 from kybern.api.field_errors import Causes, forbidden, invalid, not_supported, one_of, required
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.metadata import copy_json
+from kybern.api.syntax import names
 from kybern.api.validation import selectors
 from kybern.api.validation.pod.containers import validate_amounts
 

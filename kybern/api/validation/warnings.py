@@ -10,10 +10,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any
 
-from kybern.api import names, quantity
+from kybern.api import quantity
 from kybern.api.field_errors import show
 from kybern.api.kind import Resource
 from kybern.api.schema import load
+from kybern.api.syntax import names
 from kybern.api.validation.gaps import gaps_in
 
 Struct = Mapping[str, Any]

@@ -16,10 +16,11 @@ from typing import Annotated
 
 import typer
 
-from kybern.api import names, resources
+from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills, recovery
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
+from kybern.api.syntax import names
 from kybern.api.types import Secret, decode
 from kybern.backups import keys
 from kybern.backups.errors import BackupError

@@ -12,12 +12,13 @@ from typing import Annotated, TypeVar
 import msgspec
 import typer
 
-from kybern.api import names, resources
+from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.backups.backup_state import Overview, Request, Tended
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET, Backup
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.syntax import names
 from kybern.api.types import Object, Secret, decode
 from kybern.backups import keys
 from kybern.backups.destination import CLUSTER, IMAGES, OWNER

@@ -12,12 +12,13 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.api import names, quantity
+from kybern.api import quantity
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Result
 from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.syntax import names
 from kybern.cli.util import archives
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption, load_access, printable
 from kybern.cli.util.options import ReadOnlyFolderOption

@@ -7,8 +7,8 @@ import re
 import signal
 from pathlib import Path
 
-from kybern.api import names
 from kybern.api.helpers import sysctls
+from kybern.api.syntax import names
 from kybern.api.wellknown import LABEL_ARCH, LABEL_OS
 from kybern.compose import naming
 from kybern.compose.errors import ComposeError

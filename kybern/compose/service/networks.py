@@ -11,7 +11,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kybern.api import names, wellknown
+from kybern.api import wellknown
+from kybern.api.syntax import names
 from kybern.compose import naming
 from kybern.compose.errors import ComposeError
 from kybern.compose.fields import Fields

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.compose.errors import ComposeError
 from kybern.compose.fields import Fields
 from kybern.compose.notes import Notes, Remark

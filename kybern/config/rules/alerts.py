@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from datetime import datetime
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.config.models import Alerts, AlertSilence
 from kybern.findings import Finding
 

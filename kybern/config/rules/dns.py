@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.config.models import Cluster
 
 MAX_ADDRESSES = 16

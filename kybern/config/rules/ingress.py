@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from ipaddress import ip_network
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.config.models import Acme, AcmeDns, ClusterIngress
 from kybern.config.rules.dns import name_server
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.config.models import ImageRegistry
 
 ANY_REGISTRY = "*"

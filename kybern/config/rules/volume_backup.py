@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from pathlib import PurePosixPath
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.config.models import Cluster
 
 # As a schedule: no scheduled backups.

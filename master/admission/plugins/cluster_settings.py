@@ -9,10 +9,11 @@ from collections.abc import Sequence
 import msgspec
 
 from kybern import linux
-from kybern.api import errors, ip, resources
+from kybern.api import errors, resources
 from kybern.api.errors import Cause, Reason, StatusError
 from kybern.api.helpers import machines, reboots
 from kybern.api.resources import Resource
+from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice, Node
 from kybern.config import changes, settings
 from kybern.config.models import Cluster

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from kybern.api import errors, ip, resources
+from kybern.api import errors, resources
 from kybern.api.errors import Cause
 from kybern.api.field_errors import invalid
+from kybern.api.syntax import ip
 from kybern.config import changes
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster

@@ -11,12 +11,13 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import errors, names
+from kybern.api import errors
 from kybern.api.errors import MAX_CAUSES, Cause, Reason, StatusError
 from kybern.api.kind import Registry, Resource
 from kybern.api.kinds.admissionregistration import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
 from kybern.api.metadata import copy_json
 from kybern.api.patch.json_patch import apply_operations
+from kybern.api.syntax import names
 from kybern.document import Document
 from master import audit_annotations
 from master.admission import skipped

@@ -18,7 +18,7 @@ from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import RECEIVING, TRANSFER, Directory, Request, Transfer
 from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONER, VOLUME_HOLD
-from kybern.api.names import FILE_NAME_LENGTH
+from kybern.api.syntax.names import FILE_NAME_LENGTH
 from kybern.api.types import Node, decode
 from kybern.backups.errors import BackupError
 from kybern.backups.steps import Step

@@ -26,7 +26,7 @@ from kybern.api.kinds.core.volumes import (
     VOLUME_NODE,
 )
 from kybern.api.kinds.storage import STORAGE_CLASSES
-from kybern.api.names import FILE_NAME_LENGTH
+from kybern.api.syntax.names import FILE_NAME_LENGTH
 from kybern.api.types import Node, Object, Pod
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext

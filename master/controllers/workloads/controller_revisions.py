@@ -11,7 +11,7 @@ import msgspec
 from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.apps import CONTROLLER_REVISIONS, STATEFUL_SETS
-from kybern.api.names import derived
+from kybern.api.syntax.names import derived
 from kybern.api.types import Object
 from kybern.api.types.workloads import ControllerRevision
 from kybern.client.fenced import FencedClient

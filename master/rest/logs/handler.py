@@ -12,11 +12,12 @@ from functools import partial
 import msgspec
 from aiohttp import web
 
-from kybern.api import names, resources
+from kybern.api import resources
 from kybern.api.errors import StatusError, bad_request
 from kybern.api.helpers.log_records import Record
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
 from kybern.api.resources import Resource
+from kybern.api.syntax import names
 from kybern.clock import Clock
 from kybern.explain.kind_names import find_kind
 from master.apiserver.local_client import LocalClient

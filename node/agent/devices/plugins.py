@@ -14,7 +14,7 @@ import grpc
 import grpc.aio
 from typing_extensions import override
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.explain.formatting import sentence
 from kybern.pb.deviceplugin import device_plugin_pb2 as pb
 from kybern.pb.deviceplugin import device_plugin_pb2_grpc as rpc

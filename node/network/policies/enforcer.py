@@ -16,7 +16,7 @@ from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from typing import TypeVar
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 from kybern.api.types import Namespace, Node
 from kybern.api.types.policies import NetworkPolicy
 from kybern.client import kinds

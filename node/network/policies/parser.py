@@ -12,8 +12,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from kybern.api import ip, selectors
+from kybern.api import selectors
 from kybern.api.selectors import Selector
+from kybern.api.syntax import ip
 from kybern.api.types.policies import EgressRule, IngressRule, IPBlock, NetworkPolicy, PolicyPort
 
 INGRESS, EGRESS = "ingress", "egress"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kybern.api.names import FILE_NAME_LENGTH, derived
+from kybern.api.syntax.names import FILE_NAME_LENGTH, derived
 from node.runtime.interface import Container, PodIdentity
 
 

@@ -8,7 +8,6 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from kybern.api import formats, regex
 from kybern.api.cel.functions.strings import format_value
 from kybern.api.cel.operators import checked_integer
 from kybern.api.cel.values import (
@@ -21,6 +20,7 @@ from kybern.api.cel.values import (
     UInt,
     type_name,
 )
+from kybern.api.syntax import formats, regex
 
 
 def _matches(text: str, expression: str) -> bool:

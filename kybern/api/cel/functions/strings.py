@@ -7,7 +7,6 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
-from kybern.api import formats, names, regex
 from kybern.api.cel.values import (
     NONE,
     EvaluationError,
@@ -18,6 +17,7 @@ from kybern.api.cel.values import (
     format_timestamp,
     number,
 )
+from kybern.api.syntax import formats, names, regex
 
 # The longest string that a function may build.
 _MAX_STRING_LENGTH = 4 << 20

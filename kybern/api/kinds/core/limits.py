@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api import names, quantity
+from kybern.api import quantity
 from kybern.api.field_errors import IMMUTABLE, forbidden, invalid, not_supported, required
 from kybern.api.kind import STATUS, Causes, Kind, Resource
 from kybern.api.kinds.validators import containers
 from kybern.api.printers.base import AGE, NAME, Cell, Column, table
+from kybern.api.syntax import names
 from kybern.document import Document
 
 _SCOPES = frozenset({

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from kybern.api import names, printers, wellknown
+from kybern.api import printers, wellknown
 from kybern.api.defaults import cluster as cluster_defaults
 from kybern.api.defaults import config as config_defaults
 from kybern.api.defaults import network as network_defaults
@@ -15,6 +15,7 @@ from kybern.api.kind import CLIENT_METADATA, STATUS, Kind, Part, Resource, Subre
 from kybern.api.kinds.validators import cluster, config, endpoints, pods, services, status, subresources, updates
 from kybern.api.metadata import qos_class
 from kybern.api.printers.base import NAME, Cell, Column, table
+from kybern.api.syntax import names
 from kybern.document import Document
 
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-from kybern.api import names
 from kybern.api.field_errors import Causes, duplicate, forbidden, in_range, invalid, not_supported, one_of, required
+from kybern.api.syntax import names
 from kybern.api.validation import selectors
 from kybern.api.validation.admission import expressions
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from cryptography import x509
 
-from kybern.api import names
 from kybern.api.field_errors import Causes, duplicate, forbidden, invalid, not_supported, required
+from kybern.api.syntax import names
 
 _USAGES = frozenset(
     {

@@ -11,7 +11,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
-from kybern.api import names
 from kybern.api.field_errors import (
     IMMUTABLE,
     Causes,
@@ -24,6 +23,7 @@ from kybern.api.field_errors import (
     too_long,
 )
 from kybern.api.helpers.pods.pod_certificates import DEFAULT_SECONDS, OUTCOMES, certificates, outcome
+from kybern.api.syntax import names
 from kybern.api.validation import metadata
 from kybern.api.validation.auth.certificates import signer
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import names
 from kybern.api.defaults.rbac import GROUP
 from kybern.api.field_errors import Causes, invalid, not_supported, required
+from kybern.api.syntax import names
 from kybern.api.validation import selectors
 
 _SUBJECTS = ("ServiceAccount", "User", "Group")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import (
     IMMUTABLE,
     Causes,
@@ -17,6 +16,7 @@ from kybern.api.field_errors import (
     required,
     too_many,
 )
+from kybern.api.syntax import names
 from kybern.api.validation.pod.containers import PROTOCOLS
 
 _ADDRESS_TYPES = frozenset({"IPv4", "IPv6", "FQDN"})

@@ -6,8 +6,8 @@ import ipaddress
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import ip, names
 from kybern.api.field_errors import Causes, forbidden, in_range, invalid, one_of, required, too_many
+from kybern.api.syntax import ip, names
 from kybern.api.validation import selectors
 
 _PATH_TYPES = frozenset({"Exact", "Prefix", "ImplementationSpecific"})

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import (
     IMMUTABLE,
     Causes,
@@ -18,6 +17,7 @@ from kybern.api.field_errors import (
     required,
     too_many,
 )
+from kybern.api.syntax import names
 from kybern.api.types.network import SOURCE_RANGES
 from kybern.api.validation import selectors
 from kybern.api.validation.pod.containers import PROTOCOLS

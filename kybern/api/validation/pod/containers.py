@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Any
 
-from kybern.api import names, quantity
+from kybern.api import quantity
 from kybern.api.field_errors import (
     Causes,
     duplicate,
@@ -19,6 +19,7 @@ from kybern.api.field_errors import (
     one_of,
     required,
 )
+from kybern.api.syntax import names
 from kybern.api.validation.pod import probes
 
 PULL_POLICIES = frozenset({"Always", "IfNotPresent", "Never"})

@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import Causes, duplicate, forbidden, in_range, invalid, non_negative, one_of, required
 from kybern.api.helpers.pods.pod_totals import containers_total, format_amount, stated
+from kybern.api.syntax import names
 from kybern.api.validation import metadata
 from kybern.api.validation.pod import containers, scheduling, volumes
 

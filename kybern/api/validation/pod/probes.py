@@ -6,8 +6,8 @@ import signal
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import names
 from kybern.api.field_errors import Causes, forbidden, in_range, invalid, non_negative, one_of, required
+from kybern.api.syntax import names
 
 _SCHEMES = frozenset({"HTTP", "HTTPS"})
 _HANDLERS = ("exec", "httpGet", "tcpSocket", "grpc")

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import names, quantity
+from kybern.api import quantity
 from kybern.api.field_errors import Causes, duplicate, forbidden, in_range, invalid, not_supported, one_of, required
+from kybern.api.syntax import names
 from kybern.api.validation import selectors
 from kybern.api.validation.auth import certificates, pod_certificates
 from kybern.api.validation.checks import SUBDOMAIN, Check, needs

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kybern.api import names
+from kybern.api.syntax import names
 from kybern.api.validation import selectors
 from kybern.api.validation.checks import (
     API_VERSION,

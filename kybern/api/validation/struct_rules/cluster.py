@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kybern.api import names
 from kybern.api.field_errors import Causes, invalid, required
+from kybern.api.syntax import names
 from kybern.api.validation.checks import (
     SUBDOMAIN,
     FieldRules,

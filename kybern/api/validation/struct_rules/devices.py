@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from kybern.api import cel, names
+from kybern.api import cel
 from kybern.api.field_errors import Causes, forbidden, invalid, too_long
+from kybern.api.syntax import names
 from kybern.api.validation.checks import (
     DRIVER,
     LABEL,

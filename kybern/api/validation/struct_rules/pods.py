@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 
-from kybern.api import names, quantity
+from kybern.api import quantity
 from kybern.api.field_errors import Causes, forbidden, invalid, not_found, not_supported, required, too_long
 from kybern.api.helpers import sysctls
 from kybern.api.helpers.pods import apparmor
+from kybern.api.syntax import names
 from kybern.api.validation.checks import (
     LABEL,
     LABEL_VALUE,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.api import names
 from kybern.api import selectors as matching
 from kybern.api.field_errors import IMMUTABLE, Causes, forbidden, invalid, non_negative, not_supported, one_of, required
+from kybern.api.syntax import names
 from kybern.api.validation import selectors
 from kybern.api.validation.pod import pods
 

@@ -8,7 +8,6 @@ from itertools import pairwise
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from kybern.api import names
 from kybern.api.field_errors import (
     IMMUTABLE,
     Causes,
@@ -22,6 +21,7 @@ from kybern.api.field_errors import (
     too_long,
 )
 from kybern.api.helpers import schedules
+from kybern.api.syntax import names
 from kybern.api.validation import selectors
 from kybern.api.validation.pod import pods
 from kybern.api.validation.workloads.apps import matches

@@ -13,8 +13,8 @@ import msgspec
 
 from kybern.api import resources, wellknown
 from kybern.api.codec.pruning import prune
-from kybern.api.names import derived
 from kybern.api.schema import load_definition
+from kybern.api.syntax.names import derived
 from kybern.api.types import Deployment, ReplicaSet
 
 REVISION = wellknown.ANNOTATION_DEPLOYMENT_REVISION

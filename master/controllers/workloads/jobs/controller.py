@@ -15,7 +15,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import conditions
 from kybern.api.kinds.batch import JOBS
 from kybern.api.metadata import BASE_LENGTH, generate_name
-from kybern.api.names import derived
+from kybern.api.syntax.names import derived
 from kybern.api.types import Condition, Pod
 from kybern.api.types.workloads import Job
 from kybern.client import kinds

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kybern.api import names
+from kybern.api.syntax import names
 
 
 @pytest.mark.parametrize(

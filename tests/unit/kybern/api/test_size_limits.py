@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kybern.api import cel, decoding, formats, quantity, selectors
+from kybern.api import cel, decoding, quantity, selectors
 from kybern.api.codec import pruning
 from kybern.api.errors import StatusError
 from kybern.api.managed_fields import fieldset
@@ -17,6 +17,7 @@ from kybern.api.protobuf import decode_protobuf
 from kybern.api.resources import CONFIG_MAPS, PODS
 from kybern.api.schema import load
 from kybern.api.selectors import Operator, Requirement, Selector
+from kybern.api.syntax import formats
 from kybern.api.validation import validate
 from kybern.client.interface import PatchType
 

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from kybern.api import names, resources
+from kybern.api import resources
 from kybern.api.defaults.network import carry_over
+from kybern.api.syntax import names
 from kybern.api.validation import validate, validate_status
 from kybern.api.validation.networking.ingresses_policies import MAX_POLICY_ENTRIES
 

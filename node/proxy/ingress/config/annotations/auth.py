@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from importlib import resources
 from ipaddress import IPv4Address, ip_network, summarize_address_range
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 from kybern.key import Key
 from node.network.ipam import Address, Network
 from node.proxy.ingress.backends.reach import Reach

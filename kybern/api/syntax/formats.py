@@ -10,7 +10,7 @@ from datetime import date, datetime, timedelta
 from ipaddress import IPv4Address, IPv6Address
 from urllib.parse import urlsplit
 
-from kybern.api import names
+from kybern.api.syntax import names
 
 # Possessive, and never starting inside a number: a long row of digits would otherwise take cubic time.
 _GO_PART = re.compile(r"(?<!\d)(\d++\.?\d*+|\.\d++)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)

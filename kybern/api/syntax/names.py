@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from functools import lru_cache, wraps
 
-from kybern.api import ip
+from kybern.api.syntax import ip
 
 _LABEL = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 _SUBDOMAIN = rf"{_LABEL}(\.{_LABEL})*"

@@ -1,0 +1,1 @@
+"""The syntax of strings in API objects: names, addresses, formats and regular expressions."""

@@ -20,7 +20,15 @@ from kybern.findings import Finding, Next, Ref
 _PART = re.compile(r"(?P<number>\d+) (?P<text>.+)")
 _HINDERING = ("NoSchedule", "NoExecute")
 # Taints that the cluster itself puts on nodes.
-_SICK = (wellknown.TAINT_NOT_READY, wellknown.TAINT_UNREACHABLE)
+# Taints that follow from a node's conditions. Tolerating or removing one cures nothing.
+_SICK = {
+    wellknown.TAINT_NOT_READY: "not ready",
+    wellknown.TAINT_UNREACHABLE: "not ready",
+    wellknown.TAINT_NETWORK_UNAVAILABLE: "without a pod network",
+    wellknown.TAINT_MEMORY_PRESSURE: "short of memory",
+    wellknown.TAINT_DISK_PRESSURE: "short of disk space",
+    wellknown.TAINT_PID_PRESSURE: "short of process IDs",
+}
 
 # Explanations and remedies for the scheduler's other reasons, by prefix.
 _RULES: Mapping[str, tuple[str, str, str]] = {
@@ -126,7 +134,8 @@ def _tainted(hindering: Mapping[str, Taint], which: str, where: Ref) -> Finding:
     taint, _ = Counter(hindering.values()).most_common(1)[0]
     first = next(n for n in names if hindering[n] == taint)
     if all(t.key in _SICK for t in hindering.values()):
-        cause = f"It can only run on {several(names)}, which {'is' if len(names) == 1 else 'are'} not ready."
+        state = " or ".join(sorted({_SICK[t.key] for t in hindering.values()}))
+        cause = f"It can only run on {several(names)}, which {'is' if len(names) == 1 else 'are'} {state}."
         return Finding("NodesNotReady", cause, Next("See what is wrong there", f"kybern why node/{first}"))
     if taint.key == wellknown.TAINT_UNSCHEDULABLE:
         cause = f"It can only run on {several(names)}, where scheduling is disabled (cordoned)."

@@ -1,5 +1,7 @@
 """Why a pod on a lost node is not replaced, and how to fence the node."""
 
+import pytest
+
 from tests.unit.kybern.explain.clusters import Cluster
 
 
@@ -21,3 +23,20 @@ async def test_a_waiting_pod_gets_the_reason_and_the_command_that_fences_its_nod
     assert "It waits up to 300 s for node n9, because it belongs to a StatefulSet." in finding.cause
     assert "only when the node is back or fenced" in finding.cause
     assert "taint node n9 node.kubernetes.io/out-of-service" in finding.next.command
+
+
+@pytest.mark.parametrize(
+    ("taint", "state"), [("network-unavailable", "without a pod network"), ("disk-pressure", "short of disk space")]
+)
+async def test_nobody_is_told_to_tolerate_a_node_s_condition(taint, state):
+    cluster = Cluster()
+    taints = [{"key": f"node.kubernetes.io/{taint}", "effect": "NoSchedule"}]
+    cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n9"}, "spec": {"taints": taints},
+                 "status": {"conditions": [{"type": "Ready", "status": "True"}]}})  # fmt: skip
+    message = f"0/1 nodes are available: 1 node(s) had untolerated taint {{{taints[0]['key']}: }}."
+    waiting = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message}
+    cluster.add({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default"}, "spec": {},
+                 "status": {"phase": "Pending", "conditions": [waiting]}})  # fmt: skip
+    finding = (await cluster.why("pod", "p")).finding
+    assert finding is not None
+    assert (state in finding.cause, finding.next.command) == (True, "kybern why node/n9")

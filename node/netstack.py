@@ -244,7 +244,7 @@ class NetworkStack:
         """Reason, problem and next step for each part that is not as it should be."""
         rules = see_log("make sure that iptables and nft work, and that the kernel has their modules")
         listeners = on_node("stop the program that has the port", f"sudo ss -tulpn 'sport = {self.settings.dns_port}'")
-        remedy = "install wireguard-tools, and see that no other program has the tunnel's UDP port"
+        remedy = "install wireguard-tools; if another program has the UDP port, stop it or set wireguard_port"
         tunnels = on_node(remedy, "sudo ss -ulpn")
         faults = [
             ("ServiceRulesStale", "; ".join(p.loop.problem for p in self.proxiers if p.loop.problem), rules),

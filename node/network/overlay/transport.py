@@ -179,10 +179,11 @@ class Transport:
         for kind, tunnel in ((Kind.VXLAN, self._vxlan), (Kind.WIREGUARD, self._wireguard)):
             if kind not in links and kind not in failures:
                 tunnel.remove()
-        if (demanded := ALWAYS_TUNNELLED.get(self._mode)) in failures:
-            raise failures[demanded]
-        used = {_tunnel_of(plan.path) for plan in plans if plan.path is not None}
+        demanded = ALWAYS_TUNNELLED.get(self._mode)
+        used = {demanded, *(_tunnel_of(plan.path) for plan in plans if plan.path is not None)}
         self.problem = "; ".join(error.strerror or str(error) for kind, error in failures.items() if kind in used)
+        if demanded in failures:
+            raise failures[demanded]
         warnings.update([f"a tunnel cannot be made: {self.problem}"] if self.problem else [])
         for warning in sorted(warnings - self._warnings):
             log.warning("%s", warning)

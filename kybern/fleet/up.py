@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 import shlex
 from collections.abc import Mapping, Sequence
@@ -15,7 +16,7 @@ from kybern.errors import UserError
 from kybern.fleet import facts, inventory, kubeconfig, masters, network, package, plan, upgrading
 from kybern.fleet.inventory import Inventory
 from kybern.fleet.plan import Action, Machine, Plan, Refusal, RefusedError, Step
-from kybern.fleet.shell import BusyError, Report, Shell, on_all
+from kybern.fleet.shell import BusyError, HostError, Report, Shell, on_all
 from kybern.fleet.ssh import Connections, Destination, UnreachableError
 from kybern.struct import replace
 from kybern.version import version
@@ -118,6 +119,10 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         report(f"Wrote {request.file}.")
     # The file does not get the plan's own settings, or every later run would insist on them.
     complete = replace(wanted, settings={**planned.settings, **wanted.settings})
+    if planned.steps and wanted.settings and guide.member and not guide.member.stopped:
+        # A new machine may not start without one of them. If the cluster needs the steps first, they are set below.
+        with contextlib.suppress(HostError):
+            await masters.apply_settings(shells[guide.name], (), wanted, report)
     await _act(planned.steps, complete, shells, shells[guide.name], report)
     state = await masters.until_serving(shells[guide.name], {m.name: _daemons(m) for m in machines})
     of_masters = [shells[machine.name] for machine in machines if machine.is_master]

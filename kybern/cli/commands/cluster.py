@@ -46,6 +46,13 @@ MastersOption = Annotated[
         help="New machines become masters until there are this many. Default: 3 if that is possible, otherwise 1.",
     ),
 ]
+SetOption = Annotated[
+    list[str] | None,
+    typer.Option("--set", metavar="NAME=VALUE", help="A cluster setting, such as acme.email=admin@example.org."),
+]
+NetworkOption = Annotated[
+    str, typer.Option(metavar="CIDR", help="The machines' network. Default: a private one that all reach.")
+]
 TargetKubeconfigOption = Annotated[
     Path | None, typer.Option("--kubeconfig", help="The file for the context. Default: $KUBECONFIG, or ~/.kube/config.")
 ]
@@ -66,13 +73,8 @@ def up(
     ] = None,
     name: Annotated[str, typer.Option(help="Name of the cluster and of its context. Default: kybern.")] = "",
     masters: MastersOption = 0,
-    set_: Annotated[
-        list[str] | None,
-        typer.Option("--set", metavar="NAME=VALUE", help="A cluster setting, such as acme.email=admin@example.org."),
-    ] = None,
-    network: Annotated[
-        str, typer.Option(metavar="CIDR", help="The machines' network. Default: a private one that all reach.")
-    ] = "",
+    set_: SetOption = None,
+    network: NetworkOption = "",
     endpoint: Annotated[
         str,
         typer.Option(metavar="https://HOST:PORT", help="A load balancer or public address that leads to the masters."),
@@ -98,15 +100,8 @@ def up(
     wanted = loaded or Inventory()
     if name and wanted.hosts and name != wanted.name:
         raise UserError(f"{file} is for the cluster {wanted.name}, not {name}", "--file names another cluster file")
-    settings = dict(wanted.settings)
-    for assignment in set_ or ():
-        setting, sign, value = assignment.partition("=")
-        if not sign:
-            raise UserError(f"--set {assignment}: the value is missing", "write NAME=VALUE")
-        settings[setting] = value
     identity = identity and str(Path(identity).expanduser().absolute())
-    given = {"name": name, "network": network, "endpoint": endpoint, "runtime": runtime, "identity": identity}
-    wanted = replace(wanted, settings=settings, **{field: value for field, value in given.items() if value})
+    wanted = _with(wanted, set_, name=name, network=network, endpoint=endpoint, runtime=runtime, identity=identity)
     wanted = inventory.with_hosts(wanted, hosts or ())
     request = Request(wanted, file, _kubeconfigs(kubeconfig), masters, dry_run, loaded)
     _up(request, _login(request.inventory, file, accept_host_keys, sudo_password_file))
@@ -116,6 +111,8 @@ def up(
 def add(
     hosts: Annotated[list[str], typer.Argument(metavar=_HOSTS, help="Machines, as for ssh.")],
     masters: MastersOption = 0,
+    set_: SetOption = None,
+    network: NetworkOption = "",
     file: FileOption = DEFAULT_FILE,
     kubeconfig: TargetKubeconfigOption = None,
     accept_host_keys: HostKeysOption = False,
@@ -124,7 +121,8 @@ def add(
 ) -> None:
     """Add machines to the cluster and to its file."""
     loaded = _existing(file)
-    request = Request(inventory.with_hosts(loaded, hosts), file, _kubeconfigs(kubeconfig), masters, dry_run, loaded)
+    wanted = inventory.with_hosts(_with(loaded, set_, network=network), hosts)
+    request = Request(wanted, file, _kubeconfigs(kubeconfig), masters, dry_run, loaded)
     _up(request, _login(request.inventory, file, accept_host_keys, sudo_password_file))
 
 
@@ -201,6 +199,17 @@ def status(
 
 
 cluster.command("reboot")(reboot)
+
+
+def _with(wanted: Inventory, assignments: list[str] | None, **options: str) -> Inventory:
+    """The file's inventory with the options that were given."""
+    settings = dict(wanted.settings)
+    for assignment in assignments or ():
+        setting, sign, value = assignment.partition("=")
+        if not sign:
+            raise UserError(f"--set {assignment}: the value is missing", "write NAME=VALUE")
+        settings[setting] = value
+    return replace(wanted, settings=settings, **{field: value for field, value in options.items() if value})
 
 
 def _up(request: Request, login: Login) -> None:

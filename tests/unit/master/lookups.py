@@ -34,6 +34,24 @@ def stored(resource: Resource, name: str, **fields: object) -> Stored:
     return resource, {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata, **fields}
 
 
+def with_metadata(item: Stored, **metadata: object) -> Stored:
+    resource, document = item
+    return resource, {**document, "metadata": {**document["metadata"], **metadata}}
+
+
+def policy_rule(verb: str, group: str, resource: str, *names: str) -> Document:
+    return {"verbs": [verb], "apiGroups": [group], "resources": [resource], "resourceNames": list(names)}
+
+
+def granted(*rules: Document, user: User = ALICE) -> tuple[Stored, Stored]:
+    """The ClusterRole `granted` with these rules, and its binding to the user."""
+    role = {"kind": "ClusterRole", "name": "granted"}
+    return (
+        stored(KINDS["clusterroles"], "granted", rules=rules),
+        stored(KINDS["clusterrolebindings"], "granted", roleRef=role, subjects=[{"kind": "User", "name": user.name}]),
+    )
+
+
 @asynccontextmanager
 async def lookup_of(*objects: Stored) -> AsyncIterator[tuple[Lookup, Authorizer]]:
     """The objects are stored as they are, without admission or validation."""
@@ -48,6 +66,16 @@ async def lookup_of(*objects: Stored) -> AsyncIterator[tuple[Lookup, Authorizer]
             yield server.lookup, authorizer
     finally:
         await store.close()
+
+
+async def write(lookup: Lookup, item: Stored, *, delete: bool = False) -> None:
+    """Create, replace or delete an object, and wait until the cache has the change."""
+    resource, document = item
+    namespace, name = document["metadata"].get("namespace", ""), document["metadata"]["name"]
+    old = await lookup.fresh(resource, namespace, name)
+    key, value = keys.object_key(resource, namespace, name), None if delete else encode(document)
+    await lookup._storage.commit(Change(key, old.revision if old else 0, value))
+    await lookup._cacher.fresh()
 
 
 async def denial(

@@ -61,6 +61,12 @@ def test_paths(url: str, path: str, allowed: bool) -> None:
         (rule("get", "-", "pods"), rule("*", "-", "pods"), ["*"]),
         (rule("get", "-", "*"), rule("get", "-", "pods/log"), []),
         (rule("get", "-", "pods"), rule("get", "*", "pods"), ["get"]),
+        (rule("get", "-", "pods"), rule("get", "-", "secrets"), ["get"]),
+        (rule("get", "-", "pods"), rule("get", "-", "pods/exec"), ["get"]),
+        (rule("get", "-", "*/log"), rule("get", "-", "pods/log"), []),
+        (rule("get", "-", "userextras/a"), rule("get", "-", "userextras/a/b"), ["get"]),
+        (PolicyRule(("get",), non_resource_urls=("/a/*",)), PolicyRule(("get",), non_resource_urls=("/a/b",)), []),
+        (PolicyRule(("get",), non_resource_urls=("/a",)), PolicyRule(("get",), non_resource_urls=("/a*",)), ["get"]),
     ],
 )
 def test_covering(own: PolicyRule, wanted: PolicyRule, missing: list[str]) -> None:

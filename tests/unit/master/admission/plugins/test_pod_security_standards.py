@@ -101,6 +101,64 @@ def test_a_level_forbids_host_access_and_privileges(level: str, document: dict[s
     assert violation.startswith(reason)
 
 
-def test_an_unconfined_seccomp_annotation_counts_before_1_19() -> None:
-    document = pod(annotations={"seccomp.security.alpha.kubernetes.io/pod": "unconfined"})
-    assert [len(violations(document, "baseline", minor)) for minor in (18, 19)] == [1, 0]
+@pytest.mark.parametrize(
+    ("key", "value", "forbidden"),
+    [
+        ("seccomp.security.alpha.kubernetes.io/pod", "unconfined", True),
+        ("container.seccomp.security.alpha.kubernetes.io/a", "unconfined", True),
+        ("seccomp.security.alpha.kubernetes.io/pod", "runtime/default", False),
+        ("seccomp.security.alpha.kubernetes.io/pod", "docker/default", False),
+        ("seccomp.security.alpha.kubernetes.io/pod", "localhost/a", False),
+        ("example.com/a", "unconfined", False),
+    ],
+)
+def test_an_unconfined_seccomp_annotation_counts_before_1_19(key: str, value: str, forbidden: bool) -> None:
+    document = pod(annotations={key: value})
+    assert [bool(violations(document, "baseline", minor)) for minor in (18, 19)] == [forbidden, False]
+
+
+@pytest.mark.parametrize("field", ["hostNetwork", "hostPID", "hostIPC"])
+def test_baseline_forbids_host_namespaces(field: str) -> None:
+    assert violations({"spec": {field: True}}, "baseline") == [f"host namespaces ({field}=true)"]
+    assert not violations({"spec": {field: False}}, "baseline")
+    assert not violations({"spec": {field: True}}, "privileged")
+
+
+@pytest.mark.parametrize("place", ["context", "own"])
+@pytest.mark.parametrize(
+    ("level", "change", "reason"),
+    [
+        ("baseline", {"seccompProfile": {"type": "Unconfined"}}, "seccompProfile"),
+        ("baseline", {"appArmorProfile": {"type": "Unconfined"}}, "forbidden AppArmor"),
+        ("baseline", {"seLinuxOptions": {"user": "system_u"}}, "seLinuxOptions"),
+        ("baseline", {"seLinuxOptions": {"role": "system_r"}}, "seLinuxOptions"),
+        ("restricted", {"runAsUser": 0}, "runAsUser=0"),
+        ("restricted", {"runAsNonRoot": False}, "runAsNonRoot"),
+    ],
+)
+def test_a_level_forbids_it_on_the_pod_and_on_a_container(place: str, level: str, change: Any, reason: str) -> None:
+    (violation,) = violations(pod(**{place: change}), level)
+    assert violation.startswith(reason)
+
+
+@pytest.mark.parametrize("field", [*CONFINED, *DROPPED])
+def test_restricted_requires_each_setting(field: str) -> None:
+    document = pod({field: None}, {field: None})
+    (violation,) = violations(document, "restricted")
+    assert field in violation
+    assert not violations(document, "baseline")
+    assert not violations(pod({field: None}, CONFINED), "restricted")
+
+
+@pytest.mark.parametrize(
+    ("level", "document"),
+    [
+        ("baseline", pod(own={"capabilities": {"add": ["CHOWN"]}, "runAsUser": 0}, ports=[{"hostPort": 0}])),
+        ("restricted", pod(own={"capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}})),
+        ("restricted", pod({"runAsUser": 1}, {"procMount": "Default", "seLinuxOptions": {"level": "s0"}})),
+        ("restricted", pod(annotations={ANNOTATION_PREFIX + "a": "runtime/default", ANNOTATION_PREFIX + "b": ""})),
+        ("restricted", {"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}}),
+    ],
+)
+def test_a_level_allows(level: str, document: dict[str, Any]) -> None:
+    assert violations(document, level) == []

@@ -112,6 +112,8 @@ class NamespaceController(Controller):
         namespace = self._namespaces.get(key)
         if namespace is None or not namespace.deleting or FINALIZER not in namespace.spec.finalizers:
             return None
+        if not await self._still_exists(namespace):
+            return None
         left = await self._empty(namespace.name)
         if not left.objects and not left.refused:
             if namespace.metadata.finalizers or len(namespace.spec.finalizers) > 1:
@@ -122,6 +124,15 @@ class NamespaceController(Controller):
         await self._update_status(namespace, left, self.clock.now())
         waited = -seconds_until(namespace.metadata.deletion_timestamp or self.clock.now(), self.clock)
         return min(max(RECHECK_INTERVAL, waited / _SLOWDOWN), _MAX_INTERVAL)
+
+    async def _still_exists(self, namespace: Namespace) -> bool:
+        """Check with a live read: the cache may miss that a new namespace has the name, whose contents must stay."""
+        try:
+            return decode(await self.client.get(resources.NAMESPACES, namespace.name), Object).uid == namespace.uid
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+            return False
 
     async def _empty(self, name: str) -> Remaining:
         left: dict[Resource, Sequence[Object]] = {}

@@ -31,6 +31,7 @@ AREAS = {
             "unit/node/volumes/fs",
             "unit/node/volumes/test_deletion.py",
             "unit/node/volumes/test_identity.py",
+            "unit/node/volumes/test_reclaim_decisions.py",
             "unit/node/volumes/test_reclaimer.py",
             "unit/master/controllers/storage",
             "integration/control/test_protection.py",
@@ -48,7 +49,12 @@ AREAS = {
             "master/controllers/backups/transfer.py": "_check_replaceable _commit _may_remove",
             "node/backup/directories.py": "remove",
         },
-        ("unit/kybern/backups/test_marks.py", "unit/master/controllers/backups", "unit/node/backup/test_pure.py"),
+        (
+            "unit/kybern/backups/test_marks.py",
+            "unit/master/controllers/backups",
+            "unit/node/backup/test_pure.py",
+            "unit/node/backup/test_removal.py",
+        ),
         sample=40,
     ),
     "garbage-collection": Area(
@@ -57,7 +63,8 @@ AREAS = {
             "master/controllers/garbage_collector/collector.py": "reconcile _owner _elsewhere _act _all_dependents "
             "_orphan _without_finalizer _patch",
             "master/controllers/workloads/pod_gc.py": "surplus time_left reconcile _orphaned _remove _out_of_service",
-            "master/controllers/api/namespaces.py": "_may_run reconcile _empty _empty_kind _delete _finalize",
+            "master/controllers/api/namespaces.py": "_may_run reconcile _still_exists _empty _empty_kind _delete "
+            "_finalize",
         },
         (
             "unit/master/controllers/garbage_collector",

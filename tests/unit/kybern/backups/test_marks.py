@@ -7,6 +7,7 @@ import pytest
 from kybern.api.helpers.backups.volume_backups import Backup, choose
 from kybern.backups import keys, marks, retention
 from kybern.backups.marks import PARTIAL, Notes
+from kybern.config.models import VolumeBackup
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 NOW = datetime(2030, 5, 15, 12, tzinfo=UTC)
@@ -63,6 +64,34 @@ def test_retention_goes_by_sequence_and_by_claim_and_spares_other_clusters():
     assert expired(days, daily=2, monthly=2) == [1, 2, 4, 5]
     theirs = [backup(1, own=False), backup(2, own=False)]
     assert (expired(theirs), expired(theirs, {"a"})) == ([], [1])
+
+
+@pytest.mark.parametrize(
+    ("keep", "kept"),
+    [
+        ({}, [7]),
+        ({"last": 0}, [7]),
+        ({"last": 3}, [5, 6, 7]),
+        ({"daily": 3}, [4, 5, 7]),
+        ({"weekly": 3}, [3, 4, 7]),
+        ({"monthly": 3}, [1, 3, 7]),
+    ],
+)
+def test_retention_keeps_the_newest_backup_of_each_period(keep, kept):
+    # NOW is a Wednesday; the first is of the same month a year earlier.
+    backups = [backup(n, days=day) for n, day in enumerate((-365, -21, -20, -3, -2, 0, 0), 1)]
+    expired = retention.expired([backup(0, uid=""), *backups, backup(8, uid="")], keep)
+    assert sorted(one.sequence for one in expired) == [n for n in range(1, 8) if n not in kept]
+
+
+def test_retention_takes_each_number_from_its_setting():
+    settings = VolumeBackup(keep_last=1, keep_daily=2, keep_weekly=3, keep_monthly=4)
+    assert retention.policy_of(settings) == {"last": 1, "daily": 2, "weekly": 3, "monthly": 4}
+
+
+def test_removing_a_backup_takes_its_own_marks_along():
+    listing = marks.sort_out([snapshot("a", PARTIAL), mark("a", 1), snapshot("b", PARTIAL), mark("b", 2)])
+    assert listing.snapshots_of(listing.backups[:1]) == ["mark-a", "a"]
 
 
 def test_a_nodes_key_is_of_one_repository_and_never_changes():

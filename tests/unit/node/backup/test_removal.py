@@ -1,0 +1,18 @@
+"""A node removes a transfer's directory only if it has the identity that the master names."""
+
+import pytest
+
+from node.backup import directories
+from node.volumes import identity
+
+
+@pytest.mark.parametrize(("actual", "expected", "kept"), [("a", "a", False), ("a", "b", True), ("", "", True)])
+def test_only_the_expected_directory_is_removed(tmp_path, actual, expected, kept):
+    path = tmp_path / "data"
+    path.mkdir()
+    (path / "rows").touch()
+    if actual:
+        identity.write(path, actual)
+    directories.remove(path, expected)
+    assert (path / "rows").exists() is kept
+    assert any(tmp_path.iterdir()) is kept

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER
 from kybern.document import Document
 from master.auth.attributes import AccessRequest
 from master.auth.node_authorizer import NodeAuthorizer, references_of, token_audiences
@@ -35,6 +36,13 @@ def csi_volume(name: str, namespace: str, claim: str) -> Stored:
     return stored(KINDS["persistentvolumes"], name, spec=spec)
 
 
+def local_volume(node: str) -> Stored:
+    term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}
+    spec = {"hostPath": {"path": "/v"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}
+    volume = stored(KINDS["persistentvolumes"], f"on-{node}", spec=spec)
+    return with_metadata(volume, annotations={PROVISIONED_BY: PROVISIONER})
+
+
 def gateway_table(text: str) -> Stored:
     table = stored(KINDS["configmaps"], "kybern-gateways", data={"table.json": text})
     return with_metadata(table, namespace="kube-system")
@@ -47,6 +55,8 @@ OBJECTS = (
     csi_volume("mine", "default", "mine"),
     csi_volume("other", "default", "other"),
     csi_volume("namesake", "shop", "mine"),
+    local_volume("n1"),
+    local_volume("n2"),
     stored(KINDS["persistentvolumes"], "unclaimed", spec={}),
     stored(KINDS["volumeattachments"], "mine", spec={"nodeName": "n1"}),
     stored(KINDS["podcertificaterequests"], "mine", spec={"nodeName": "n1"}),
@@ -93,6 +103,8 @@ ACCESS = {
     "persistentvolumeclaims/status default/mine": "get update patch",
     "persistentvolumeclaims shop/mine": "",
     "persistentvolumes mine": "get",
+    "persistentvolumes on-n1": "get patch",
+    "persistentvolumes on-n2": "",
     "persistentvolumes namesake": "",
     "persistentvolumes unclaimed": "",
     "persistentvolumes/status mine@n1": "",

@@ -1,16 +1,21 @@
-"""The pure decisions on which a volume's directory is used or removed."""
+"""The decisions on which a volume's directory is used or removed."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from kybern.api.kinds.core.volumes import LOCAL_FINALIZER
+from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUMES
 from kybern.api.types import Pod
+from node.volumes import identity
+from node.volumes.fs import tree
 from node.volumes.identity import UNKNOWN, DataLoss, DirectoryState, decide
 from node.volumes.reclaimer import directory_of, is_reclaimable
+from tests.unit.node.agent.bench import Bench, scenario
+from tests.unit.node.volumes import test_reclaimer
 from tests.unit.node.volumes.test_deletion import volume
 
 ABSENT, BLANK, OURS = DirectoryState(False), DirectoryState(True), DirectoryState(True, "a")
@@ -74,7 +79,29 @@ def test_reclaim_spares_a_directory_that_is_retained_or_not_the_provisioners(spe
 )
 def test_reclaim_waits_for_the_pods_of_the_claim(namespace: str, claim: str, phase: str, reclaimable: bool) -> None:
     deleted = {"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [LOCAL_FINALIZER]}
-    released = volume("pv", {"phase": "Released"}, deleted, claimRef={"namespace": "shop", "name": "data"})
-    spec = {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}
-    pod = msgspec.convert({"metadata": {"namespace": namespace}, "spec": spec, "status": {"phase": phase}}, Pod)
-    assert is_reclaimable(released, [pod]) is reclaimable
+    released = volume("pv", {"phase": "Released"}, deleted, claimRef={"namespace": "shop", "name": "p-data"})
+    for source in ({"persistentVolumeClaim": {"claimName": f"p-{claim}"}}, {"ephemeral": {}}):
+        metadata, spec = {"name": "p", "namespace": namespace}, {"volumes": [{"name": claim, **source}]}
+        pod = msgspec.convert({"metadata": metadata, "spec": spec, "status": {"phase": phase}}, Pod)
+        assert is_reclaimable(released, [pod]) is reclaimable
+
+
+def test_reclaim_keeps_a_replaced_directory_although_the_volume_has_no_identity(tmp_path: Path) -> None:
+    data = tmp_path / "pv_default_data"
+    identity.write(data, "a")
+    data.rename(tmp_path / "moved")
+    data.mkdir()
+
+    async def steps(node: Bench) -> None:
+        await node.client.create(PERSISTENT_VOLUMES, test_reclaimer.volume("pv", data))
+        await node.client.delete(PERSISTENT_VOLUMES, "pv")
+        node.start()
+        await node.until(lambda: not node.client.all(PERSISTENT_VOLUMES))
+
+    scenario(tmp_path / "node", steps)
+    assert data.exists()
+
+
+def test_a_mount_point_is_told_from_a_directory(tmp_path: Path) -> None:
+    assert tree.is_mount_point(Path("/proc"))
+    assert not tree.is_mount_point(tmp_path)

@@ -122,3 +122,23 @@ def test_pod_gc_spares_a_new_pod_of_the_same_name(phase: str) -> None:
         assert status(world) == {"phase": "Running"}
 
     run_virtual(scenario())
+
+
+def test_a_node_that_goes_missing_again_gets_a_new_grace_period() -> None:
+    async def scenario() -> None:
+        world = World()
+        put_pod(world, creationTimestamp="2000-01-01T00:00:00Z")
+        async with frozen(world, PodGarbageCollector) as collector:
+            await collector.reconcile(POD)
+            informers = asyncio.create_task(collector.context.informers.run())
+            world.add_node("n1")
+            await asyncio.sleep(60)
+            await collector.reconcile(POD)
+            await world.client.delete(NODES, "n1")
+            await asyncio.sleep(1)
+            assert await collector.reconcile(POD) == world.cluster.node_grace_period
+            informers.cancel()
+            await asyncio.gather(informers, return_exceptions=True)
+        assert status(world) == {"phase": "Running"}
+
+    run_virtual(scenario())

@@ -7,9 +7,9 @@ import pytest
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
+from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PROVISIONED_BY
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS as CLAIMS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES as VOLUMES
-from kybern.api.kinds.core.volumes import PROVISIONED_BY
 from kybern.api.kinds.storage import VOLUME_ATTRIBUTES_CLASSES
 from kybern.api.resources import Resource
 from kybern.api.types import Object, Pod
@@ -139,5 +139,17 @@ def test_a_volume_whose_claim_exists_is_not_released(bound_to: str, policy: str)
             await controller.reconcile(DISK)
         assert stored(world)["status"]["phase"] == "Bound"
         assert "deletionTimestamp" not in stored(world)["metadata"]
+
+    run_virtual(scenario())
+
+
+def test_the_volume_of_a_deleted_node_keeps_the_finalizers_of_others() -> None:
+    async def scenario() -> None:
+        world = World()
+        put_provisioned(world, "Released")
+        await world.client.patch(VOLUMES, "disk", {"metadata": {**DELETED, "finalizers": [LOCAL_FINALIZER, "a"]}})
+        async with frozen(world, PersistentVolumeController) as controller:
+            await controller.reconcile(DISK)
+        assert stored(world)["metadata"]["finalizers"] == ["a"]
 
     run_virtual(scenario())

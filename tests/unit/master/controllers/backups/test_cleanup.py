@@ -54,7 +54,7 @@ def backups_of(client: FakeClient, home: Node | None = None, pods=(), agent: str
             await asyncio.sleep(3600)
         if request.step == pb.VolumeRequest.REMOVE:
             removed.append(request.directory.path)
-        return pb.VolumeResponse()
+        return pb.VolumeResponse(missing="does not exist" if agent == "finds nothing" else "")
 
     events = SimpleNamespace(record=lambda *_, **__: None)
     controller = SimpleNamespace(client=client, clock=client.clock, events=events)
@@ -152,6 +152,13 @@ def host_path_user(node_name: str, path: str) -> Pod:
     return msgspec.convert({"spec": {"nodeName": node_name, "volumes": volumes}}, Pod)
 
 
+def part_of(claim, transfer: Transfer) -> Any:
+    return SimpleNamespace(
+        claim=msgspec.convert(claim, Item), old=OLD, node=node("True"), transfer=transfer, warnings=[],
+        directory=pb.VolumeDirectory(path=NEW.path),
+    )  # fmt: skip
+
+
 FILES = pb.VolumeResponse(has_files=True)
 
 
@@ -179,10 +186,7 @@ def test_a_transfer_gives_up_the_old_directory_only_if_nobody_needs_it(policy, s
         claim = {"metadata": {"name": "c", "namespace": "shop", "uid": "c"}, "spec": {"volumeName": "pv"}}
         client.put(CLAIMS, {key: value | change.get(key, {}) for key, value in claim.items()})
         backups = backups_of(client, node("True"), pods)
-        part: Any = SimpleNamespace(
-            claim=msgspec.convert(claim, Item), old=OLD, node=node("True"), transfer=transfer, warnings=[],
-            directory=pb.VolumeDirectory(path=NEW.path),
-        )  # fmt: skip
+        part = part_of(claim, transfer)
         transfers = Transfers(backups)
         if expected == "refused":
             with pytest.raises(BackupError, match="meanwhile"):
@@ -194,3 +198,11 @@ def test_a_transfer_gives_up_the_old_directory_only_if_nobody_needs_it(policy, s
         assert bool(part.warnings) is (expected == "kept")
 
     run_virtual(scenario())
+
+
+async def test_a_transfer_does_not_take_effect_if_its_new_directory_is_gone():
+    client = FakeClient()
+    part = part_of({"metadata": {"name": "c"}}, Transfer("r", NEW))
+    with pytest.raises(BackupError, match="/v/new on node n1 does not exist"):
+        await Transfers(backups_of(client, agent="finds nothing"))._commit([part], [FILES])
+    assert not client.calls

@@ -80,7 +80,8 @@ def test_reclaim_spares_a_directory_that_is_retained_or_not_the_provisioners(spe
 def test_reclaim_waits_for_the_pods_of_the_claim(namespace: str, claim: str, phase: str, reclaimable: bool) -> None:
     deleted = {"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [LOCAL_FINALIZER]}
     released = volume("pv", {"phase": "Released"}, deleted, claimRef={"namespace": "shop", "name": "p-data"})
-    for source in ({"persistentVolumeClaim": {"claimName": f"p-{claim}"}}, {"ephemeral": {}}):
+    sources: list[dict[str, Any]] = [{"persistentVolumeClaim": {"claimName": f"p-{claim}"}}, {"ephemeral": {}}]
+    for source in sources:
         metadata, spec = {"name": "p", "namespace": namespace}, {"volumes": [{"name": claim, **source}]}
         pod = msgspec.convert({"metadata": metadata, "spec": spec, "status": {"phase": phase}}, Pod)
         assert is_reclaimable(released, [pod]) is reclaimable

@@ -17,6 +17,7 @@ LABEL_ZONE: Final = "topology.kubernetes.io/zone"
 LABEL_REGION: Final = "topology.kubernetes.io/region"
 LABEL_ZONE_BETA: Final = "failure-domain.beta.kubernetes.io/zone"
 LABEL_REGION_BETA: Final = "failure-domain.beta.kubernetes.io/region"
+LABEL_CONTROL_PLANE: Final = "node-role.kubernetes.io/control-plane"
 LABEL_EXCLUDE_FROM_LOAD_BALANCERS: Final = "node.kubernetes.io/exclude-from-external-load-balancers"
 
 # Labels of other objects.
@@ -58,6 +59,8 @@ SECRET_TYPE_DOCKER_CONFIG_JSON: Final = "kubernetes.io/dockerconfigjson"  # noqa
 
 # Kybern's own.
 LOCAL_PROVISIONER: Final = "kybern.io/local"
+# Legacy (0.2.0): a feature that nodes declare. Its agents know the provisioner's volumes only as `hostPath`.
+LOCAL_SOURCE_FEATURE: Final = "ProvisionedLocalVolumes"
 VOLUME_IDENTITY: Final = "kybern.io/volume-identity"
 NODE_LOCAL: Final = "kybern.io/node-local"
 # On a Lease in kube-system: the id of the store lease with which it ends.

@@ -186,7 +186,7 @@ def is_on_machine(volume: Stored) -> bool:
 
 def own_labels(nodes: Iterable[Stored]) -> dict[str, dict[str, str]]:
     """The labels that somebody gave to nodes, by node; those of Kybern and of the agent are left out."""
-    given = ("kubernetes.io/", "beta.kubernetes.io/", "kybern.io/")
+    given = ("kubernetes.io/", "beta.kubernetes.io/", "kybern.io/", wellknown.LABEL_CONTROL_PLANE)
     labels = {
         node.name: {
             key: value

@@ -48,6 +48,7 @@ from master.controllers.nodes.legacy_tolerations import LegacyTolerationControll
 from master.controllers.nodes.lifecycle import NodeLifecycleController
 from master.controllers.nodes.monitor import NodeMonitor
 from master.controllers.nodes.power_off import PowerOffController
+from master.controllers.nodes.roles import NodeRoleController
 from master.controllers.nodes.taint_eviction import TaintEvictionController
 from master.controllers.reboots.controller import RebootController
 from master.controllers.reboots.machines import MachineAccess
@@ -123,6 +124,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         IngressController,
         GatewayController,
         AcmeController,
+        NodeRoleController,
         TaintEvictionController,
         LegacyTolerationController,
         PodGarbageCollector,

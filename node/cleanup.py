@@ -27,6 +27,7 @@ from node.runtime.interface import ContainerRuntimeError, Runtime
 from node.volumes import csi_drivers
 from node.volumes.fs.mounts import LinuxMounter, mount_points
 from node.volumes.interface import VolumeError
+from node.volumes.kubelet_layout import KubeletLayout
 
 # Pods removed concurrently; engines cope badly with more.
 _MAX_PARALLEL_REMOVALS = 8
@@ -51,6 +52,8 @@ async def clear(config: NodeConfig, runtime: Runtime, report: Callable[[str], No
     except (OSError, ContainerRuntimeError) as error:
         problems.append(f"files: {error}")
     try:
+        for folder in config.data_dir.glob("pods/*"):
+            KubeletLayout(config.kubelet_dir, LinuxMounter()).remove(folder.name)
         report(f"mounts below {config.data_dir}: {unmount(config.data_dir)} removed")
     except VolumeError as error:
         problems.append(f"mounts: {error}")

@@ -68,6 +68,7 @@ from node.volumes.csi_drivers import DriverRegistry
 from node.volumes.csi_expansion import NodeExpander
 from node.volumes.fs.mounts import LinuxMounter
 from node.volumes.interface import Blocking, HostFacts, Mounter, run_in_thread
+from node.volumes.kubelet_layout import KubeletLayout
 from node.volumes.manager import VolumeManager
 from node.volumes.reclaimer import Reclaimer
 
@@ -193,7 +194,7 @@ class Agent:
         starts = Slots(config.parallel_starts)
         pleg = PLEG(runtime, network)
         devices = self._build_devices(config, pleg, dependencies.blocking)
-        archive = self.log_archive
+        archive, mounter = self.log_archive, dependencies.mounter or LinuxMounter()
         keeper = LogKeeper(archive, client, self.pods, pleg, clock, dependencies.blocking) if archive else None
         return NodeContext(
             log_keeper=keeper,
@@ -215,11 +216,13 @@ class Agent:
                 sources,
                 facts,
                 clock,
-                dependencies.mounter or LinuxMounter(),
+                mounter,
                 dependencies.blocking,
                 sources.document,
                 ImageVolumes(runtime, self._images, dependencies.blocking).set_up,
                 csi,
+                # Simulated nodes share one host, and its folder.
+                None if isinstance(config.runtime, FakeRuntime) else KubeletLayout(config.kubelet_dir, mounter),
             ),
             devices=devices,
             images=self._images,

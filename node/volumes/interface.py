@@ -97,8 +97,8 @@ class Mounter(Protocol):
         """Let the host's own mount program mount a file system, unless something is mounted there already."""
         ...
 
-    def bind(self, source: Path, path: Path) -> None:
-        """Make a file or directory appear at another path as well."""
+    def bind(self, source: Path, path: Path, *, slave: bool = False) -> None:
+        """Make a file or directory appear at another path too. Unmounting a `slave` spares the mounts in the source."""
         ...
 
     def unmount_below(self, root: Path) -> None:

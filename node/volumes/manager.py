@@ -1,13 +1,14 @@
 """Sets up, refreshes and tears down a pod's volumes.
 
 Everything is under `DATA_DIR/pods/UID`, so a restarted agent finds it again and can clean up after deleted pods.
+`node.volumes.kubelet_layout` shows the volumes to other programs.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -18,10 +19,11 @@ from kybern.api.errors import StatusError
 from kybern.api.types import Pod, PodSpec
 from kybern.api.types.pods import EmptyDirSource, ImageSource, Volume
 from kybern.clock import Clock
-from node.volumes import host_path, sub_path
+from node.volumes import host_path, kubelet_layout, sub_path
 from node.volumes.csi import CsiVolumes
 from node.volumes.fs import tree
 from node.volumes.interface import Blocking, HostFacts, Mounter, Sources, VolumeError
+from node.volumes.kubelet_layout import KubeletLayout
 from node.volumes.persistent import PersistentVolumes, Read, claim_of
 from node.volumes.placement import Placement, has_started
 from node.volumes.projected import atomic_writer
@@ -50,8 +52,10 @@ class VolumeManager:
         read: Read,
         image: SetUpImage,
         csi: CsiVolumes,
+        layout: KubeletLayout | None = None,
     ) -> None:
         self._csi = csi
+        self._layout = layout
         self._pods = data_dir / "pods"
         self._collector = FileCollector(sources, host, clock)
         self._memory_bytes = host.memory_bytes
@@ -101,6 +105,7 @@ class VolumeManager:
             raise failure
         if self.grow is not None and not has_started(pod):
             await self.grow(pod)
+        await self._show(pod, paths)
         return paths
 
     async def verify(self, pod: Pod) -> dict[str, Path]:
@@ -121,7 +126,27 @@ class VolumeManager:
                 elif _is_persistent(pod, volume):
                     path = self._volume_dir(pod.uid, volume.name)
                     paths[volume.name] = await self._persistent.verify(pod, volume, path)
+        if paths:
+            await self._show(pod, paths)
         return paths
+
+    async def _show(self, pod: Pod, paths: Mapping[str, Path]) -> None:
+        """Containers do not need the kubelet's layout, so a failure does not keep them from starting."""
+        if (layout := self._layout) is None:
+            return
+
+        def add() -> None:
+            # By this one the other is found again, should the pod be deleted while no agent runs.
+            self.pod_dir(pod.uid).mkdir(parents=True, exist_ok=True)
+            layout.add(pod.uid)
+
+        with _logged(pod):
+            await self._blocking(add)
+        for volume in pod.spec.volumes:
+            place = kubelet_layout.place_of(volume) or self._persistent.place_of(pod.uid, volume.name)
+            if place and (path := paths.get(volume.name)) is not None:
+                with _logged(pod):
+                    await self.probe(path, partial(layout.show, pod.uid, place, path))
 
     async def probe(self, path: Path, work: Callable[[], T]) -> T:
         """Run short blocking work on a volume's path.
@@ -172,6 +197,8 @@ class VolumeManager:
         await self._csi.tear_down(uid)
 
         def remove() -> None:
+            if self._layout is not None:
+                self._layout.remove(uid)
             if not root.exists():
                 return
             self._mounter.unmount_below(root)
@@ -279,6 +306,14 @@ def _mount_error_for(volume: Volume) -> Iterator[None]:
     except (VolumeError, StatusError, OSError) as error:
         text = error.strerror or error if isinstance(error, OSError) else error
         raise VolumeError(f'MountVolume.SetUp failed for volume "{volume.name}" : {text}') from error
+
+
+@contextmanager
+def _logged(pod: Pod) -> Iterator[None]:
+    try:
+        yield
+    except (VolumeError, OSError) as error:
+        log.warning("backup tools will not find all volumes of pod %s in kubelet_dir: %s", pod.key, error)
 
 
 def _is_persistent(pod: Pod, volume: Volume) -> bool:

@@ -19,7 +19,7 @@ from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.kinds.core.volumes import CLAIM_PROTECTION, PROVISIONED_BY, PROVISIONER
 from kybern.api.types import Pod
 from kybern.api.types.pods import NfsSource, Volume
-from node.volumes import csi, host_path, identity
+from node.volumes import csi, host_path, identity, kubelet_layout
 from node.volumes.csi import CsiVolumes
 from node.volumes.fs import devices, tree
 from node.volumes.fs.prober import PathProber
@@ -63,6 +63,8 @@ class MountedVolume:
     # Whether the path still leads to the same data. Blocks.
     intact: Callable[[], bool]
     read_only: bool = False
+    # Where it is shown in `kubelet_layout`; empty if it is not.
+    place: str = ""
 
 
 class PersistentVolumes:
@@ -89,7 +91,7 @@ class PersistentVolumes:
             StatusError: when the API does not answer.
         """
         if volume.nfs is not None:
-            mounted = await self._nfs(volume.nfs, (), path)
+            mounted = await self._nfs(volume.name, volume.nfs, (), path)
         elif volume.csi is not None:
             mounted = await self._set_up_csi(pod, csi.of_pod(pod, volume))
         else:
@@ -110,6 +112,11 @@ class PersistentVolumes:
         flags = [mounted.read_only for mounted in list(self._mounted.get(uid, {}).values()) if mounted.path == path]
         return bool(flags) and all(flags)
 
+    def place_of(self, uid: str, name: str) -> str:
+        """As `MountedVolume.place`, for a volume of a pod."""
+        mounted = self._mounted.get(uid, {}).get(name)
+        return mounted.place if mounted is not None else ""
+
     def forget(self, uid: str) -> None:
         """The pod is torn down."""
         self._mounted.pop(uid, None)
@@ -128,7 +135,9 @@ class PersistentVolumes:
         if not has_started(pod):
             check_volume_mode(pod, volume.name, spec.get("volumeMode") or "Filesystem")
         read_only = is_read_only(volume)
-        provisioned = "hostPath" in spec and volume_document is not None and is_provisioned_here(volume_document)
+        provisioned = (
+            bool(host_path_of(persistent)) and volume_document is not None and is_provisioned_here(volume_document)
+        )
         if self._placement is not None:
             await self._placement.admit(pod, volume.name, claim, persistent)
             if provisioned:
@@ -140,7 +149,7 @@ class PersistentVolumes:
         if "nfs" in spec:
             nfs = spec["nfs"]
             share = NfsSource(server=nfs["server"], path=nfs["path"], read_only=bool(nfs.get("readOnly")) or read_only)
-            return await self._nfs(share, spec.get("mountOptions") or (), path)
+            return await self._nfs(volume_name, share, spec.get("mountOptions") or (), path)
         if "hostPath" in spec or "local" in spec:
             return await self._set_up_host_path(pod, claim, persistent, path, read_only=read_only)
         kind = next((name for name in spec if name in _KINDS), "of an unknown kind")
@@ -154,7 +163,11 @@ class PersistentVolumes:
         expected = await placement.provide(pod, claim, volume)
         if not read_only and not has_started(pod):
             await self._prober.run(path, lambda: _make_writable(path, pod.spec.security_context.fs_group))
-        return MountedVolume(path, lambda: identity.read(path).identity == expected and host_path.responds(path))
+        return MountedVolume(
+            path,
+            lambda: identity.read(path).identity == expected and host_path.responds(path),
+            place=f"{kubelet_layout.LOCAL}/{volume.name}",
+        )
 
     async def _set_up_host_path(
         self, pod: Pod, claim: StorageObject, volume: StorageObject, path: Path, *, read_only: bool
@@ -164,7 +177,8 @@ class PersistentVolumes:
         if volume.spec.get("volumeMode") == "Block":
             # A link, such as one of /dev/disk/by-id, may lead to another device after the next start.
             device = await self._prober.run(source, lambda: host_path.prepare(source, "BlockDevice").resolve())
-            return MountedVolume(device, lambda: source.resolve() == device and device.is_block_device())
+            place = f"{kubelet_layout.LOCAL_DEVICES}/{volume.name}"
+            return MountedVolume(device, lambda: source.resolve() == device and device.is_block_device(), place=place)
         local = "local" in volume.spec
         if local and await self._prober.run(source, source.is_block_device):
             await self._blocking(lambda: self._mount_device(claim, volume, path, read_only=read_only))
@@ -176,7 +190,7 @@ class PersistentVolumes:
             await self._placement.check_static(claim, volume, source)
         if local and not read_only:
             await self._apply_fs_group(pod, source)
-        return await self._watched(source)
+        return replace(await self._watched(source), place=f"{kubelet_layout.LOCAL}/{volume.name}" if local else "")
 
     def _mount_device(self, claim: StorageObject, volume: StorageObject, path: Path, *, read_only: bool) -> None:
         """Mount the file system on a `local` volume's device, and make one if the device is blank. Blocks."""
@@ -200,7 +214,8 @@ class PersistentVolumes:
         path, owned = await self._csi.set_up(pod, volume_spec)
         if owned:
             await self._apply_fs_group(pod, path)
-        return replace(await self._watched(path), read_only=volume_spec.read_only)
+        place = f"{kubelet_layout.CSI_DEVICES}/{volume_spec.name}" if volume_spec.block else ""
+        return replace(await self._watched(path), read_only=volume_spec.read_only, place=place)
 
     async def _apply_fs_group(self, pod: Pod, path: Path) -> None:
         context = pod.spec.security_context
@@ -209,7 +224,7 @@ class PersistentVolumes:
             group, always = context.fs_group, context.fs_group_change_policy != "OnRootMismatch"
             await self._blocking(lambda: set_volume_ownership(path, group, always=always))
 
-    async def _nfs(self, source: NfsSource, options: Sequence[str], path: Path) -> MountedVolume:
+    async def _nfs(self, name: str, source: NfsSource, options: Sequence[str], path: Path) -> MountedVolume:
         mount_options = (*options, "ro") if source.read_only else tuple(options)
 
         def mount() -> None:
@@ -221,7 +236,7 @@ class PersistentVolumes:
             self._mounter.mount(f"{server}:{source.path}", path, "nfs", mount_options)
 
         await self._blocking(mount)
-        return replace(await self._watched(path), read_only=source.read_only)
+        return replace(await self._watched(path), read_only=source.read_only, place=f"{kubelet_layout.NFS}/{name}")
 
     async def _watched(self, path: Path) -> MountedVolume:
         """A path that must go on leading to the same inode, and stay a mount point if it is one."""

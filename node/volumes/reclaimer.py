@@ -57,7 +57,7 @@ def is_reclaimable(volume: StorageObject, pods: Iterable[Pod]) -> bool:
 
 def directory_of(volume: StorageObject, others: Collection[StorageObject]) -> Path | None:
     """The directory to remove for a deleted volume; None if its data must stay."""
-    path = Path((volume.spec.get("hostPath") or {}).get("path") or "/")
+    path = Path(host_path_of(volume) or "/")
     kept = volume.spec.get("persistentVolumeReclaimPolicy") != "Delete"
     shared = any(Path(host_path_of(other)).is_relative_to(path) for other in others if other.uid != volume.uid)
     # The provisioner names directories after their volumes; any other path is not ours.
@@ -137,7 +137,7 @@ class Reclaimer:
         while True:
             for volume in list(self._volumes.all()):
                 recorded = volume.metadata.annotations.get(VOLUME_IDENTITY, identity.UNKNOWN)
-                if recorded == identity.UNKNOWN and not volume.deleting and "hostPath" in volume.spec:
+                if recorded == identity.UNKNOWN and not volume.deleting and host_path_of(volume):
                     try:
                         await self._placement.adopt(
                             volume, used=any(map(has_started, pods_using(volume, self._pods.all())))

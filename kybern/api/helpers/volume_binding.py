@@ -52,7 +52,12 @@ def attributes_classes(spec: Mapping[str, Any], status: Mapping[str, Any]) -> se
 
 def host_path_of(volume: StorageObject) -> str:
     """The path of a hostPath or local volume; empty for others."""
-    return str((volume.spec.get("hostPath") or volume.spec.get("local") or {}).get("path") or "")
+    return path_in(volume.spec)
+
+
+def path_in(spec: Mapping[str, Any]) -> str:
+    """As `host_path_of`, given the volume's spec."""
+    return str((spec.get("hostPath") or spec.get("local") or {}).get("path") or "")
 
 
 def unique_name(driver: str, handle: str) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 from kybern.api import names, quantity, wellknown
 from kybern.api.field_errors import Causes, forbidden, invalid, not_supported, one_of, required
 from kybern.api.helpers.backups import volume_transfers
+from kybern.api.helpers.volume_binding import path_in
 from kybern.api.metadata import copy_json
 from kybern.api.validation import selectors
 from kybern.api.validation.pod.containers import validate_amounts
@@ -64,7 +65,10 @@ def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -
     """Reject changes to a PersistentVolume's source, mode and node affinity."""
     now, then = new.get("spec") or {}, old.get("spec") or {}
     if _completes_transfer(new, old):
-        then = {**then, "hostPath": now["hostPath"], "nodeAffinity": now.get("nodeAffinity")}
+        then = {**_with_directory(then, now), "nodeAffinity": now.get("nodeAffinity")}
+    elif _is_provisioned(old) and path_in(now) == path_in(then) != "":
+        # Legacy (0.2.0): it provisioned `hostPath` volumes, which become `local` ones.
+        then = _with_directory(then, now)
     if "csi" in then and (secret := now.get("csi", {}).get("controllerExpandSecretRef")):
         # A volume from before its driver could expand may be given the Secret for that.
         then = {**then, "csi": {"controllerExpandSecretRef": secret, **then["csi"]}}
@@ -78,6 +82,17 @@ def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -
         out.append(invalid("spec.volumeMode", now.get("volumeMode"), "field is immutable"))
     if then.get("nodeAffinity") and not _same_nodes(now.get("nodeAffinity"), then["nodeAffinity"]):
         out.append(invalid("spec.nodeAffinity", now.get("nodeAffinity"), "field is immutable"))
+
+
+def _is_provisioned(volume: Mapping[str, Any]) -> bool:
+    annotations = (volume.get("metadata") or {}).get("annotations") or {}
+    return annotations.get(wellknown.ANNOTATION_PROVISIONED_BY) == wellknown.LOCAL_PROVISIONER
+
+
+def _with_directory(spec: Mapping[str, Any], other: Mapping[str, Any]) -> dict[str, Any]:
+    """A volume's spec with the `hostPath` or `local` of another in place of its own."""
+    names = ("hostPath", "local")
+    return {k: v for k, v in spec.items() if k not in names} | {k: other[k] for k in names if k in other}
 
 
 def _same_nodes(new: Any, old: Any) -> bool:
@@ -96,11 +111,11 @@ def _completes_transfer(new: Mapping[str, Any], old: Mapping[str, Any]) -> bool:
     """
     before, after = ((document.get("metadata") or {}).get("annotations") or {} for document in (old, new))
     transfer = volume_transfers.transfer_of(before)
-    if transfer is None or before.get(wellknown.ANNOTATION_PROVISIONED_BY) != wellknown.LOCAL_PROVISIONER:
+    if transfer is None or not _is_provisioned(old):
         return False
-    old_path, path = (((document.get("spec") or {}).get("hostPath") or {}).get("path") for document in (old, new))
+    old_path, path = (path_in(document.get("spec") or {}) for document in (old, new))
     prepared = (path, after.get(wellknown.VOLUME_IDENTITY)) == (transfer.target.path, transfer.target.identity)
-    return prepared and old_path not in (None, path)
+    return prepared and old_path not in ("", path)
 
 
 def _class_name(spec: Mapping[str, Any], path: str, out: Causes) -> None:

@@ -14,9 +14,8 @@ from master.controllers.util.volumes import Item
 def directory_of(volume: Item) -> volume_transfers.Directory | None:
     """Where a volume's data is; None unless it is of the built-in provisioner."""
     node, identity = node_of(volume), volume.metadata.annotations.get(VOLUME_IDENTITY, "")
-    return (
-        volume_transfers.Directory(node, host_path_of(volume), identity) if node and "hostPath" in volume.spec else None
-    )
+    path = host_path_of(volume)
+    return volume_transfers.Directory(node, path, identity) if node and path else None
 
 
 def is_fenced(node: Node | None) -> bool:

@@ -45,7 +45,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import planning
 from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
-from master.controllers.storage.persistent_volumes import node_affinity_of
+from master.controllers.storage.persistent_volumes import NO_SOURCE, node_affinity_of, source_on
 from master.controllers.util.volumes import Item, claims_of
 
 _REMOVE_TIMEOUT = 600.0
@@ -144,7 +144,7 @@ class Switching:
             ACCEPT_DATA_LOSS: None,
         }
         meta: Document = {"annotations": values}
-        spec: Document = {"hostPath": {"path": target.path}, "nodeAffinity": affinity}
+        spec: Document = {**NO_SOURCE, **source_on(node, target.path), "nodeAffinity": affinity}
         if transfer.new_for:
             spec["claimRef"] = {"uid": transfer.new_for}
             meta["finalizers"] = list(dict.fromkeys((*volume.metadata.finalizers, LOCAL_FINALIZER)))

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import RECEIVING, TRANSFER, Directory, Request, Transfer
-from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound
+from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound, path_in
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONER, VOLUME_HOLD
 from kybern.api.names import FILE_NAME_LENGTH
 from kybern.api.types import Node, decode
@@ -278,7 +278,7 @@ class Transfers:
         documents = [None if part.old is not None else self._new_volume(part) for part in parts]
         for part, document in zip(parts, documents, strict=True):
             claim, name = part.claim, _volume_name(part.claim)
-            path = part.old.path if part.old is not None else (document or {})["spec"]["hostPath"]["path"]
+            path = part.old.path if part.old is not None else path_in((document or {})["spec"])
             folder = f"{name}_{claim.namespace}_{claim.name}"[: FILE_NAME_LENGTH - 9]
             new_path = str(PurePosixPath(path).with_name(f"{folder}_{volumes[name][:8]}"))
             target = Directory(part.node.name, new_path, volumes[name])

@@ -51,6 +51,8 @@ _MAX_NAMED_PODS = 10
 _ALL_UNBOUND = Key("", "/unbound")
 # Seconds until a volume whose directory another volume names is looked at again.
 _SHARED_RETRY = 60.0
+# In a patch, it makes room for the result of `source_on`.
+NO_SOURCE: Mapping[str, None] = {"hostPath": None, "local": None}
 
 
 def find_best_match(claim: Item, volumes: Iterable[Item], *, waits: bool) -> Item | None:
@@ -96,6 +98,14 @@ def node_affinity_of(node: Node) -> tuple[Document, bool]:
     return {"required": {"nodeSelectorTerms": [term]}}, host != node.name
 
 
+def source_on(node: Node, path: str) -> Document:
+    """The part of a volume's spec that names a directory of the node. Backup tools skip a `hostPath`."""
+    if wellknown.LOCAL_SOURCE_FEATURE in node.status.declared_features:
+        return {"local": {"path": path}}
+    # Legacy (0.2.0): its agents would neither create nor remove the directory of a `local` volume.
+    return {"hostPath": {"path": path, "type": "DirectoryOrCreate"}}
+
+
 def volume_name(claim: Object) -> str:
     """The name of the volume that is provisioned for a claim."""
     return f"pvc-{claim.uid}"
@@ -110,7 +120,7 @@ def new_volume(claim: Item, kind: Item, node: Node, root: str) -> Document:
         "accessModes": claim.spec.get("accessModes") or ["ReadWriteOnce"],
         "capacity": {"storage": ((claim.spec.get("resources") or {}).get("requests") or {}).get("storage", "0")},
         "claimRef": reference(claim),
-        "hostPath": {"path": f"{root.rstrip('/')}/{folder}", "type": "DirectoryOrCreate"},
+        **source_on(node, f"{root.rstrip('/')}/{folder}"),
         "nodeAffinity": affinity,
         "persistentVolumeReclaimPolicy": kind.reclaim_policy,
         "storageClassName": kind.name,
@@ -180,7 +190,9 @@ class PersistentVolumeController(Controller):
         self.watch(self._volumes.kind, self._of_volume)
         self._classes = self.watch(Kind(STORAGE_CLASSES, Item), lambda _: [_ALL_UNBOUND])
         self._nodes = self.watch(
-            kinds.NODES, self._of_node, facts=lambda n: (n.uid, n.ready, n.spec.unschedulable, n.metadata.labels)
+            kinds.NODES,
+            self._of_node,
+            facts=lambda n: (n.uid, n.ready, n.spec.unschedulable, n.metadata.labels, n.status.declared_features),
         )
 
     def _of_claim(self, claim: Item) -> Iterable[Key]:
@@ -380,7 +392,19 @@ class PersistentVolumeController(Controller):
             return None
         if volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER:
             return None
+        if await self._convert(volume):
+            return None
         return await self._reclaim(volume, released=now == "Released" and deletes)
+
+    async def _convert(self, volume: Item) -> bool:
+        """Legacy (0.2.0): its `hostPath` volumes become `local` ones with their node. Returns whether this one did."""
+        node, path = self._nodes.get(Key("", node_of(volume))), volume_binding.host_path_of(volume)
+        if node is None or not path or (source := source_on(node, path)).keys() <= volume.spec.keys():
+            return False
+        # Conditional, because a restore may just have changed the path.
+        meta = {"uid": volume.uid, "resourceVersion": volume.metadata.resource_version}
+        await self.client.patch(PERSISTENT_VOLUMES, volume.name, {"metadata": meta, "spec": {**NO_SOURCE, **source}})
+        return True
 
     async def _unbind(self, volume: Item) -> None:
         """Take back what the controller or the scheduler wrote; a user's reservation stays."""

@@ -52,6 +52,7 @@ KUBERNETES_VERSION = "1.37.0"
 CHECK_INTERVAL = 10.0
 _CONFLICT_RETRY_INTERVAL = 0.2
 _SHUTDOWN_TIMEOUT = 3.0
+_FEATURES = (PORT_ERRORS, node_findings.FEATURE, wellknown.LOCAL_SOURCE_FEATURE)
 
 
 class NodeRegistration:
@@ -261,7 +262,7 @@ class NodeRegistration:
             ],
             **({"images": self.images} if self.images is not None else {}),
             "daemonEndpoints": {"kubeletEndpoint": {"Port": int(config.agent_address.rpartition(":")[2] or 0)}},
-            "declaredFeatures": [PORT_ERRORS, node_findings.FEATURE, *([AUTOSTART] if config.network else [])],
+            "declaredFeatures": [*_FEATURES, *([AUTOSTART] if config.network else [])],
             "nodeInfo": machine_info.node_info(self._runtime_version(), git_version(KUBERNETES_VERSION)),
             "conditions": conditions_of(
                 self._health(), pressure, before, self._clock.now(), self._thresholds, self.network_health()

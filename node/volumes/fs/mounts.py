@@ -20,6 +20,7 @@ __all__ = ["LinuxMounter", "mount_points", "propagates"]
 _MS_NOSUID = 2
 _MS_NODEV = 4
 _MS_BIND = 4096
+_MS_SLAVE = 1 << 19
 _MNT_DETACH = 2
 _UMOUNT_NOFOLLOW = 8
 _MOUNT_TIMEOUT = 120.0
@@ -62,9 +63,10 @@ class LinuxMounter(Mounter):
                 raise VolumeError(f"mount failed: exit status {status}: {message}")
 
     @override
-    def bind(self, source: Path, path: Path) -> None:
-        if self._libc.mount(os.fsencode(source), os.fsencode(path), None, _MS_BIND, None) != 0:
-            raise VolumeError(f"cannot mount on {path}: {os.strerror(ctypes.get_errno())}")
+    def bind(self, source: Path, path: Path, *, slave: bool = False) -> None:
+        for flags in (_MS_BIND, _MS_SLAVE) if slave else (_MS_BIND,):
+            if self._libc.mount(os.fsencode(source), os.fsencode(path), None, flags, None) != 0:
+                raise VolumeError(f"cannot mount on {path}: {os.strerror(ctypes.get_errno())}")
 
     @override
     def unmount_below(self, root: Path) -> None:

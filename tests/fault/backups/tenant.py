@@ -77,7 +77,7 @@ class Tenant:
             assert not busy & {*claim["metadata"].get("annotations", ()), *volume["metadata"].get("annotations", ())}
             term = volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0]
             self.nodes[name] = term["matchExpressions"][0]["values"][0]
-            directory = Path(volume["spec"]["hostPath"]["path"]).name
+            directory = Path(volume["spec"]["local"]["path"]).name
             self.folders[name] = self._cluster.lab.folder / "volumes" / self.nodes[name] / directory
         return True
 

@@ -66,5 +66,5 @@ def test_pvc_directory_name_fits_the_file_system(tmp_path):
             return world.client.all(kind("PersistentVolume"))
 
     (volume,) = run_virtual(main())
-    Path(volume["spec"]["hostPath"]["path"]).mkdir()
+    Path(volume["spec"]["local"]["path"]).mkdir()
     assert len(list(tmp_path.glob(f"{volume['metadata']['name']}_{NAMESPACE}_a*"))) == 1

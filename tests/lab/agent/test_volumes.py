@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kybern.api import resources
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONED_BY, PROVISIONER
 from kybern.api.kinds.storage import CSI_DRIVERS
 from node.agent.pod import worker
 from node.volumes import csi_drivers, csi_expansion
@@ -119,3 +119,25 @@ async def test_csi_inline_volumes_and_block_device_expansion(node: Node, monkeyp
         await node.running("next")
         assert driver.asked("expand").capacity_range.required_bytes == 3 << 30
         await node.clear()
+
+
+async def test_backup_tools_find_volumes_where_a_kubelet_has_them(node: Node, tmp_path: Path) -> None:
+    bound = {"spec": {"volumeName": "pv"}, "status": {"phase": "Bound"}}
+    claim = node.client.put(PERSISTENT_VOLUME_CLAIMS, {"metadata": {"name": "data", "namespace": "default"}, **bound})
+    spec = {"local": {"path": str(tmp_path / "volumes/pv")}, "claimRef": {"uid": claim["metadata"]["uid"]}}
+    metadata = {"name": "pv", "annotations": {PROVISIONED_BY: PROVISIONER}}
+    node.client.put(PERSISTENT_VOLUMES, {"metadata": metadata, "spec": spec})
+    node.start()
+    volumes = [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "e", "emptyDir": {}}]
+    node.pod("web", shell(WAIT, volumeMounts=[*DATA, {"name": "e", "mountPath": "/e"}]), volumes=volumes)
+    node.pod("bare", shell(WAIT))
+    await node.running("web")
+    await node.running("bare")
+    await node.says("web", "touch /data/rows /e/rows")
+    pods = node.config.kubelet_dir / "pods"
+    assert {folder.name for folder in pods.iterdir()} == {p["metadata"]["uid"] for p in node.client.all(resources.PODS)}
+    places = sorted("/".join(file.parts[-3:-1]) for file in pods.glob("*/volumes/*/*/rows"))
+    assert places == ["kubernetes.io~empty-dir/e", "kubernetes.io~local-volume/pv"]
+    await node.clear()
+    assert not list(pods.iterdir())
+    assert (tmp_path / "volumes/pv/rows").exists()

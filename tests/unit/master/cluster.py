@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from datetime import datetime
 from typing import Any
 
-from kybern.api import resources
+from kybern.api import resources, wellknown
 from kybern.api.errors import StatusError
 from kybern.api.helpers import conditions
 from kybern.api.types import Node, Pod
@@ -267,7 +267,7 @@ def node(name: str, now: datetime, *, cpu: str = "4", labels: dict[str, str] | N
             "capacity": have,
             "allocatable": have,
             "conditions": [ready_condition(now)],
-            "declaredFeatures": [PORT_ERRORS],
+            "declaredFeatures": [PORT_ERRORS, wellknown.LOCAL_SOURCE_FEATURE],
         },
     }
 

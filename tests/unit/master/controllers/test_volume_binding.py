@@ -145,7 +145,7 @@ def test_a_released_volume_is_kept_while_a_static_one_names_its_directory() -> N
         async with world.running():
             pv = await provisioned(world)
             static = volume("static", "1Gi")
-            static["spec"]["hostPath"]["path"] = pv["spec"]["hostPath"]["path"]
+            static["spec"]["hostPath"]["path"] = pv["spec"]["local"]["path"]
             await world.client.create(VOLUMES, static)
             await world.client.delete(CLAIMS, "data", NAMESPACE)
             await asyncio.sleep(200)

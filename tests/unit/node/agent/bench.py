@@ -50,7 +50,7 @@ class FakeMounter:
     def mount(self, source: str, path: Path, kind: str, options: Sequence[str]) -> None:
         self.sources[path] = (source, kind, *options)
 
-    def bind(self, source: Path, path: Path) -> None:
+    def bind(self, source: Path, path: Path, *, slave: bool = False) -> None:
         self.sources[path] = (str(source.resolve()), "bind")
 
     def unmount_below(self, root: Path) -> None:

@@ -11,6 +11,7 @@ from kybern.api import resources
 from kybern.api.defaults import apply_defaults
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
+from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.backups.errors import BackupError, LockedError, NoRepositoryError, WrongPasswordError, from_words, to_status
@@ -259,7 +260,7 @@ class Rig(World):
         return "n2" if self.node() == "n1" else "n1"
 
     def path(self, name=CLAIM):
-        return self.volume(name)["spec"]["hostPath"]["path"]
+        return path_in(self.volume(name)["spec"])
 
     def data(self, name=CLAIM):
         """What a pod would find, if the identity is right."""

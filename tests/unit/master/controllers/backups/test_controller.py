@@ -146,7 +146,7 @@ async def test_only_the_prepared_directory_may_replace_a_volumes_path_and_affini
     await rig.result()
     switched = rig.volume()
     elsewhere = copy.deepcopy(switched)
-    elsewhere["spec"]["hostPath"]["path"] = "/etc"
+    elsewhere["spec"]["local"]["path"] = "/etc"
     for old, new, refusals in ((prepared, switched, 0), (idle, switched, 2), (prepared, elsewhere, 2)):
         causes: list = []
         storage.volume_update(new, old, causes)

@@ -15,7 +15,7 @@ from typing import Any
 from kybern.config.models import CriRuntime, NodeConfig
 from kybern.pb.cri.runtime_pb2 import StatusRequest
 from node.agent.containers import log_links
-from node.agent.devices import plugins
+from node.agent.devices import plugins, pod_resources
 from node.netstack_cleanup import clean_up
 from node.network.linux.commands import RoutingError
 from node.network.pods.cni import cni_wiring
@@ -58,6 +58,7 @@ async def clear(config: NodeConfig, runtime: Runtime, report: Callable[[str], No
     except VolumeError as error:
         problems.append(f"mounts: {error}")
     csi_drivers.remove_folders(config.kubelet_dir)
+    pod_resources.remove_folder(config.kubelet_dir)
     plugins.remove_folder(config.kubelet_dir)
     try:
         await Haproxy(config.data_dir / FOLDER).stop()

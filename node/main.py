@@ -181,6 +181,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             service.pages.add("configz", settings_page)
             service.pages.add_metrics("metrics", agent.metrics.volumes)
             service.pages.volumes = agent.metrics.volumes_by_pod
+            service.pages.add_storage = agent.storage_summary.add_to
             service.pages.add_metrics("metrics/probes", agent.metrics.probes)
             if network.stack is not None:
                 service.pages.add_metrics("metrics", network.stack.paths.metrics)

@@ -26,6 +26,7 @@ from node.agent.containers.log_links import LogLinks
 from node.agent.context import NodeContext
 from node.agent.devices.manager import DeviceManager, NodeView
 from node.agent.devices.plugins import PluginServer
+from node.agent.devices.pod_resources import PodResourcesServer
 from node.agent.eviction.allocatable import AllocatableEnforcer
 from node.agent.eviction.manager import EvictionManager, StatsProvider
 from node.agent.eviction.stats import NodeStatsProvider
@@ -59,6 +60,7 @@ from node.agent.staticpods.file_source import StaticPodSource, is_static
 from node.agent.staticpods.mirror_pods import MirrorPodManager, is_mirror
 from node.agent.status.images import node_images
 from node.agent.status.manager import StatusManager
+from node.agent.storage_summary import StorageSummary
 from node.network.interface import PodNetwork
 from node.runtime.interface import ContainerRuntimeError, Runtime, RuntimeVersion
 from node.runtime.logs.archive import LogArchive
@@ -264,6 +266,8 @@ class Agent:
             runtime, self._node.pleg, self._node.volumes, config.data_dir, dependencies.blocking
         )
         stats_provider.pods_memory = self._allocatable.available
+        blocking = dependencies.blocking
+        self.storage_summary = StorageSummary(stats_provider, self._unfinished_pods, config.data_dir, clock, blocking)
         self._image_gc = ImageGC(runtime, clock, stats_provider.image_usage, self._images.prune_records)
         measure, limits = dependencies.measure or stats_provider, thresholds.parse("eviction", config.eviction)
 
@@ -303,6 +307,7 @@ class Agent:
             "storage drivers": self._drivers.run,
             "devices": self.devices.run,
             "volume metrics": self.metrics.run,
+            "storage summary": self.storage_summary.run,
             "image garbage": self._image_gc.run,
             "evictions": self._run_evictions,
             "allocatable": self._run_allocatable,
@@ -311,6 +316,8 @@ class Agent:
         # Simulated nodes share one host, and its folder.
         if not isinstance(self._node.config.runtime, FakeRuntime):
             parts["device plugins"] = self._device_plugins.run
+            folder, blocking = self._node.config.kubelet_dir, self._node.blocking
+            parts["pod resources"] = PodResourcesServer(folder, self.devices, self._unfinished_pods, blocking).run
         if self._log_links is not None:
             parts["log links"] = self._log_links.run
         if self._node.log_keeper is not None:
@@ -425,6 +432,9 @@ class Agent:
 
     def _low_signals(self) -> frozenset[str]:
         return self._eviction_manager.low | ({thresholds.NODE_DISK} if self._disk_full else set())
+
+    def _unfinished_pods(self) -> list[Pod]:
+        return [worker.pod for worker in self.workers if not worker.pod.finished and not worker.ended.is_set()]
 
     def _sandboxes_fail(self) -> bool:
         failures = (worker.failures.get(SANDBOX) for worker in self.workers)

@@ -65,6 +65,8 @@ class KubeletEndpoints:
         self._extra_sources: list[Source] = []
         # The summary's entries for volumes, by the pods' uids.
         self.volumes: Callable[[], Awaitable[Mapping[str, Sequence[Mapping[str, Any]]]]] | None = None
+        # Adds the figures of disks to a summary.
+        self.add_storage: Callable[[dict[str, Any]], Awaitable[None]] | None = None
         self._pages: dict[str, Callable[[], Awaitable[Page]]] = {
             "healthz": self._health,
             "metrics": self._agent,
@@ -151,6 +153,9 @@ class KubeletEndpoints:
         for pod in document["pods"]:
             if pod["podRef"]["uid"] in volumes:
                 pod["volume"] = volumes[pod["podRef"]["uid"]]
+        document["node"]["memory"]["availableBytes"] = max(0, cgroups.host_memory() - sample.node_memory_bytes)
+        if self.add_storage is not None:
+            await self.add_storage(document)
         return Page("application/json", json.dumps(document).encode())
 
 
@@ -304,7 +309,7 @@ def summary(sample: UsageSample, before: UsageSample | None, node: str, disk: tu
         if started:
             whole["startTime"] = rfc3339(min(started))
         if (traffic := traffic_of(pod)) is not None:
-            whole["network"] = {"time": time, "name": "eth0", "rxBytes": traffic[0], "txBytes": traffic[2]}
+            whole["network"] = _network(time, traffic)
         pods.append(whole)
     total, free = disk
     return {
@@ -318,10 +323,16 @@ def summary(sample: UsageSample, before: UsageSample | None, node: str, disk: tu
                 "usageBytes": sample.node_usage_bytes,
                 "rssBytes": sample.node_rss_bytes,
             },
+            **({"network": _network(time, sample.node_traffic)} if sample.node_traffic is not None else {}),
             "fs": {"time": time, "capacityBytes": total, "availableBytes": free, "usedBytes": total - free},
         },
         "pods": pods,
     }
+
+
+def _network(time: str, traffic: tuple[int, int, int, int]) -> dict[str, Any]:
+    interface = {"name": "eth0", "rxBytes": traffic[0], "txBytes": traffic[2]}
+    return {"time": time, **interface, "interfaces": [interface]}
 
 
 def _memory(time: str, containers: Sequence[ContainerUsage]) -> dict[str, Any]:

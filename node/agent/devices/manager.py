@@ -111,6 +111,14 @@ class DeviceManager:
         """By resource: its capacity, and how much of it is healthy and so allocatable."""
         return {name: (len(resource.devices), len(resource.healthy())) for name, resource in self._resources.items()}
 
+    def healthy(self) -> dict[str, set[str]]:
+        """The ids of the healthy devices, by resource."""
+        return {name: resource.healthy() for name, resource in self._resources.items()}
+
+    def held_by(self, uid: str) -> list[Allocation]:
+        """The devices of a pod's containers."""
+        return [allocation for allocation in self._allocations.values() if allocation.pod_uid == uid]
+
     async def run(self) -> None:
         """Work until cancelled."""
         async with asyncio.TaskGroup() as tasks:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from kybern.api import quantity
@@ -57,6 +57,8 @@ class PodUsage:
     incomplete: bool = False
     # Why they never will be.
     unmeasurable: str = ""
+    # The part of `containers` that is their logs.
+    logs: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def total(self) -> int:

@@ -9,7 +9,7 @@ import shutil
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -153,12 +153,14 @@ class NodeStatsProvider(StatsProvider):
 
     def _disk_of(self, files: _PodFiles, reported: Mapping[str, int]) -> PodUsage:
         containers: defaultdict[str, int] = defaultdict(int)
+        logs: defaultdict[str, int] = defaultdict(int)
         for container, layer in files.layers:
             # Runtimes walk by path, and miss what is deeper than PATH_MAX.
             containers[container.name] += max(reported.get(container.id, 0), files.count.size[layer] if layer else 0)
             if container.log_path is not None:
-                containers[container.name] += sum(_size(part) for part in parts(container.log_path))
-        return files.usage(dict(containers), files.count.size)
+                logs[container.name] += sum(_size(part) for part in parts(container.log_path))
+        together = {name: size + logs[name] for name, size in containers.items()}
+        return replace(files.usage(together, files.count.size), logs=dict(logs))
 
 
 def _disk(path: Path) -> SignalObservation:

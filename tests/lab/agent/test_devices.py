@@ -10,7 +10,10 @@ import pytest
 
 from kybern.api import resources
 from kybern.pb.deviceplugin import device_plugin_pb2 as pb
+from kybern.pb.podresources import pod_resources_pb2 as resources_pb
+from kybern.pb.podresources.pod_resources_pb2_grpc import PodResourcesListerStub
 from node.runtime import cdi
+from node.volumes.csi_drivers import channel
 from tests.device_plugin import RESOURCE, DevicePlugin, serving
 from tests.lab.agent.conftest import WAIT, Node, shell
 
@@ -61,3 +64,12 @@ async def test_devices_reach_containers_directly_and_by_cdi_and_survive_the_agen
         assert await look("second") == "a a 5 5 v1 v1"
         assert plugin.calls == [(call, [name]) for name in "ba" for call in ("Allocate", "PreStartContainer")]
         assert not (driver / "x").exists()
+        async with channel(str(node.config.kubelet_dir / "pod-resources/kubelet.sock")) as connection:
+            stub = PodResourcesListerStub(connection)
+            pods = (await stub.List(resources_pb.ListPodResourcesRequest())).pod_resources
+            held = {p.name: [(d.resource_name, *d.device_ids) for d in p.containers[0].devices] for p in pods}
+            assert held == {"first": [(RESOURCE, "b")], "second": [(RESOURCE, "a")]}
+            one = await stub.Get(resources_pb.GetPodResourcesRequest(pod_name="first", pod_namespace="default"))
+            assert one.pod_resources.containers[0].devices[0].device_ids == ["b"]
+            (offered,) = (await stub.GetAllocatableResources(resources_pb.AllocatableResourcesRequest())).devices
+            assert offered.device_ids == ["a", "b"]

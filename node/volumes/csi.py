@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
+import grpc
 import grpc.aio
 
 from kybern import atomic_file
@@ -50,6 +51,14 @@ _MODES_BY_POD = _MODES | {
 }
 
 
+class DriverError(VolumeError):
+    """A call to a driver has failed."""
+
+    def __init__(self, message: str, code: grpc.StatusCode) -> None:
+        super().__init__(message)
+        self.code = code
+
+
 @dataclass(frozen=True, slots=True)
 class CsiVolumeSpec:
     """A volume of a driver, as a PersistentVolume or a pod describes it."""
@@ -69,6 +78,11 @@ class CsiVolumeSpec:
     stage_secret: tuple[str, str] | None = None
     publish_secret: tuple[str, str] | None = None
     expand_secret: tuple[str, str] | None = None
+
+    @property
+    def lifecycle(self) -> str:
+        """As a CSIDriver's `volumeLifecycleModes` names it."""
+        return "Ephemeral" if self.ephemeral else "Persistent"
 
 
 def of_persistent(name: str, spec: Mapping[str, Any], *, read_only: bool) -> CsiVolumeSpec:
@@ -172,6 +186,9 @@ class CsiVolumes:
         # A volume is staged and unstaged by one pod at a time.
         self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
         self._reporting = asyncio.Lock()
+        # A driver may refuse to stage a volume again for a pod with another fsGroup. One that has restarted is asked
+        # again, since its mounts may have died with it.
+        self._staged_by: dict[Path, Driver] = {}
         # By pod uid and name, the volumes whose driver has `requiresRepublish`.
         self._republished: dict[str, dict[str, CsiVolumeSpec]] = {}
 
@@ -184,8 +201,8 @@ class CsiVolumes:
         """
         driver = self._drivers.get(volume_spec.driver)
         settings = ((await self._read("csidrivers", volume_spec.driver, "")) or {}).get("spec") or {}
-        if volume_spec.ephemeral and "Ephemeral" not in (settings.get("volumeLifecycleModes") or ()):
-            text = f"volume mode Ephemeral not supported by driver {volume_spec.driver}"
+        if volume_spec.lifecycle not in (settings.get("volumeLifecycleModes") or ("Persistent",)):
+            text = f"volume mode {volume_spec.lifecycle} not supported by driver {volume_spec.driver}"
             raise VolumeError(f"{text} (no CSIDriver object that allows it)")
         published: Mapping[str, str] = {}
         attaches = not volume_spec.ephemeral and settings.get("attachRequired", True)
@@ -205,7 +222,11 @@ class CsiVolumes:
             )
             if attaches:
                 await self.report_in_use()
-            if stages:
+                # Only now is the attachment safe from the controller, which may have deleted it meanwhile.
+                published = await self._attached(volume_spec)
+            # After any failure below, the next attempt stages again.
+            is_staged = self._staged_by.pop(staged, None) is driver
+            if stages and not is_staged:
                 request = pb.NodeStageVolumeRequest(
                     volume_id=volume_spec.handle,
                     publish_context=published,
@@ -226,6 +247,8 @@ class CsiVolumes:
                 volume_context=context,
             )
             await self._call(driver, "NodePublishVolume", publish)
+            if stages:
+                self._staged_by[staged] = driver
         if settings.get("requiresRepublish"):
             self._republished.setdefault(pod.uid, {})[volume_spec.name] = volume_spec
         owned = (
@@ -244,9 +267,9 @@ class CsiVolumes:
                 log.warning("cannot republish volume %s of pod %s: %s", volume_spec.name, pod.key, error)
                 report_stale(pod, f"volume {volume_spec.name}", error)
 
-    def can_expand(self) -> bool:
-        """Whether `expand` can work for any volume."""
-        return self._drivers.can_expand()
+    def can_expand(self, driver: str = "") -> bool:
+        """Whether `expand` can work for a driver's volumes, or for those of any."""
+        return self._drivers.can_expand(driver)
 
     async def expand(self, pod: Pod, volume_spec: CsiVolumeSpec, size_bytes: int) -> None:
         """Grow the file system of a volume that is published for the pod.
@@ -271,12 +294,18 @@ class CsiVolumes:
         """Unpublish all volumes of a pod.
 
         Raises:
-            VolumeError: when a driver refuses or is gone; nothing is forgotten then.
+            VolumeError: when a driver refuses or is gone; its volume is not forgotten then.
         """
         self._republished.pop(uid, None)
-        root = self._pod(uid)
+        root, failure = self._pod(uid), None
         for file in await self._blocking(lambda: sorted(root.glob(f"*/{_VOLUME_DATA_FILE}"))):
-            await self._unpublish(file)
+            try:
+                await self._unpublish(file)
+            except VolumeError as error:
+                # One driver's trouble must not keep the other volumes from their next node.
+                failure = failure or error
+        if failure is not None:
+            raise failure
 
     async def _unpublish(self, file: Path) -> None:
         data = json.loads(await self._blocking(file.read_text))
@@ -286,6 +315,8 @@ class CsiVolumes:
             await self._call(driver, "NodeUnpublishVolume", request)
             staged = data.get("staged")
             if staged and not await self._blocking(lambda: self._used(file, data)):
+                # Before the call: one that times out may still succeed.
+                self._staged_by.pop(Path(staged), None)
                 unstage = pb.NodeUnstageVolumeRequest(volume_id=handle, staging_target_path=staged)
                 await self._call(driver, "NodeUnstageVolume", unstage)
                 await self._blocking(lambda: _remove_empty(Path(staged)))
@@ -356,6 +387,9 @@ class CsiVolumes:
                 path.mkdir(mode=0o750)
                 atomic_file.sync_directory(path.parent)
         data = {"driverName": volume_spec.driver, "volumeHandle": volume_spec.handle, "target": str(target)}
+        # What a kubelet's file has besides, which drivers and their tools read.
+        data |= {"specVolID": volume_spec.name, "nodeName": self._node, "volumeLifecycleMode": volume_spec.lifecycle}
+        data["attachmentID"] = attachment_name(volume_spec.handle, volume_spec.driver, self._node)
         if staged is not None:
             data["staged"] = str(staged)
         if attached:
@@ -409,7 +443,7 @@ class CsiVolumes:
             try:
                 await getattr(csi_pb2_grpc.NodeStub(connection), method)(request, timeout=_RPC_TIMEOUT)
             except grpc.aio.AioRpcError as error:
-                raise VolumeError(error_message(error)) from None
+                raise DriverError(error_message(error), error.code()) from None
 
 
 def _remove_empty(path: Path) -> None:

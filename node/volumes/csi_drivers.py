@@ -106,11 +106,10 @@ class DriverRegistry:
         """Whether there is any driver."""
         return bool(self._drivers)
 
-    def can_expand(self) -> bool:
-        """Whether any driver grows volumes on the node."""
-        return any(
-            pb.NodeServiceCapability.RPC.EXPAND_VOLUME in driver.capabilities for driver in self._drivers.values()
-        )
+    def can_expand(self, name: str = "") -> bool:
+        """Whether the driver of that name, or any driver, grows volumes on the node."""
+        drivers = (driver for driver in self._drivers.values() if name in ("", driver.name))
+        return any(pb.NodeServiceCapability.RPC.EXPAND_VOLUME in driver.capabilities for driver in drivers)
 
     def republish(self, node: Node, *, replaces: bool) -> None:
         """The Node is new or restored, or this machine `replaces` another one, whose drivers it may not have."""

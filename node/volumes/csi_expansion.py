@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
+
+from grpc import StatusCode
 
 from kybern.api import quantity
 from kybern.api.errors import StatusError
+from kybern.api.helpers import volume_binding
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.types import Pod
 from kybern.api.types.pods import Volume
@@ -27,13 +30,22 @@ log = logging.getLogger(__name__)
 INTERVAL = 30.0
 _PENDING = "FileSystemResizePending"
 _STAGES = ("NodeResizePending", "NodeResizeInProgress")
+_ERROR = "NodeResizeError"
+_RESIZE_CONDITIONS = (_PENDING, _ERROR, "Resizing", "ControllerResizeError")
+_INFEASIBLE = (StatusCode.INVALID_ARGUMENT, StatusCode.OUT_OF_RANGE, StatusCode.NOT_FOUND)
+# The driver may still be at work.
+_UNDECIDED = (
+    StatusCode.CANCELLED, StatusCode.DEADLINE_EXCEEDED, StatusCode.UNAVAILABLE, StatusCode.RESOURCE_EXHAUSTED,
+    StatusCode.ABORTED,
+)  # fmt: skip
 
 
 def needs_node_expansion(claim: Mapping[str, Any]) -> bool:
     """Whether the claim's volume has grown and its file system has not. Pure."""
     status = claim.get("status") or {}
     stage = (status.get("allocatedResourceStatuses") or {}).get("storage")
-    return stage in _STAGES or any(c.get("type") == _PENDING for c in status.get("conditions") or ())
+    # Older resizers write only the condition.
+    return stage in _STAGES if stage else any(c.get("type") == _PENDING for c in status.get("conditions") or ())
 
 
 class NodeExpander:
@@ -50,6 +62,8 @@ class NodeExpander:
         self._csi = volumes
         self._pods = pods
         self._events = events
+        # By pod uid and volume name, the size of its file system in bytes, as far as this agent has seen.
+        self._sizes: dict[tuple[str, str], int] = {}
 
     async def run(self) -> None:
         """Look until cancelled."""
@@ -60,6 +74,8 @@ class NodeExpander:
 
     async def check(self) -> None:
         """Look once."""
+        uids = {pod.uid for pod in self._pods()}
+        self._sizes = {key: size for key, size in self._sizes.items() if key[0] in uids}
         if not self._csi.can_expand():
             return
         async with asyncio.TaskGroup() as tasks:
@@ -82,19 +98,54 @@ class NodeExpander:
                 log.info("cannot check whether volume %s of pod %s must grow: %s", volume.name, pod.key, error)
 
     async def _expand(self, pod: Pod, volume: Volume) -> None:
-        name = claim_of(pod, volume)
-        claim = await self._read(CLAIMS, name, pod.namespace)
-        if claim is None or not needs_node_expansion(claim):
+        claim = await self._read(CLAIMS, claim_of(pod, volume), pod.namespace)
+        if claim is None:
+            return
+        pending = needs_node_expansion(claim)
+        if not pending and not self._grew_elsewhere(pod, volume, claim):
             return
         volume_name = claim["spec"].get("volumeName", "")
         spec = bound_volume_spec(pod, volume, claim, await self._read(VOLUMES, volume_name, ""))
         if "csi" not in spec or spec["csi"].get("readOnly"):
             return
         size = quantity.whole(spec["capacity"]["storage"])
-        await self._csi.expand(pod, csi.of_persistent(volume_name, spec, read_only=False), size)
-        others = [c for c in claim["status"].get("conditions") or () if c.get("type") not in (_PENDING, "Resizing")]
-        status = {"capacity": spec["capacity"], "conditions": others or None, "allocatedResourceStatuses": None}
-        patch = {"metadata": {"resourceVersion": claim["metadata"]["resourceVersion"]}, "status": status}
-        await self._client.patch(PERSISTENT_VOLUME_CLAIMS, name, patch, pod.namespace, subresource="status")
-        text = f'MountVolume.NodeExpandVolume succeeded for volume "{volume.name}"'
-        self._events.record(pod, "FileSystemResizeSuccessful", text)
+        if pending or self._csi.can_expand(spec["csi"]["driver"]):
+            try:
+                await self._csi.expand(pod, csi.of_persistent(volume_name, spec, read_only=False), size)
+            except csi.DriverError as error:
+                if pending and error.code not in _UNDECIDED:
+                    await self._write(claim, _failed(claim, error))
+                raise
+            text = f'MountVolume.NodeExpandVolume succeeded for volume "{volume.name}"'
+            self._events.record(pod, "FileSystemResizeSuccessful", text)
+        self._sizes[pod.uid, volume.name] = size
+        if pending:
+            others = _conditions_besides(claim, _RESIZE_CONDITIONS) or None
+            await self._write(
+                claim, {"capacity": spec["capacity"], "conditions": others, "allocatedResourceStatuses": None}
+            )
+
+    def _grew_elsewhere(self, pod: Pod, volume: Volume, claim: Mapping[str, Any]) -> bool:
+        """Whether another node has finished the expansion of a shared volume, which every node must grow."""
+        size = volume_binding.size((claim.get("status") or {}).get("capacity"))
+        shared = "ReadWriteMany" in (claim["spec"].get("accessModes") or ())
+        return self._sizes.setdefault((pod.uid, volume.name), size) < size and shared
+
+    async def _write(self, claim: Mapping[str, Any], status: Mapping[str, Any]) -> None:
+        meta = claim["metadata"]
+        patch = {"metadata": {"resourceVersion": meta["resourceVersion"]}, "status": status}
+        await self._client.patch(PERSISTENT_VOLUME_CLAIMS, meta["name"], patch, meta["namespace"], subresource="status")
+
+
+def _conditions_besides(claim: Mapping[str, Any], types: Collection[str]) -> list[Any]:
+    return [condition for condition in claim["status"].get("conditions") or () if condition.get("type") not in types]
+
+
+def _failed(claim: Mapping[str, Any], error: csi.DriverError) -> dict[str, Any]:
+    """The patch of a claim's status. An infeasible expansion is not tried again until the resizer asks for it."""
+    condition = {"type": _ERROR, "status": "True", "message": f"failed to expand pvc with {error}"}
+    status: dict[str, Any] = {"conditions": [*_conditions_besides(claim, [_ERROR]), condition]}
+    # Older resizers write no stages, and would never take this one back.
+    if error.code in _INFEASIBLE and claim["status"].get("allocatedResourceStatuses"):
+        status["allocatedResourceStatuses"] = {"storage": "NodeResizeInfeasible"}
+    return status

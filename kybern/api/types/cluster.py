@@ -67,6 +67,12 @@ class NodeSystemInfo(View):
     kubelet_version: str = ""
 
 
+class AttachedVolume(View):
+    """A volume that a driver has attached to a node."""
+
+    name: str = ""
+
+
 class NodeStatus(View):
     """The observed state of a node. Quantities stay strings; kybern.api.quantity parses them."""
 
@@ -80,6 +86,7 @@ class NodeStatus(View):
     declared_features: tuple[str, ...] = ()
     # Attached volumes that may be mounted.
     volumes_in_use: tuple[str, ...] = ()
+    volumes_attached: tuple[AttachedVolume, ...] = ()
     node_info: NodeSystemInfo = msgspec.field(default_factory=NodeSystemInfo)
 
 

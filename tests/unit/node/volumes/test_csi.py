@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +31,7 @@ class Registry(DriverRegistry):
     capabilities = frozenset({pb.NodeServiceCapability.RPC.STAGE_UNSTAGE_VOLUME})
 
     def get(self, name: str) -> Driver:
-        return Driver(name, "", "n1", 0, {}, self.capabilities)
+        return self._drivers.setdefault(name, Driver(name, "", "n1", 0, {}, self.capabilities))
 
 
 class Volumes(csi.CsiVolumes):
@@ -155,3 +157,51 @@ async def test_a_driver_is_told_the_access_modes_that_it_understands(
     await volumes.set_up(pod("a"), volume)
     await volumes.expand(pod("a"), volume, 1 << 30)
     assert [request.volume_capability.access_mode.mode for request in volumes.requests.values()] == [told] * 3
+
+
+async def test_a_volume_is_staged_once_and_again_after_a_failed_unstage(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    for name in ("a", "b"):
+        await volumes.set_up(pod(name), DISK)
+    assert volumes.calls.count("NodeStageVolume") == 1
+    await volumes.tear_down("a")
+    volumes.failing = {"NodeUnstageVolume"}
+    with pytest.raises(VolumeError, match="refuses"):
+        await volumes.tear_down("b")
+    await volumes.set_up(pod("c"), DISK)
+    assert volumes.calls.count("NodeStageVolume") == 2
+
+
+async def test_a_volume_that_is_detached_before_it_is_reported_in_use_is_not_mounted(tmp_path: Path) -> None:
+    class Overtaken(Volumes):
+        async def report_in_use(self) -> None:
+            self.objects["volumeattachments"]["metadata"] = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
+
+    volumes = Overtaken(tmp_path)
+    with pytest.raises(VolumeError, match="being detached"):
+        await volumes.set_up(pod("a"), DISK)
+    assert volumes.calls == []
+
+
+async def test_a_driver_of_inline_volumes_gets_no_persistent_one(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    volumes.objects["csidrivers"] = {"spec": {"volumeLifecycleModes": ["Ephemeral"]}}
+    with pytest.raises(VolumeError, match="volume mode Persistent not supported"):
+        await volumes.set_up(pod("a"), DISK)
+
+
+async def test_a_failed_unmount_holds_up_no_other_volume_of_the_pod(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    for disk in (DISK, replace(DISK, handle="disk-2", name="pv-2")):
+        await volumes.set_up(pod("a"), disk)
+    volumes.failing = {"NodeUnpublishVolume"}
+    with pytest.raises(VolumeError, match="refuses"):
+        await volumes.tear_down("a")
+    assert volumes.calls.count("NodeUnpublishVolume") == 2
+
+
+async def test_vol_data_has_the_keys_of_a_kubelet(tmp_path: Path) -> None:
+    target, _ = await Volumes(tmp_path).set_up(pod("a"), DISK)
+    data = json.loads(target.with_name("vol_data.json").read_text())
+    assert (data["specVolID"], data["nodeName"], data["volumeLifecycleMode"]) == ("pv", "n1", "Persistent")
+    assert data["attachmentID"] == csi.attachment_name("disk-1", "disks", "n1")

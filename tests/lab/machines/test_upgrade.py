@@ -134,6 +134,9 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(site: dict[str, Host
     m1(ADMIN + "kubectl scale statefulset/archive --replicas=1")
     m1.insist(ADMIN + "kubectl wait pod/archive-0 --for=condition=Ready")
     assert {pod: shell(pod, DESCRIBE) for pod in PODS} == data
+    # Backup tools find both claims, also that of the pod which has run all along.
+    assert len(n1("ls /var/lib/kubelet/pods/*/volumes/kubernetes.io~local-volume/*/sub/rows").split()) == 2
+    assert m1.insist(ADMIN + "kubectl get pv --output 'jsonpath={.items[*].spec.hostPath}'") == ""
     assert set(running) <= set(containers(n1))
     after = pod_states(m1)
     assert {uid: after.get(uid) for uid in states} == states

@@ -1,6 +1,7 @@
 """The figures of disks in the summary."""
 
 import asyncio
+from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 from kybern.clock import SystemClock
@@ -18,8 +19,8 @@ async def test_the_summary_has_ephemeral_storage_and_counts_files_once(tmp_path)
     async with asyncio.TaskGroup() as tasks:
         running = tasks.create_task(storage.run())
         for _ in range(2):
-            entry = {"podRef": {"uid": "web"}, "containers": [{"name": "main"}], "volume": [{"name": "claim"}]}
-            summary = {"node": {}, "pods": [entry, {"podRef": {"uid": "new"}}]}
+            entry: Any = {"podRef": {"uid": "web"}, "containers": [{"name": "main"}], "volume": [{"name": "claim"}]}
+            summary: Any = {"node": {}, "pods": [entry, {"podRef": {"uid": "new"}}]}
             await storage.add_to(summary)
         running.cancel()
     assert stats.disk.await_count == 1

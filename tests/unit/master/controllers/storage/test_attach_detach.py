@@ -26,7 +26,7 @@ def test_pods_and_the_node_get_the_attachers_answers():
             await asyncio.sleep(5)
 
         def listed():
-            return world.client.read(resources.NODES, "n1")["status"].get("volumesAttached")
+            return (world.client.read(resources.NODES, "n1") or {})["status"].get("volumesAttached")
 
         async with world.running():
             await world.client.create(PERSISTENT_VOLUMES, on_driver("disk", "1Gi"))

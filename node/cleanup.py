@@ -106,7 +106,8 @@ async def _cri_settings(endpoint: str) -> setup.CriSettings:
 def _remove_cni_files(settings: setup.CriSettings) -> int:
     """Left behind, our configuration would hide that of the next cluster on this host. Returns the number of files."""
     plugin, loopback = (settings.cni_plugins[0] / name for name in (setup.PLUGIN, "loopback"))
-    ours = [path for path in (settings.cni_configurations / setup.CONFIGURATION, plugin) if path.exists()]
+    configurations = [settings.cni_configurations / name for name in (setup.CONFIGURATION, setup.OLD_CONFIGURATION)]
+    ours = [path for path in (*configurations, plugin) if path.exists()]
     if plugin.exists() and loopback.exists() and loopback.read_bytes() == plugin.read_bytes():
         ours.insert(0, loopback)
     for path in ours:

@@ -24,8 +24,10 @@ from node.runtime.stats.cgroups import CGROUPS
 log = logging.getLogger(__name__)
 
 PLUGIN = "kybern"
-# Runtimes take the first file by name.
-CONFIGURATION = "00-kybern.conflist"
+# Runtimes take the first file by name. Plugins that add to another's network, such as Multus, begin theirs with 00.
+CONFIGURATION = "01-kybern.conflist"
+# Legacy (0.2.0): its name for our CNI configuration, which hid those plugins.
+OLD_CONFIGURATION = "00-kybern.conflist"
 _VERSION = "0.4.0"
 _CONFIGURATIONS = (".conf", ".conflist", ".json")
 # What our plugin says, because a runtime refuses a network without an address.
@@ -82,32 +84,39 @@ def settings_of(config: Mapping[str, Any], runtime: str) -> CriSettings:
 
 
 def prepare_network(settings: CriSettings) -> Path | None:
-    """Leave the pods' network to the CNI configuration of the host and return its file; without one, write ours.
+    """Return the host's CNI configuration, if it has one, and write ours unless it would hide one.
+
+    A configuration that comes before ours may delegate to it, so ours stays then.
 
     Raises:
         ContainerRuntimeError: when ours cannot be written.
     """
     try:
-        if host_config := _configured(settings.cni_configurations):
-            # From before there was another: runtimes take the first, and ours would hide it.
+        others = _configured(settings.cni_configurations)
+        if any(other.name > CONFIGURATION for other in others):
             (settings.cni_configurations / CONFIGURATION).unlink(missing_ok=True)
-            return host_config
-        folder = settings.cni_plugins[0]
-        _write(folder / PLUGIN, _SCRIPT, 0o755)
-        if not any((plugin_dir / "loopback").exists() for plugin_dir in settings.cni_plugins):
-            _write(folder / "loopback", _SCRIPT, 0o755)
-        document = {"cniVersion": _VERSION, "name": PLUGIN, "plugins": [{"type": PLUGIN}]}
-        _write(settings.cni_configurations / CONFIGURATION, json.dumps(document, indent=2) + "\n", 0o644)
+        else:
+            _install(settings)
+        (settings.cni_configurations / OLD_CONFIGURATION).unlink(missing_ok=True)
     except OSError as error:
         text = f"the runtime's network configuration cannot be written: {error}"
         raise ContainerRuntimeError(text, reason="RuntimeUnsuitable") from error
-    return None
+    return min(others, default=None)
 
 
-def _configured(folder: Path) -> Path | None:
-    """The configuration that the runtime would use if ours did not exist."""
+def _configured(folder: Path) -> list[Path]:
+    """The configurations that are not ours."""
     files = folder.iterdir() if folder.is_dir() else ()
-    return min((p for p in files if p.suffix in _CONFIGURATIONS and p.name != CONFIGURATION), default=None)
+    return [p for p in files if p.suffix in _CONFIGURATIONS and p.name not in (CONFIGURATION, OLD_CONFIGURATION)]
+
+
+def _install(settings: CriSettings) -> None:
+    folder = settings.cni_plugins[0]
+    _write(folder / PLUGIN, _SCRIPT, 0o755)
+    if not any((plugin_dir / "loopback").exists() for plugin_dir in settings.cni_plugins):
+        _write(folder / "loopback", _SCRIPT, 0o755)
+    document = {"cniVersion": _VERSION, "name": PLUGIN, "plugins": [{"type": PLUGIN}]}
+    _write(settings.cni_configurations / CONFIGURATION, json.dumps(document, indent=2) + "\n", 0o644)
 
 
 def _write(path: Path, text: str, mode: int) -> None:

@@ -150,14 +150,34 @@ def test_settings_of_several_runtimes(tmp_path: Path) -> None:
     assert (settings.sandbox_image, settings.systemd_cgroups) == ("registry.k8s.io/pause:3.6", True)
     assert setup.prepare_network(settings) is None
     written = sorted(path.name for path in tmp_path.rglob("*") if path.is_file())
-    assert written == ["00-kybern.conflist", "kybern", "loopback"]
+    assert written == ["01-kybern.conflist", "kybern", "loopback"]
     # Another one takes over, and ours does not hide it.
     (tmp_path / "net.d/10-other.conflist").write_text("{}")
     (tmp_path / "net.d/README").write_text("no configuration")
     assert setup.prepare_network(settings) == tmp_path / "net.d/10-other.conflist"
-    assert not (tmp_path / "net.d/00-kybern.conflist").exists()
+    assert not (tmp_path / "net.d/01-kybern.conflist").exists()
     crio = setup.settings_of({"sandboxImage": "pause"}, "cri-o")
     assert (crio.cni_configurations, crio.systemd_cgroups) == (Path("/etc/cni/net.d"), True)
+
+
+def test_multus_comes_before_our_cni_configuration_and_can_delegate_to_it(tmp_path: Path) -> None:
+    folder = tmp_path / "net.d"
+    settings = setup.CriSettings("pause", folder, (tmp_path / "bin",))
+    folder.mkdir()
+    (folder / "00-kybern.conflist").write_text("{}")
+    assert setup.prepare_network(settings) is None
+    [ours] = folder.iterdir()
+    multus = folder / "00-multus.conf"
+    multus.write_text("{}")
+    assert sorted(folder.iterdir()) == [multus, ours]
+    # The agent restarts.
+    assert setup.prepare_network(settings) == multus
+    assert sorted(folder.iterdir()) == [multus, ours]
+    # Multus delegates to the first file after its own, which ours must not hide either.
+    other = folder / "10-other.conflist"
+    other.write_text("{}")
+    assert setup.prepare_network(settings) == multus
+    assert sorted(folder.iterdir()) == [multus, other]
 
 
 def test_recursive_mounts_are_for_runtimes_that_say_so() -> None:

@@ -50,7 +50,7 @@ _BASE_RULES = RulesetFragment(
     {"ports": "{ type ifname : verdict; }"},
     {
         "prerouting": (
-            # The hook sees every bridge of the host. Those of Docker, virtual machines and Multus are not ours to filter.
+            # The hook sees every bridge of the host. Those of Docker, virtual machines and Multus are not ours.
             f'iifname != "{PORT_PREFIX}*" accept',
             # Pods reach each other through the gateway. A frame straight to a neighbour would pass no NetworkPolicy,
             # and neither would a packet for one address inside a frame for all.

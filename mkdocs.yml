@@ -127,6 +127,7 @@ nav:
           - reference/snapshots.md
       - Kubernetes:
           - reference/clients.md
+          - reference/add-ons.md
           - reference/conformance.md
           - reference/limits.md
           - reference/performance.md

@@ -15,7 +15,7 @@ from typing import Any
 from kybern.config.models import CriRuntime, NodeConfig
 from kybern.pb.cri.runtime_pb2 import StatusRequest
 from node.agent.containers import log_links
-from node.agent.devices import plugins
+from node.agent.devices import plugins, pod_resources
 from node.netstack_cleanup import clean_up
 from node.network.linux.commands import RoutingError
 from node.network.pods.cni import cni_wiring
@@ -27,6 +27,7 @@ from node.runtime.interface import ContainerRuntimeError, Runtime
 from node.volumes import csi_drivers
 from node.volumes.fs.mounts import LinuxMounter, mount_points
 from node.volumes.interface import VolumeError
+from node.volumes.kubelet_layout import KubeletLayout
 
 # Pods removed concurrently; engines cope badly with more.
 _MAX_PARALLEL_REMOVALS = 8
@@ -51,10 +52,13 @@ async def clear(config: NodeConfig, runtime: Runtime, report: Callable[[str], No
     except (OSError, ContainerRuntimeError) as error:
         problems.append(f"files: {error}")
     try:
+        for folder in config.data_dir.glob("pods/*"):
+            KubeletLayout(config.kubelet_dir, LinuxMounter()).remove(folder.name)
         report(f"mounts below {config.data_dir}: {unmount(config.data_dir)} removed")
     except VolumeError as error:
         problems.append(f"mounts: {error}")
     csi_drivers.remove_folders(config.kubelet_dir)
+    pod_resources.remove_folder(config.kubelet_dir)
     plugins.remove_folder(config.kubelet_dir)
     try:
         await Haproxy(config.data_dir / FOLDER).stop()
@@ -102,7 +106,8 @@ async def _cri_settings(endpoint: str) -> setup.CriSettings:
 def _remove_cni_files(settings: setup.CriSettings) -> int:
     """Left behind, our configuration would hide that of the next cluster on this host. Returns the number of files."""
     plugin, loopback = (settings.cni_plugins[0] / name for name in (setup.PLUGIN, "loopback"))
-    ours = [path for path in (settings.cni_configurations / setup.CONFIGURATION, plugin) if path.exists()]
+    configurations = [settings.cni_configurations / name for name in (setup.CONFIGURATION, setup.OLD_CONFIGURATION)]
+    ours = [path for path in (*configurations, plugin) if path.exists()]
     if plugin.exists() and loopback.exists() and loopback.read_bytes() == plugin.read_bytes():
         ours.insert(0, loopback)
     for path in ours:

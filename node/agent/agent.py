@@ -26,6 +26,7 @@ from node.agent.containers.log_links import LogLinks
 from node.agent.context import NodeContext
 from node.agent.devices.manager import DeviceManager, NodeView
 from node.agent.devices.plugins import PluginServer
+from node.agent.devices.pod_resources import PodResourcesServer
 from node.agent.eviction.allocatable import AllocatableEnforcer
 from node.agent.eviction.manager import EvictionManager, StatsProvider
 from node.agent.eviction.stats import NodeStatsProvider
@@ -59,6 +60,7 @@ from node.agent.staticpods.file_source import StaticPodSource, is_static
 from node.agent.staticpods.mirror_pods import MirrorPodManager, is_mirror
 from node.agent.status.images import node_images
 from node.agent.status.manager import StatusManager
+from node.agent.storage_summary import StorageSummary
 from node.network.interface import PodNetwork
 from node.runtime.interface import ContainerRuntimeError, Runtime, RuntimeVersion
 from node.runtime.logs.archive import LogArchive
@@ -68,6 +70,7 @@ from node.volumes.csi_drivers import DriverRegistry
 from node.volumes.csi_expansion import NodeExpander
 from node.volumes.fs.mounts import LinuxMounter
 from node.volumes.interface import Blocking, HostFacts, Mounter, run_in_thread
+from node.volumes.kubelet_layout import KubeletLayout
 from node.volumes.manager import VolumeManager
 from node.volumes.reclaimer import Reclaimer
 
@@ -193,7 +196,7 @@ class Agent:
         starts = Slots(config.parallel_starts)
         pleg = PLEG(runtime, network)
         devices = self._build_devices(config, pleg, dependencies.blocking)
-        archive = self.log_archive
+        archive, mounter = self.log_archive, dependencies.mounter or LinuxMounter()
         keeper = LogKeeper(archive, client, self.pods, pleg, clock, dependencies.blocking) if archive else None
         return NodeContext(
             log_keeper=keeper,
@@ -215,11 +218,13 @@ class Agent:
                 sources,
                 facts,
                 clock,
-                dependencies.mounter or LinuxMounter(),
+                mounter,
                 dependencies.blocking,
                 sources.document,
                 ImageVolumes(runtime, self._images, dependencies.blocking).set_up,
                 csi,
+                # Simulated nodes share one host, and its folder.
+                None if isinstance(config.runtime, FakeRuntime) else KubeletLayout(config.kubelet_dir, mounter),
             ),
             devices=devices,
             images=self._images,
@@ -261,6 +266,8 @@ class Agent:
             runtime, self._node.pleg, self._node.volumes, config.data_dir, dependencies.blocking
         )
         stats_provider.pods_memory = self._allocatable.available
+        blocking = dependencies.blocking
+        self.storage_summary = StorageSummary(stats_provider, self._unfinished_pods, config.data_dir, clock, blocking)
         self._image_gc = ImageGC(runtime, clock, stats_provider.image_usage, self._images.prune_records)
         measure, limits = dependencies.measure or stats_provider, thresholds.parse("eviction", config.eviction)
 
@@ -300,6 +307,7 @@ class Agent:
             "storage drivers": self._drivers.run,
             "devices": self.devices.run,
             "volume metrics": self.metrics.run,
+            "storage summary": self.storage_summary.run,
             "image garbage": self._image_gc.run,
             "evictions": self._run_evictions,
             "allocatable": self._run_allocatable,
@@ -308,6 +316,8 @@ class Agent:
         # Simulated nodes share one host, and its folder.
         if not isinstance(self._node.config.runtime, FakeRuntime):
             parts["device plugins"] = self._device_plugins.run
+            folder, blocking = self._node.config.kubelet_dir, self._node.blocking
+            parts["pod resources"] = PodResourcesServer(folder, self.devices, self._unfinished_pods, blocking).run
         if self._log_links is not None:
             parts["log links"] = self._log_links.run
         if self._node.log_keeper is not None:
@@ -422,6 +432,9 @@ class Agent:
 
     def _low_signals(self) -> frozenset[str]:
         return self._eviction_manager.low | ({thresholds.NODE_DISK} if self._disk_full else set())
+
+    def _unfinished_pods(self) -> list[Pod]:
+        return [worker.pod for worker in self.workers if not worker.pod.finished and not worker.ended.is_set()]
 
     def _sandboxes_fail(self) -> bool:
         failures = (worker.failures.get(SANDBOX) for worker in self.workers)

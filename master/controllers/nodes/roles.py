@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kybern.api import ip, resources, wellknown
+from kybern.api import resources, wellknown
 from kybern.api.helpers import machines
+from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext

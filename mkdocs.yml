@@ -16,7 +16,7 @@ plugins:
   - meta
   - search:
       # A result must have every word of the query, so the small words of a question count as spaces.
-      separator: '[\s\-_,:!?=\[\]()\\"`/]+|\.(?!\d)|\b(?:[Hh]ow|[Mm]y|[Tt]he|[Ii]|an?|do|can|is|are|has|to|of|for)\b'
+      separator: '[\s\-_,:!?=\[\]()\\"`/]+|\.(?!\d)|\b(?:[Hh]ow|[Ww]h(?:at|ich|ere|en)|[Mm]y|[Tt]he|[Ii]|an?|do|does|can|is|are|has|have|to|of|for|on|in|at|by|with|from|it|its|me|we|our|this|that|and|or|much|many|some|should|be|see|get|make|set|up)\b'
 markdown_extensions:
   - tables
   - toc: {permalink: true}

@@ -243,6 +243,8 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
     report(f"Removed {name}.")
     if not resets and any(row.name == name and row.state == "Serving" for row in state.daemons):
         report(f"{name} still runs, and its node may register again. Switch it off, or run there: sudo kybern reset")
+    elif not resets:
+        report(f"If {name} starts again with its disk, its node comes back. Wipe it, or run there: sudo kybern reset")
     for other in connections.failures:
         if wanted.hosts[other].role == MASTER and is_master:
             report(f"{other} did not answer. When it is back, run there: sudo kybern master remove {name}")

@@ -287,7 +287,10 @@ def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Ite
             machine.host.ssh, f"it is in another cluster, {found.cluster}, with the masters {masters}", remedy
         )
     if own is not None and inventory.endpoint not in ("", own.endpoint):
-        yield Refusal("endpoint", f"the cluster was created with {own.endpoint}, and its certificates name that")
+        remedy = "another comes only with a new cluster: `kybern backup restore --endpoint` makes one from a backup"
+        yield Refusal(
+            "endpoint", f"the cluster was created with {own.endpoint}, and its certificates name that", remedy
+        )
     if own is not None and any(machine.joins for machine in machines):
         views = [set(m.member.masters) for m in machines if m.member and m.member.role == MASTER]
         for master in sorted(set.intersection(*views) - {m.member.name if m.member else m.name for m in machines}):

@@ -6,12 +6,13 @@ import asyncio
 import contextlib
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from kybern.bootstrap.cluster_file import Ports
+from kybern.bootstrap.cluster_status import ClusterStatus
 from kybern.errors import UserError
 from kybern.fleet import facts, inventory, kubeconfig, masters, network, package, plan, upgrading
 from kybern.fleet.inventory import Inventory
@@ -128,9 +129,16 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     of_masters = [shells[machine.name] for machine in machines if machine.is_master]
     changed = await masters.apply_settings(shells[guide.name], of_masters, wanted, report) or bool(planned.steps)
     report(f"The cluster {wanted.name} is up." if changed else f"The cluster {wanted.name} is up; nothing was changed.")
-    for name in sorted({row.name for row in state.daemons if row.kind != "address"} - shells.keys()):
-        report(f"{name} is in the cluster, but not in {request.file}. It stays until `kybern cluster remove {name}`.")
+    for line in unlisted(state, shells, request.file):
+        report(line)
     await update_kubeconfig(request.kubeconfigs, wanted.name, machines, planned.addresses, shells, report)
+
+
+def unlisted(state: ClusterStatus, names: Collection[str], file: Path) -> list[str]:
+    """A line for each machine of the cluster that the file does not name. Pure."""
+    others = sorted({row.name for row in state.daemons if row.kind != "address"} - set(names))
+    remedy = "`kybern cluster add` lists it; `sudo kybern reset` on it takes it out."
+    return [f"{name} is in the cluster, but not in {file}. {remedy}" for name in others]
 
 
 def _overview(machines: Sequence[Machine], planned: Plan) -> list[str]:

@@ -192,6 +192,8 @@ def status(
         rows = [(m.name, m.ssh, m.role, m.address, m.version, printable(m.problem) or "ok") for m in machines]
         typer.echo(render([("MACHINE", "SSH", "ROLE", "ADDRESS", "VERSION", "STATE"), *rows]))
         if state is not None:
+            for line in bringing_up.unlisted(state, wanted.hosts, file):
+                _say(line)
             typer.echo(f"\n{table(state)}\n\n{format_findings(state.findings, complete=state.complete)}")
     own = [f for f in state.findings if not (f.object and f.object.namespace)] if state else []
     if state is None or state.problems or not is_healthy(own) or any(machine.problem for machine in machines):

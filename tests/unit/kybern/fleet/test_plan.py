@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -279,3 +280,14 @@ def test_a_node_becomes_a_master_also_after_an_interruption() -> None:
     for third, expected in (({"role": "node"}, "JOIN_MASTER m3"), ({"complete": False}, "INSTALL m3, JOIN_MASTER m3")):
         node = replace(member(3, **third), listening=frozenset({10250}))
         assert steps(planned(member(1), member(2), node, wanted=wanted)) == expected
+
+
+def test_status_shows_a_removed_machine_that_has_come_back() -> None:
+    state = ClusterStatus("kybern", [DaemonRow("node", name, "10.0.0.5", "Serving") for name in ("m1", "m5")], [])
+    (line,) = up.unlisted(state, ["m1"], Path("file"))
+    assert line.startswith("m5 is in the cluster, but not in file.")
+
+
+def test_another_endpoint_is_refused_with_what_to_do() -> None:
+    with pytest.raises(RefusedError, match=r"only with a new cluster"):
+        planned(member(1), member(2), member(3), wanted=Inventory(endpoint="https://203.0.113.9:7443"))

@@ -137,6 +137,8 @@ def _retarget(service: Service, port: ServicePort, available: Sequence[Container
 
 
 def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
+    if service.metadata.annotations.get(wellknown.NODE_LOCAL) == "true":
+        return fine(about, "is answered by each node itself")
     number = _endpoints(world, service)
     if number:
         return fine(

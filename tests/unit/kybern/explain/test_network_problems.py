@@ -6,7 +6,9 @@ import pytest
 
 from kybern.api.types.network import NETWORK_DEGRADED, RULES_APPLIED, RULES_REFUSED
 from kybern.clock import rfc3339
+from kybern.config.models import Cluster as ClusterSettings
 from kybern.explain.model import State
+from master.apiserver.bootstrap.controller import dns_service
 from tests.unit.kybern.explain.clusters import THEN, Cluster
 
 
@@ -44,3 +46,11 @@ async def test_a_ready_node_with_missing_rules_is_not_healthy():
     answer = await cluster.why("node", "n1")
     assert answer.finding is not None
     assert "no nft" in answer.finding.cause
+
+
+async def test_the_cluster_s_own_dns_service_needs_no_endpoints():
+    cluster = Cluster()
+    document = dns_service(ClusterSettings())
+    document["metadata"]["namespace"] = "kube-system"
+    cluster.add({"apiVersion": "v1", "kind": "Service", **document})
+    assert (await cluster.why("service", "kube-dns", "kube-system")).finding is None

@@ -51,6 +51,7 @@ nav:
       - Deploy an app: workloads.md
       - Images and registries: images.md
       - Secrets and ConfigMaps: secrets.md
+      - Health checks: probes.md
       - Volumes: storage.md
       - CronJobs: jobs.md
       - Memory and CPU: resources.md

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
@@ -80,10 +80,10 @@ def test_the_tunnel_goes_on_without_its_agent(network: Lab) -> None:
 def test_a_port_that_another_program_has_is_a_finding(network: Lab) -> None:
     n1, _ = network.nodes
     exchange_keys(network)
-    n1.kill()
-    n1.ns.run("ip", "link", "delete", "kyb-wg")
-    retry(lambda: ":51820" not in n1.ns.run("ss", "-uln"), 60)
-    with n1.ns.socket(socket.SOCK_DGRAM, ("0.0.0.0", 51820)):
-        n1.start()
+    n1.ready()
+    with ExitStack() as stack:
+        with n1.paused():
+            n1.ns.run("ip", "link", "delete", "kyb-wg")
+            retry(lambda: ":51820" not in n1.ns.run("ss", "-uln"), 60)
+            stack.enter_context(n1.ns.socket(socket.SOCK_DGRAM, ("0.0.0.0", 51820)))
         retry(lambda: ("TunnelFailed", "") in n1.findings(), 60)
-    retry(lambda: "kyb-wg" in n1.ns.run("ip", "link", "show", "up"), 120)

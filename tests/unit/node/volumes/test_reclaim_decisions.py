@@ -58,7 +58,7 @@ def test_accepting_a_loss_twice_gives_one_identity() -> None:
     "spec",
     [
         *({"hostPath": {"path": path}} for path in ("", "/", "v/pv_a", "/v/../pv_a", "/v/pv2_a", "/v/pv_a/db")),
-        {"local": {"path": "/v/pv_a"}},
+        {"local": {"path": "/v/pv2_a"}},
         {"hostPath": {"path": "/v/pv_a"}, "persistentVolumeReclaimPolicy": "Retain"},
         {"hostPath": {"path": "/v/pv_a"}, "persistentVolumeReclaimPolicy": None},
     ],

@@ -16,8 +16,10 @@ import ssl
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from pathlib import Path
 
+import aiohttp
 import msgspec
 
 from kybern import daemon
@@ -112,6 +114,7 @@ class Balancer:
             await daemon.run_until_stopped()
             for task in (*probes, *(t for tasks in self._connections.open.values() for t in tasks)):
                 task.cancel()
+            await asyncio.gather(*probes, return_exceptions=True)
 
     async def _listen(self, port: int) -> asyncio.Server:
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -124,28 +127,23 @@ class Balancer:
             raise StartupError(f"cannot listen on {self._config.address}:{port}: {error.strerror}") from error
 
     async def _watch(self, backend: Backend) -> None:
-        while True:
-            if backend.observe(answered=await self._answers(backend)):
-                log.info("%s %s", backend.name, "serves" if backend.serving else "does not serve")
-                if not backend.serving and any(b.serving for b in self.backends):
-                    self._connections.end(backend.name)
-            await asyncio.sleep(PROBE_INTERVAL)
+        # The session keeps its connection: a TLS handshake for each probe would take 5 % of a core.
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(PROBE_TIMEOUT)) as session:
+            while True:
+                if backend.observe(answered=await self._answers(session, backend)):
+                    log.info("%s %s", backend.name, "serves" if backend.serving else "does not serve")
+                    if not backend.serving and any(b.serving for b in self.backends):
+                        self._connections.end(backend.name)
+                await asyncio.sleep(PROBE_INTERVAL)
 
-    async def _answers(self, backend: Backend) -> bool:
-        address = self._config.backends[backend.name]
+    async def _answers(self, session: aiohttp.ClientSession, backend: Backend) -> bool:
+        url = f"https://{self._config.backends[backend.name]}:{self._config.probe_port}/readyz"
         try:
-            async with asyncio.timeout(PROBE_TIMEOUT):
-                reader, writer = await asyncio.open_connection(
-                    address, self._config.probe_port, ssl=self._context, server_hostname="kubernetes"
-                )
-                try:
-                    writer.write(b"GET /readyz HTTP/1.1\r\nHost: kubernetes\r\nConnection: close\r\n\r\n")
-                    status = await reader.readline()
-                finally:
-                    writer.transport.abort()
-        except (OSError, TimeoutError, ValueError):
+            async with session.get(url, ssl=self._context, server_hostname="kubernetes") as response:
+                await response.read()
+        except (aiohttp.ClientError, TimeoutError):
             return False
-        return status.split(b" ")[1:2] == [b"200"]
+        return response.status == HTTPStatus.OK
 
     async def _serve(self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

@@ -30,12 +30,14 @@ class Master:
         self._server: asyncio.Server | None = None
         self._writers: set[asyncio.StreamWriter] = set()
         self.ready = True
+        self._silent = False
 
     async def start(self, *, silent: bool = False) -> None:
         """Serve; `silent` accepts connections, as the kernel does for a process that is stopped, and says nothing."""
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(self._pki / "ca.crt"))
         context.load_cert_chain(self._pki / "master.crt", self._pki / "master.key")
         context.verify_mode = ssl.CERT_REQUIRED
+        self._silent = silent
         serve = self._say_nothing if silent else self._serve
         tls = None if silent else context
         self._server = await asyncio.start_server(serve, self.address, self._port, ssl=tls)
@@ -53,8 +55,13 @@ class Master:
         self._writers.add(writer)
         with contextlib.suppress(OSError):
             while line := await reader.readline():
-                ready = b"HTTP/1.1 200 OK\r\n" if self.ready else b"HTTP/1.1 503 Unavailable\r\n"
-                writer.write(ready if line.startswith(b"GET /readyz") else f"{self.name}\n".encode())
+                if self._silent:
+                    continue
+                if line.startswith(b"GET /readyz"):
+                    await reader.readuntil(b"\r\n\r\n")
+                    writer.write(b"HTTP/1.1 %d -\r\nContent-Length: 0\r\n\r\n" % (200 if self.ready else 503))
+                else:
+                    writer.write(f"{self.name}\n".encode())
                 await writer.drain()
         self._drop(writer)
 

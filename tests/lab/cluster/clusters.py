@@ -19,6 +19,7 @@ from kybern.api.wellknown import TAINT_NOT_READY, TAINT_UNREACHABLE
 from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api
 from lab.cluster.state import KYBERN_STORE, Lab
+from lab.cluster.status import healthy, status
 from lab.demo import Answers, count, request_node_port
 from lab.environment import environment
 from tests.lab.labs import ROOT, LabCommand
@@ -154,13 +155,14 @@ class Cluster:
 
     def repair(self) -> None:
         """Heal every host, start what does not run, wake what is stopped, and wait until all hosts do their work."""
-        lab_status = self.command.status()
-        for (host, daemon), one in lab_status.items():
-            if one["link"] == "Cut":
-                self.command("heal", host)
-            if one["state"] == "Stopped":
-                self.command("kill", host, daemon, "--signal", "CONT")
-        if not lab_status or any(one["link"] != "Up" or one["state"] != "Ready" for one in lab_status.values()):
+        # Not through the command: this runs before every test, and the command takes a second of CPU time.
+        daemons = status(self.lab, leaders={})
+        for one in daemons:
+            if one.link == "Cut":
+                self.command("heal", one.host)
+            if one.state == "Stopped":
+                self.command("kill", one.host, one.daemon, "--signal", "CONT")
+        if not healthy(daemons):
             self.command("up", timeout=300)
         self.until(lambda: asyncio.run(self._settled()), "all masters answer, and all nodes take pods")
 

@@ -14,6 +14,8 @@ PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONSTRAINT=$(CURDIR)/constraints.txt 
 # A line per package, so that one sees that it goes on.
 SHORT := sed -unE 's/^ *((Collecting|Building|Installing|ERROR|error).{0,80}).*/    \1/p' >&2
 PROTO := $(shell find proto -name '*.proto')
+# Many container images set it. Each of the thousands of commands and daemons that tests start would compile its modules.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up down test conformance fault-store fmt lint check coverage docs site serve proto compare bench venv system clean
 
@@ -83,17 +85,17 @@ coverage: $(VENV)/.dev ## Branch coverage of the tests that need no lab (COVERED
 	@$(LOOPBACK) $(BIN)/pytest -q --tb=short --numprocesses=auto --dist=loadfile --cov --cov-report=term --cov-report=html $(COVERED)
 
 # The parts mostly wait for daemons, so JOBS of them run side by side, the longest first. Each prints when it ends.
-JOBS ?= 2
+JOBS ?= 3
 PARTS := $(addprefix test-,machines cluster nodes integration fault unit conformance ui etcd)
 .PHONY: $(PARTS)
 
 test: ## Everything that CI runs (JOBS=n parts at a time)
 	@$(PYTHON) lab/system.py run test
-	@$(MAKE) --no-print-directory lint site
+	@$(MAKE) --no-print-directory venv
 	@$(BIN)/python -m lab.kubectl
 	@rm -rf $(RESULTS)
-	@echo "... $(PARTS), $(JOBS) at a time" >&2
-	@$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync --keep-going $(PARTS)
+	@echo "... lint $(PARTS) site, $(JOBS) at a time" >&2
+	@$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync --keep-going lint $(PARTS) site
 	@$(BIN)/python -m tests.behaviours.table $(RESULTS)/*.xml > $(RESULTS)/behaviours.md && head -n 1 $(RESULTS)/behaviours.md
 
 test-unit: TESTS := tests/unit tests/property

@@ -9,8 +9,11 @@ import gc
 import random
 import sys
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from kybern.errors import UserError
 from tests.compare import control_planes, runner, scenario
@@ -45,6 +48,7 @@ def parse() -> argparse.Namespace:
         help="save the scenarios with Kubernetes' results; of a replay, those that agree",
     )
     add("--replay", type=Path, metavar="FILE", help="compare with a recording; starts no Kubernetes")
+    add("--alone", action="store_true", help="only play on Kybern, in this process: for measuring coverage")
     return parser.parse_args()
 
 
@@ -110,6 +114,10 @@ async def compare(options: argparse.Namespace, tools: Path, folder: Path) -> boo
 def main() -> int:
     options = parse()
     gc.set_threshold(200_000)
+    if options.alone:
+        epoch = int(time.time())
+        sides.on_virtual_time([replace(one, epoch=epoch) for one in chosen(options)])
+        return 0
     try:
         tools = None if options.replay else control_planes.programs(options.kubernetes)
         if tools or options.kybern:

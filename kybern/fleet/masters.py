@@ -109,6 +109,16 @@ def _config(master: Shell, inventory: Inventory, verb: str, *arguments: str) -> 
     return shlex.join(["kybern", "config", verb, *access, *arguments])
 
 
+async def settings(master: Shell, inventory: Inventory) -> dict[str, Any]:
+    """The settings in force. A machine's own files have those of the day on which it joined.
+
+    Raises:
+        HostError: when the master does not tell.
+    """
+    current: dict[str, Any] = json.loads(await master.ask(_config(master, inventory, "get", "--output=json")))
+    return current
+
+
 async def check_settings(master: Shell, inventory: Inventory) -> None:
     """Ask whether the cluster would take the file's settings.
 
@@ -127,7 +137,7 @@ async def apply_settings(master: Shell, masters: Sequence[Shell], inventory: Inv
     Raises:
         HostError: when the cluster refuses one.
     """
-    current = json.loads(await master.ask(_config(master, inventory, "get", "--output=json")))
+    current = await settings(master, inventory)
     differing = list(filter(_differs_from(current), inventory.assignments()))
     provider = parse_settings(inventory.assignments()).acme.dns.provider
     provider = provider or current.get("acme", {}).get("dns", {}).get("provider", "")

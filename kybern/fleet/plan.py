@@ -13,6 +13,7 @@ import statistics
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -394,8 +395,14 @@ def survey(inventory: Inventory, machines: Sequence[Machine]) -> Survey:
     return Survey(dials, {master.name: ports for master in masters if master.joins and dials})
 
 
-def plan(inventory: Inventory, machines: Sequence[Machine], reach: Reach, version: str) -> Plan:
-    """The steps that make the machines match the file. There are none if they do.
+def plan(
+    inventory: Inventory,
+    machines: Sequence[Machine],
+    reach: Reach,
+    version: str,
+    stored: Mapping[str, Any] | None = None,
+) -> Plan:
+    """The steps that make the machines match the file. There are none if they do. `stored` are the settings in force.
 
     Raises:
         RefusedError: when machines do not reach each other, or an address is one that the cluster gives out.
@@ -419,7 +426,7 @@ def plan(inventory: Inventory, machines: Sequence[Machine], reach: Reach, versio
         addresses[node.name] = next((address for address in own if address in sources), own[0])
     if refusals := refusals or list(_unusable(inventory, machines, addresses)):
         raise RefusedError(refusals)
-    own_settings = getattr(own_cluster(inventory.name, machines), "settings", None)
+    own_settings = stored or getattr(own_cluster(inventory.name, machines), "settings", None)
     is_public = len(machines) > 1 and any(_rank(address) == len(_PRIVATE) for address in addresses.values())
     settings = {"pod_transport": "wireguard"} if is_public and own_settings is None else {}
     transport = {**(own_settings or settings), **inventory.settings}.get("pod_transport", "auto")

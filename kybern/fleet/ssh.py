@@ -193,8 +193,10 @@ async def _hostname(destination: Destination) -> str:
 def _login_error(name: str, destination: Destination, login: Login, lines: list[str]) -> HostError:
     text, typed = " ".join(lines), shlex.join(destination.arguments())
     if "HAS CHANGED" in text:
-        remedy = f"if you have reinstalled it, `ssh {typed}` shows how to remove the old key"
-        return HostError(f"{name}: its host key HAS CHANGED", remedy)
+        remedy = f"if you have reinstalled that machine, `ssh {typed}` shows how to remove the old key"
+        # It may be that of a jump host.
+        whose = re.search(r"Host key for (\S+) has changed", text)
+        return HostError(f"{name}: the host key {f'of {whose[1]} ' if whose else ''}HAS CHANGED", remedy)
     if "Host key verification failed" in text and login.accept_host_keys:
         # The options of ssh's command line do not apply to a jump host.
         return HostError(f"{name}: the host key of its jump host is not known", f"`ssh {typed} true` asks for it")

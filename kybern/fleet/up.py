@@ -82,6 +82,14 @@ async def _described(request: Request, by_key: Mapping[str, Shell], report: Repo
     return plan.describe(request.inventory, found, version(), request.masters)
 
 
+async def _stored_settings(master: Machine, shell: Shell, wanted: Inventory) -> Mapping[str, object] | None:
+    """None if there is no cluster yet, or it does not answer: it may need the plan's steps first."""
+    if master.member and not master.member.stopped:
+        with contextlib.suppress(HostError):
+            return await masters.settings(shell, wanted)
+    return None
+
+
 async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report) -> None:
     wanted = request.inventory
     try:
@@ -93,15 +101,18 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     for key, machine in zip(wanted.hosts, machines, strict=True):
         shells[machine.name], by_key[key].name = by_key[key], machine.name
     wanted = replace(wanted, hosts={machine.name: machine.host for machine in machines})
-    planned = plan.plan(wanted, machines, await network.try_out(plan.survey(wanted, machines), shells), version())
-    for line in (*_overview(machines, planned), *planned.notes):
-        report(line)
     # A master that is in the cluster already, if there is one.
     guide = min((machine for machine in machines if machine.is_master), key=lambda machine: machine.joins)
+    joins = any(machine.joins for machine in machines)
+    stored = await _stored_settings(guide, shells[guide.name], wanted) if joins else None
+    reach = await network.try_out(plan.survey(wanted, machines), shells)
+    planned = plan.plan(wanted, machines, reach, version(), stored)
+    for line in (*_overview(machines, planned), *planned.notes):
+        report(line)
     saved = inventory.load(request.file)
     if saved not in (request.loaded, wanted):
         raise UserError(f"{request.file} was edited meanwhile, or written by another run", "run this again")
-    if guide.member and any(machine.joins for machine in machines):
+    if guide.member and joins:
         state = await masters.status(shells[guide.name])
         upgrading.require_no_reboots(state)
         plan.check_against(state, machines)

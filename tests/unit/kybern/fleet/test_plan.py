@@ -34,7 +34,9 @@ def member(number: int, version: str = VERSION, **changes) -> Facts:
     return bare(number, version=version, membership=replace(own, **changes), listening=frozenset({6443, 10250}))
 
 
-def planned(*facts: Facts, works=lambda dial: True, masters: int = 0, wanted: Inventory | None = None) -> plan.Plan:
+def planned(
+    *facts: Facts, works=lambda dial: True, masters: int = 0, wanted: Inventory | None = None, stored=None
+) -> plan.Plan:
     wanted = wanted or Inventory()
     if not wanted.hosts:
         wanted = with_hosts(wanted, [f"root@h{number}" for number in range(1, len(facts) + 1)])
@@ -45,7 +47,7 @@ def planned(*facts: Facts, works=lambda dial: True, masters: int = 0, wanted: In
         for dial in plan.survey(wanted, machines).dials
         if works(dial)
     }
-    return plan.plan(wanted, machines, reach, VERSION)
+    return plan.plan(wanted, machines, reach, VERSION, stored)
 
 
 def steps(result: plan.Plan) -> str:
@@ -266,6 +268,13 @@ def test_the_port_of_the_user_s_vpn_matters_only_where_pods_need_wireguard() -> 
     assert refusals(*machines, wanted=public) == [("root@h2", "another program has UDP port 51820")]
     other = Inventory(network=public.network, settings={"wireguard_port": "51821"})
     assert "UDP port 51821" in planned(*machines, wanted=other).notes[0]
+
+
+def test_a_wireguard_port_that_was_set_later_counts_for_new_machines() -> None:
+    members = [member(n, address=f"203.0.113.{n}") for n in (1, 2, 3)]
+    machines = (*members, bare(4, udp_ports=frozenset({51820})))
+    assert refusals(*machines) == [("root@h4", "another program has UDP port 51820")]
+    assert "UDP port 51900" in planned(*machines, stored={"wireguard_port": 51900}).notes[0]
 
 
 def test_a_new_machine_does_not_take_the_name_of_one_that_runs() -> None:

@@ -21,6 +21,7 @@ PROGRAMS = {
         [ "$1" != -G ] || exec echo hostname 127.0.0.1
         case "$*" in *unknown*) echo Host key verification failed. >&2; exit 255 ;; esac
         case "$*" in *dead*) echo ssh: connect to host dead: No route to host >&2; exit 255 ;; esac
+        case "$*" in *behind*) echo KEY HAS CHANGED! Host key for gate has changed and >&2; exit 255 ;; esac
         case "$*" in *strict*) export REQUIRETTY=1 ;; esac
         printf 'Welcome! A line without an end'; echo noise >&2
         for last; do :; done; exec sh -c "$last" """,
@@ -83,11 +84,16 @@ async def test_without_a_terminal_each_machine_says_what_it_would_have_asked() -
 
 @pytest.mark.usefixtures("commands")
 async def test_a_machine_that_is_not_reached_gets_the_remedy_for_its_cause() -> None:
-    destinations = {name: Destination(name) for name in ("unknown", "dead", "strict")}
+    destinations = {name: Destination(name) for name in ("unknown", "dead", "strict", "behind")}
     async with ssh.connect(destinations, Login(accept_host_keys=True)) as reached:
         with pytest.raises(UserError) as refused:
             up.require_all(reached)
-    for words in ("key of its jump host", "kybern cluster remove dead --gone", "(requiretty)"):
+    for words in (
+        "key of its jump host",
+        "kybern cluster remove dead --gone",
+        "(requiretty)",
+        "key of gate HAS CHANGED",
+    ):
         assert str(refused.value).count(words) == 1
 
 

@@ -26,6 +26,8 @@ _SECTIONS = {"clusters": "cluster", "users": "user", "contexts": "context"}
 _ANSWER_TIMEOUT = 8.0
 # Every master's certificate is valid for this name, so any address that leads to it works.
 _SERVER_NAME = "kubernetes"
+# The extension that ties a cluster's entry to its cluster file. Names cannot: two clusters may have the same.
+_MASTERS = "kybern.io/masters"
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,13 +112,18 @@ def server_of(document: Document, name: str) -> str:
     return str(_entries(document, "clusters").get(name, {}).get("server", ""))
 
 
-def merged(document: Document, name: str, credentials: Credentials, servers: Mapping[str, str]) -> Document:
+def merged(
+    document: Document, name: str, credentials: Credentials, servers: Mapping[str, str], masters: Sequence[str] = ()
+) -> Document:
     """The document with a context for each of `servers`: `NAME` for the key "", and `NAME/KEY` for the others. Pure.
 
     Those that the cluster had for other keys are dropped. What the user has added, such as a namespace, stays.
+    `masters` are the ssh destinations of the masters, for `masters_of`.
     """
     urls = {f"{name}/{key}" if key else name: url for key, url in servers.items()}
-    cluster = {"certificate-authority-data": credentials.ca, "tls-server-name": _SERVER_NAME}
+    cluster: Document = {"certificate-authority-data": credentials.ca, "tls-server-name": _SERVER_NAME}
+    if masters:
+        cluster["extensions"] = [{"name": _MASTERS, "extension": {"ssh": list(masters)}}]
     ours: dict[str, dict[str, Document]] = {
         "clusters": {entry: {"server": url, **cluster} for entry, url in urls.items()},
         "users": {name: {"client-certificate-data": credentials.certificate, "client-key-data": credentials.key}},
@@ -140,6 +147,19 @@ def merged(document: Document, name: str, credentials: Credentials, servers: Map
 def current_context(documents: Iterable[Document]) -> str:
     """The context that kubectl uses; empty if there is none."""
     return next((str(document["current-context"]) for document in documents if document.get("current-context")), "")
+
+
+def masters_of(documents: Sequence[Document], context: str) -> list[str]:
+    """The ssh destinations of the masters that a context leads to; empty if `kybern cluster up` has noted none."""
+
+    def first(section: str, name: object) -> Document:
+        return next((entries[str(name)] for d in documents if str(name) in (entries := _entries(d, section))), {})
+
+    for extension in first("clusters", first("contexts", context).get("cluster")).get("extensions") or ():
+        match extension:
+            case {"name": name, "extension": {"ssh": [*destinations]}} if name == _MASTERS:
+                return list(map(str, destinations))
+    return []
 
 
 def check_writable(file: Path) -> None:

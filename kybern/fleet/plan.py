@@ -448,9 +448,14 @@ def plan(
 
 
 def _outside_network(inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[str]:
-    for machine in (m for m in machines if inventory.network and m.joins and not m.host.address):
-        if IPv4Address(address := addresses[machine.name]) not in IPv4Network(inventory.network, strict=False):
+    for machine in (m for m in machines if inventory.network and not m.host.address):
+        network = IPv4Network(inventory.network, strict=False)
+        if IPv4Address(address := addresses[machine.name]) in network:
+            continue
+        if machine.joins:
             yield f"{machine.name} has no address in {inventory.network}, and uses {address}."
+        elif any(IPv4Address(own) in network for own in machine.facts.addresses):
+            yield f"{machine.name} keeps its address {address}: the network {inventory.network} is for new machines."
 
 
 def _require_wireguard_port(machines: Sequence[Machine], port: int) -> None:

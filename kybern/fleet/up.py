@@ -304,7 +304,9 @@ async def update_kubeconfig(
     )
     if not any(answering):
         servers["ssh.tunnel"] = f"https://127.0.0.1:{_TUNNEL_PORT}"
-    document = kubeconfig.merged(documents[file], name, credentials, {"": default or servers[first.name], **servers})
+    by_context = {"": default or servers[first.name], **servers}
+    destinations = [machine.host.ssh for machine in machines if machine.is_master]
+    document = kubeconfig.merged(documents[file], name, credentials, by_context, destinations)
     current = kubeconfig.current_context({**documents, file: document}.values())
     if not current:
         document["current-context"] = current = name

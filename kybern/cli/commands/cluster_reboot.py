@@ -25,7 +25,7 @@ from kybern.client.objects import ObjectsClient, path
 from kybern.errors import UserError
 from kybern.explain.formatting import count, several
 from kybern.fleet import inventory
-from kybern.fleet.kubeconfig import current_context, read
+from kybern.fleet.kubeconfig import current_context, masters_of, read
 from kybern.host.paths import CONFIG_DIR
 
 _POLL_INTERVAL = 0.5
@@ -86,12 +86,15 @@ def _require_own_context() -> None:
     """The commands beside this one follow the cluster file, and `kybern cluster up` switches no context."""
     if (wanted := inventory.load(inventory.DEFAULT_FILE)) is None:
         return
-    current = current_context(read(default_files()).values())
-    if current and not re.fullmatch(rf"(kubernetes-admin@)?{re.escape(wanted.name)}([-/].*)?", current):
-        raise UserError(
-            f"{inventory.DEFAULT_FILE} is for the cluster {wanted.name}, but your context is {printable(current)}",
-            "say with --context which cluster to reboot",
-        )
+    documents = list(read(default_files()).values())
+    current, remedy = current_context(documents), "say with --context which cluster to reboot"
+    if masters := masters_of(documents, current):
+        if not any(host.ssh in masters for host in wanted.hosts.values()):
+            where = printable(f"your context {current} leads to {several(masters)}")
+            raise UserError(f"{where}, which {inventory.DEFAULT_FILE} does not list", remedy)
+    elif current and not re.fullmatch(rf"(kubernetes-admin@)?{re.escape(wanted.name)}([-/].*)?", current):
+        problem = f"{inventory.DEFAULT_FILE} is for the cluster {wanted.name}, but your context is {printable(current)}"
+        raise UserError(problem, remedy)
 
 
 async def run(api: ObjectsClient, request: Request | None) -> None:

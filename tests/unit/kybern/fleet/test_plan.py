@@ -277,6 +277,11 @@ def test_a_wireguard_port_that_was_set_later_counts_for_new_machines() -> None:
     assert "UDP port 51900" in planned(*machines, stored={"wireguard_port": 51900}).notes[0]
 
 
+def test_a_member_is_said_to_stay_outside_a_network_that_was_chosen_later() -> None:
+    notes = planned(member(1), wanted=Inventory(network="203.0.113.0/24")).notes
+    assert notes == ["m1 keeps its address 10.0.0.1: the network 203.0.113.0/24 is for new machines."]
+
+
 def test_a_new_machine_does_not_take_the_name_of_one_that_runs() -> None:
     new = [plan.Machine("m3", Host("h"), bare(4))]
     plan.check_against(stores("m3"), new)

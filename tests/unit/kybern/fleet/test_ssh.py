@@ -10,7 +10,7 @@ import pytest
 
 from kybern.cli.commands.cluster_reboot import reboot
 from kybern.errors import UserError
-from kybern.fleet import facts, maintenance, masters, ssh, up
+from kybern.fleet import facts, kubeconfig, maintenance, masters, ssh, up
 from kybern.fleet.inventory import Host, Inventory
 from kybern.fleet.shell import HostError, Report, Shell
 from kybern.fleet.ssh import Destination, Login
@@ -134,6 +134,13 @@ def test_reboots_do_not_go_to_another_cluster_than_the_file_s(tmp_path: Path, mo
     Path("kybern-cluster.yaml").write_text("name: test")
     Path("config").write_text("current-context: shop")
     with pytest.raises(UserError, match="is for the cluster test, but your context is shop"):
+        reboot()
+    Path("kybern-cluster.yaml").write_text("hosts: {m1: {ssh: root@b}}")
+    namesake = kubeconfig.merged(
+        {}, "kybern", kubeconfig.Credentials("", "", ""), {"": "https://127.0.0.1:1"}, ["root@a"]
+    )
+    kubeconfig.write(Path("config"), {**namesake, "current-context": "kybern"})
+    with pytest.raises(UserError, match=r"context kybern leads to root@a, which kybern-cluster\.yaml does not list"):
         reboot()
 
 

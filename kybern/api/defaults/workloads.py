@@ -113,7 +113,8 @@ def job(document: dict[str, Any]) -> None:
         labels.update(dict.fromkeys(_UID_LABELS, metadata["uid"]))
         labels.update(dict.fromkeys(_NAME_LABELS, metadata["name"]))
         spec["selector"] = {"matchLabels": {_UID_LABELS[0]: metadata["uid"]}}
-        metadata["labels"] = metadata.get("labels") or dict(labels)
+    if not metadata.get("labels") and (labels := (template.get("metadata") or {}).get("labels")):
+        metadata["labels"] = dict(labels)
 
 
 def _failure_policy(spec: dict[str, Any]) -> None:

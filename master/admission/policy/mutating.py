@@ -10,7 +10,7 @@ from typing import Any
 
 from kybern.api import cel
 from kybern.api.cel import Budget, BudgetError, CompileError, EvaluationError
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.api.kind import Registry, Resource
 from kybern.api.kinds.admissionregistration import MUTATING_BINDINGS, MUTATING_POLICIES
 from kybern.api.managed_fields import merge
@@ -83,8 +83,11 @@ class MutatingPolicyAdmission:
             policy = policy_entry.document()
             spec = policy.get("spec") or {}
             if version := validating.matched_version(spec, binding_spec, request, self._lookup, self._registry):
-                for parameters in validating.parameters(self._lookup, self._registry, request, spec, binding_spec):
-                    yield policy, binding, parameters, version
+                try:
+                    found = validating.parameters(self._lookup, self._registry, request, spec, binding_spec)
+                except validating.ConfigurationError as error:
+                    raise _denial(request, policy, binding, error) from None
+                yield from ((policy, binding, parameters, version) for parameters in found)
 
     async def _apply(self, applied: _Invocation, request: AdmissionRequest) -> bool:
         """Make the changes of a policy; whether there were any."""
@@ -103,11 +106,13 @@ class MutatingPolicyAdmission:
                 name = policy["metadata"]["name"]
                 skipped.report(MUTATING_POLICIES, name, f"The policy {name}", _SKIPPED)
                 return changed
-            names = policy["metadata"]["name"], binding["metadata"]["name"]
-            where = f'{request.resource.qualified} "{request.name}" is invalid'
-            text = f"MutatingAdmissionPolicy '{names[0]}' with binding '{names[1]}' denied request: {error}"
-            raise StatusError(422, Reason.INVALID, f"{where}: {text}") from None
+            raise _denial(request, policy, binding, error) from None
         return changed
+
+
+def _denial(request: AdmissionRequest, policy: Document, binding: Document, error: Exception) -> StatusError:
+    source = f"MutatingAdmissionPolicy '{policy['metadata']['name']}' with binding '{binding['metadata']['name']}'"
+    return validating.denial(request, source, str(error))
 
 
 async def _mutate(

@@ -10,7 +10,7 @@ import msgspec
 
 from kybern.api import selectors
 from kybern.api.cel import Budget, BudgetError, CompileError, EvaluationError, Lazy
-from kybern.api.errors import Cause, Reason, StatusError
+from kybern.api.errors import Cause, StatusError
 from kybern.api.kind import Registry, Resource
 from kybern.api.kinds.admissionregistration import VALIDATING_BINDINGS, VALIDATING_POLICIES
 from kybern.api.validation.admission import expressions
@@ -45,6 +45,10 @@ class _Result:
     annotations: dict[str, str] = field(default_factory=dict)
 
 
+class ConfigurationError(Exception):
+    """A policy cannot be evaluated as it is bound. Such a write is denied, whatever the binding's actions."""
+
+
 class _Enforcement:
     """Gathers the results of all bindings, so that one denial does not hide the others from the audit log."""
 
@@ -73,7 +77,7 @@ class _Enforcement:
                     "expressionIndex": failure.index, "validationActions": actions,
                 })  # fmt: skip
             if "Deny" in actions and self._denial is None:
-                self._denial = _denial(self._request, source, failure)
+                self._denial = denial(self._request, source, failure.message, failure.reason)
 
     def finish(self) -> None:
         if self._audited:
@@ -84,12 +88,13 @@ class _Enforcement:
             raise self._denial
 
 
-def _denial(request: AdmissionRequest, source: str, failure: _Failure) -> StatusError:
-    text = f"{source} denied request: {failure.message}"
+def denial(request: AdmissionRequest, source: str, message: str, reason: str = "Invalid") -> StatusError:
+    """The refusal of a write; `source` names the policy and its binding."""
+    text = f"{source} denied request: {message}"
     subject = f'{request.resource.qualified} "{request.name}"'
-    error = StatusError(_CODES.get(failure.reason, 422), failure.reason, f"{subject} is forbidden: {text}")
+    error = StatusError(_CODES.get(reason, 422), reason, f"{subject} is forbidden: {text}")
     # For a 422, kubectl prints the causes instead of the message.
-    error.causes = (Cause("", text, failure.reason),)
+    error.causes = (Cause("", text, reason),)
     return error
 
 
@@ -118,9 +123,13 @@ class ValidatingPolicyAdmission:
         for binding in bindings:
             binding_spec = binding.document().get("spec") or {}
             policy = self._lookup.cached(VALIDATING_POLICIES, "", binding_spec.get("policyName", ""))
-            if policy is not None:
+            if policy is None:
+                continue
+            try:
                 async for result in self._results(request, policy.document().get("spec") or {}, binding_spec):
                     enforcement.add(policy.name, binding.name, binding_spec.get("validationActions") or [], result)
+            except ConfigurationError as error:
+                enforcement.add(policy.name, binding.name, ["Deny"], _Result([_Failure(str(error))]))
         enforcement.finish()
 
     async def _results(
@@ -168,8 +177,8 @@ def parameters(
     """The objects that a binding gives the policy; a policy is evaluated for each.
 
     Raises:
-        StatusError: 403 when there is none and the binding wants one, or their kind is not served; 500 when they cannot
-            be read.
+        ConfigurationError: when there is none and the binding wants one, or their kind is not served.
+        StatusError: 500 when they cannot be read.
     """
     kind, reference = spec.get("paramKind"), binding_spec.get("paramRef")
     if not kind or not reference:
@@ -179,7 +188,8 @@ def parameters(
     fails_closed = spec.get("failurePolicy") != "Ignore"
     if resource is None and fails_closed:
         named = f"{kind.get('apiVersion', '')}, Kind={kind.get('kind', '')}"
-        raise StatusError(403, Reason.FORBIDDEN, f"failed to find resource referenced by paramKind: '{named}'")
+        message = f"failed to find resource referenced by paramKind: '{named}'"
+        raise ConfigurationError(f"failed to configure policy: {message}")
     if resource is not None:
         namespace = (reference.get("namespace") or request.namespace) if resource.namespaced else ""
         if fails_closed:
@@ -192,7 +202,7 @@ def parameters(
             params = [e.document() for e in lookup.all(resource, namespace) if selector.matches(e.labels)]
     if not params and reference.get("parameterNotFoundAction") == "Deny" and fails_closed:
         message = "no params found for policy binding with `Deny` parameterNotFoundAction"
-        raise StatusError(403, Reason.FORBIDDEN, message)
+        raise ConfigurationError(f"failed to configure binding: {message}")
     return params
 
 
@@ -201,7 +211,7 @@ def with_variables(spec: Mapping[str, Any], activation: Document) -> Document:
     named: Document = {}
     activation = {**activation, "variables": named}
     for variable in spec.get("variables") or ():
-        named[variable["name"]] = _lazy(variable["expression"], activation)
+        named[variable["name"]] = _lazy(variable["name"], variable["expression"], activation)
     return activation
 
 
@@ -247,8 +257,14 @@ def _on_error(spec: Mapping[str, Any], message: str, index: int = 0) -> list[_Fa
     return [_Failure(message, index=index, ignored=spec.get("failurePolicy") == "Ignore")]
 
 
-def _lazy(expression: str, activation: Document) -> Lazy:
-    return Lazy(lambda budget: expressions.compiled(expression).evaluate(activation, budget))
+def _lazy(name: str, expression: str, activation: Document) -> Lazy:
+    def evaluate(budget: Budget) -> Any:
+        try:
+            return expressions.compiled(expression).evaluate(activation, budget)
+        except EvaluationError as error:
+            raise EvaluationError(f'composited variable "{name}" fails to evaluate: {error}') from None
+
+    return Lazy(evaluate)
 
 
 def _message(validation: Mapping[str, str], activation: Document, budget: Budget) -> str:

@@ -210,7 +210,7 @@ async def by_conditions(conditions: Iterable[Mapping[str, str]], activation: Doc
                 if not expressions.compiled(condition["expression"], "bool").evaluate(activation, budget):
                     return False, ""
             except (CompileError, EvaluationError) as error:
-                failure = failure or f"match condition {condition.get('name', '')}: {error}"
+                failure = failure or f"expression '{condition['expression']}' resulted in error: {error}"
         return True, failure
 
     try:

@@ -23,6 +23,7 @@ from master.admission.plugins.node_claims import NodeClaims
 from master.admission.plugins.node_restriction import NodeRestriction
 from master.admission.plugins.pod_certificates import PodCertificates
 from master.admission.plugins.pod_security import PodSecurity
+from master.admission.plugins.pod_topology import PodTopologyLabels
 from master.admission.plugins.rbac_escalation import RbacEscalationCheck
 from master.admission.plugins.resource_quota import ResourceQuotaAdmission
 from master.admission.plugins.route_claims import RouteClaims
@@ -121,6 +122,7 @@ def default_chain(
             DefaultTolerationSeconds(settings),
             PriorityAdmission(lookup),
             RuntimeClassAdmission(lookup),
+            PodTopologyLabels(lookup),
             LimitRangerDefaults(lookup),
             DefaultClasses(lookup),
             RouteClaims(clock or SystemClock()),

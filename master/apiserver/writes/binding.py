@@ -9,6 +9,7 @@ from kybern.api.schema import load_kind
 from kybern.api.validation import validate
 from kybern.clock import rfc3339
 from kybern.document import Document
+from master.admission.plugins.pod_topology import add_topology_labels
 from master.apiserver import bodies
 from master.apiserver.registry.context import ServerContext
 from master.apiserver.writes.commit import Committer, NextState
@@ -35,8 +36,10 @@ class Binder:
 
         async def transform(old: Document) -> NextState:
             check_preconditions(target, binding["metadata"], old["metadata"])
+            pod = _bound(target, binding, old, rfc3339(self._context.clock.now()))
+            add_topology_labels(pod, self._context.lookup)
             # As in Kubernetes, no manager is recorded for what a binding sets.
-            return NextState(_bound(target, binding, old, rfc3339(self._context.clock.now())))
+            return NextState(pod)
 
         committed = await self._committer.change(target, transform, options)
         return Written(committed.document, created=True, warnings=warnings)

@@ -41,7 +41,7 @@
     - '\.invalid: "(?:.* )?(\w+)\b.*" != "(?:.* )?\1(?:\[\d+\])?[" ]'
     - '\.invalid: "(?:.* )?(\w+)(?:\[\d+\])?(?: .*)?" != "(?:.* )?\1\b'
     # Kubernetes names a field of its internal types, or another one of two that exclude each other.
-    - '\.invalid: ".*" != "(.* )?(metadata\.taints|overhead\.limits|spec\.(podCIDRs|clusterIPs|LoadBalancerSourceRanges|attachedRequired|hostNetwork|cephFS|persistentvolumesource|additionalPrinterColumns|selectableFields|subresources|validation))\b'
+    - '\.invalid: ".*" != "(.* )?(metadata\.taints|overhead\.limits|spec\.(podCIDRs|clusterIPs|LoadBalancerSourceRanges|attachedRequired|hostNetwork|HostPID|HostIPC|cephFS|persistentvolumesource|additionalPrinterColumns|selectableFields|subresources|validation))\b'
     - '^\w+ (PersistentVolume|APIService)\b.*\.invalid: "spec\.\w+.*" != "spec\.\w+'
     # A negative scale of a custom resource, which also breaks a rule of its schema.
     - '^\w+ Widget scale\.invalid: "\.spec\.size" != "\.spec\.size spec\.size"$'
@@ -298,6 +298,23 @@
   kybern: The pod of its claim is unschedulable, and says so.
   reason: Kubernetes' scheduler takes the volume, and then waits for a binding that never comes.
 
+- subject: A volume that names a bound claim without its `uid`
+  kybern: The two are bound again. Kubernetes marks the claim as lost.
+  reason: Each names the other, as after a volume's object was made again from its manifest.
+
+- subject: A pod's own zone or region label
+  kybern: It stays. Kubernetes replaces it with that of the pod's node.
+  reason: The selector of the pod's owner may name it.
+
+- subject: Pod Security before `v1.19`
+  kybern: '`baseline` refuses an unconfined `seccompProfile` in every version.'
+  reason: The field does what the annotation did, which those versions refuse.
+
+- subject: Adopted pods and revisions
+  kybern: >-
+    A DaemonSet replaces adopted pods that have another template. DaemonSets and StatefulSets adopt only revisions of their own name.
+  reason: Kubernetes compares a counter that starts again with each DaemonSet, and adopts revisions by their labels alone.
+
 - subject: Pending pods
   kybern: >-
     A ReplicaSet, StatefulSet or Job has at most 5,000 pods Pending, or 64 MiB of them. It creates the rest as those
@@ -496,9 +513,13 @@
 
 - subject: Number of writes
   cause: race
-  kybern: The generations of ReplicaSets and EndpointSlices that controllers write may differ.
+  kybern: >-
+    The generations of ReplicaSets and EndpointSlices that controllers write may differ, and so may the reason of a Deployment's
+    `Progressing` just after it has adopted a ReplicaSet.
   reason: They depend on how many changes a controller sees at once.
-  lines: ['^objects\.(ReplicaSet/web-<hash\d+>|EndpointSlice/\S+)\.(metadata\.generation|status\.observedGeneration): ']
+  lines:
+    - '^objects\.(ReplicaSet/web-<hash\d+>|EndpointSlice/\S+)\.(metadata\.generation|status\.observedGeneration): '
+    - '\.Progressing\.(reason: "FoundNewReplicaSet" != "ReplicaSetUpdated"|message: "Found new .* != ".* is progressing\.")$'
 
 - subject: Lost updates
   cause: race

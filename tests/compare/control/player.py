@@ -53,11 +53,21 @@ class Api:
     session: aiohttp.ClientSession
 
     async def call(
-        self, method: str, path: str, body: Any = None, patch: str = "", accept: str = "application/json"
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        patch: str = "",
+        accept: str = "application/json",
+        user: str = "",
     ) -> tuple[int, Any, list[str]]:
         """The code, the JSON document if there is one, and the warnings."""
         data = body if body is None or isinstance(body, bytes) else msgspec.json.encode(body)
         headers = {"Content-Type": _MEDIA_TYPES[patch], "Accept": accept, "User-Agent": MANAGER}
+        if user:
+            headers["Impersonate-User"] = user
+        if user.startswith("system:node:"):
+            headers["Impersonate-Group"] = "system:nodes"
         try:
             async with self.session.request(method, path, data=data, headers=headers) as response:
                 text = await response.read()
@@ -208,7 +218,9 @@ class Player:
     async def _ask(self, step: Step, method: str, path: str, body: Any) -> Document:
         patch = step.get("type", "merge") if method == "PATCH" else ""
         path += f"?{step['query']}" if "query" in step else ""
-        code, answer, warnings = await self._call(method, path, body, patch, table=step.get("table", False))
+        code, answer, warnings = await self._call(
+            method, path, body, patch, step.get("table", False), step.get("as", "")
+        )
         if method == "POST" and code == 201 and "uid" in answer.get("metadata", {}):
             self._uids[f"{answer['kind']}/{answer['metadata']['name']}"] = answer["metadata"]["uid"]
         reviews = self._webhooks.received.pop(self._namespace.name, ())
@@ -229,10 +241,11 @@ class Player:
         return {f"{method} {step.get('about', kind)}".replace("/", " "): result}
 
     async def _call(
-        self, method: str, path: str, body: Any = None, patch: str = "", table: bool = False
+        self, method: str, path: str, body: Any = None, patch: str = "", table: bool = False, user: str = ""
     ) -> tuple[int, Any, list[str]]:
         data = None if body is None else self._filled(msgspec.json.encode(body).decode()).encode()
-        return await self._api.call(method, self._filled(path), data, patch, _TABLE if table else "application/json")
+        accept = _TABLE if table else "application/json"
+        return await self._api.call(method, self._filled(path), data, patch, accept, self._filled(user))
 
     def _filled(self, text: str) -> str:
         """Replace $NS, $IP (the start of an address), $T-SECONDS (before the scenario's epoch) and $UID(Kind/name)."""

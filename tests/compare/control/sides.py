@@ -53,7 +53,10 @@ _GATES = (
 _FEATURES = f"--feature-gates={','.join(f'{gate}=true' for gate in _GATES)}"
 _FLAGS = {
     "etcd": ["--unsafe-no-fsync"],
-    control_planes.API_SERVER: [_FEATURES, "--runtime-config=api/all=true", "--enable-priority-and-fairness=false"],
+    control_planes.API_SERVER: [
+        _FEATURES, "--runtime-config=api/all=true", "--enable-priority-and-fairness=false",
+        "--enable-admission-plugins=NodeRestriction",
+    ],
     control_planes.SCHEDULER: [_FEATURES, "--leader-elect=false", "--pod-max-in-unschedulable-pods-duration=1h"],
     control_planes.CONTROLLER_MANAGER: [
         _FEATURES, "--leader-elect=false", "--node-monitor-grace-period=24h", "--node-startup-grace-period=24h",
@@ -76,7 +79,11 @@ class _Administrator:
         return _ADMIN
 
     async def impersonated(self, user: User, headers: Iterable[tuple[str, str]]) -> User:
-        return user
+        given = {name.lower(): value for name, value in headers}
+        if "impersonate-user" not in given:
+            return user
+        groups = filter(None, (given.get("impersonate-group"), "system:authenticated"))
+        return User(given["impersonate-user"], groups=tuple(groups))
 
     def published(self, path: str) -> bytes | None:
         return None

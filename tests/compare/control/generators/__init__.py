@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.compare.control.generators import api, objects, policies, storage, workloads
+from tests.compare.control.generators import access, api, nodes, objects, operations, policies, storage, workloads
 from tests.compare.control.generators.script import Script
 from tests.compare.scenario import Scenario
 
@@ -12,7 +12,9 @@ AREAS = {
         workloads.deployment, workloads.replicaset, workloads.statefulset, workloads.daemonset, workloads.job,
         workloads.cronjob, storage.claims, policies.quota, policies.limitrange, policies.budget, policies.admission,
         policies.scheduling, objects.garbage, objects.namespace, objects.crd, objects.endpoints, api.fields,
-        api.names, api.updates, api.subresources,
+        api.names, api.updates, api.subresources, nodes.placement, nodes.preemption, nodes.node_life, access.rbac,
+        access.pod_security, access.admission_policy, operations.kubectl, operations.adoption, operations.late,
+        operations.refused, storage.reclaiming, access.escalation, access.node_identity, objects.collections,
     )
 }  # fmt: skip
 

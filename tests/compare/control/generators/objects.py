@@ -1,6 +1,8 @@
-"""Garbage collection, namespaces, custom resources and endpoints."""
+"""Garbage collection, namespaces, custom resources, endpoints and collections."""
 
 from __future__ import annotations
+
+from urllib.parse import urlencode
 
 from kybern.document import Document
 from tests.compare.control.generators.script import HOLD, WEB, Script, claim, pod_spec, workload
@@ -160,3 +162,31 @@ def endpoints(s: Script) -> None:
     s.table("Service", "Endpoints", "EndpointSlice")
     if s.chance(0.3):
         s.delete(web)
+
+
+def collections(s: Script) -> None:
+    """Lists and deletions by selector."""
+    for name in "abcd":
+        labels = s.some(0.7, app=["web", "db"], rank=["1", "5", ""])
+        s.create(
+            "Secret", name, {"labels": labels} | s.some(0.2, finalizers=[[HOLD]]), **s.some(type=["example.com/t"])
+        )
+        s.hurry()
+    s.steps[-1]["settle"] = True
+
+    def query() -> str:
+        by_label = [
+            "app", "!app", "app=web", "app==db", "app!=web", "app in (web, db)", "app notin (web)", "rank=", "rank>2",
+            "rank<2", "rank in ()", " app = web , rank ",
+        ]  # fmt: skip
+        by_field = ["metadata.name=a", "metadata.name!=a", "type=Opaque", "type!=Opaque,metadata.namespace=$NS"]
+        selectors = s.some(0.8, labelSelector=[",".join(s.sample(by_label, s.one(1, 1, 2)))])
+        return urlencode(selectors | s.some(0.4, fieldSelector=by_field), safe="$")
+
+    def ask(verb: str, more: str = "") -> None:
+        s.steps.append({verb: "Secret", "query": query() + more, "settle": False})
+
+    s.repeat(4, 4, lambda: ask("get"), lambda: ask("get", "&limit=2"))
+    ask("delete", s.one("", "", "&dryRun=All", "&propagationPolicy=Background"))
+    s.steps[-1] |= {"answer": False, "settle": True}
+    s.steps.append({"get": "Secret"})

@@ -59,3 +59,28 @@ def claims(s: Script) -> None:
         lambda: s.spec("PersistentVolumeClaim/#0", resources={"requests": {"storage": s.one("500Mi", "5Gi")}}),
     )  # fmt: skip
     s.table("PersistentVolumeClaim", "PersistentVolume/#0")
+
+
+def reclaiming(s: Script) -> None:
+    """What becomes of a volume after its claim, and how an administrator gives it to the next."""
+    volume, first = "PersistentVolume/$NS", "PersistentVolumeClaim/a"
+    spec = {"capacity": {"storage": "2Gi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": "$NS"}
+    spec |= {"csi": {"driver": "example.com", "volumeHandle": "$NS"}}
+    made = s.some(0.6, annotations=[{"pv.kubernetes.io/provisioned-by": "example.com"}])
+    s.create("PersistentVolume", "$NS", made, spec=spec | s.some(persistentVolumeReclaimPolicy=["Delete"]))
+    s.create("PersistentVolumeClaim", "a", spec=claim(storageClassName="$NS"))
+    # Each way ends before a bound claim's volume would name it without a uid, which Kubernetes takes for a loss.
+    if s.chance(0.3):
+        s.delete(volume)
+        s.patch(volume, {"metadata": {"finalizers": None}})
+        s.create("PersistentVolume", "$NS", spec=spec)
+    else:
+        s.delete(first)
+        second = claim(storageClassName="$NS", **s.some(volumeName=["$NS"]))
+        s.create("PersistentVolumeClaim", s.choice("ab"), spec=second)
+        s.repeat(0, 1, lambda: s.spec(volume, persistentVolumeReclaimPolicy="Retain"))
+        s.spec(volume, claimRef=s.one(None, {"uid": None, "resourceVersion": None}))
+    # Kubernetes looks at a waiting claim again at its next periodic sync.
+    s.hurry()
+    s.steps.append({"wait": 45})
+    s.table("PersistentVolumeClaim", volume)

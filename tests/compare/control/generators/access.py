@@ -114,7 +114,7 @@ def node_identity(s: Script) -> None:
         s.hurry()
         s.create("PersistentVolumeClaim", name, spec=claim(storageClassName="$NS"))
         s.hurry()
-        sources = [
+        sources: list[Document] = [
             {"configMap": {"name": name}}, {"secret": {"secretName": name}},
             {"persistentVolumeClaim": {"claimName": name}}, {"projected": {"sources": [{"secret": {"name": name}}]}},
         ]  # fmt: skip

@@ -21,8 +21,8 @@ def _create(s: Script, kind: str, pod: Document | None = None, name: str = "web"
     """A workload with one pod."""
     pod = {**(pod or {}), **(ON_OWN_NODES if kind == "DaemonSet" else {})}
     spec = workload(pod | ({"restartPolicy": "Never"} if kind == "Job" else {}))
-    spec |= {"Job": {"manualSelector": True}, "ReplicationController": {"selector": WEB}}.get(kind, {})
-    s.create(kind, name, spec=spec)
+    own: Document = {"Job": {"manualSelector": True}, "ReplicationController": {"selector": WEB}}
+    s.create(kind, name, spec=spec | own.get(kind, {}))
 
 
 def _kind(s: Script, *kinds: str) -> str:

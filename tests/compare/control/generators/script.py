@@ -14,7 +14,7 @@ WEB = {"app": "web"}
 HOLD = "example.com/hold"
 # Nodes of a scenario have this label and taint, which keep other scenarios' pods away.
 OWN = "example.com/scenario"
-ON_OWN_NODES = {"nodeSelector": {OWN: "$NS"}, "tolerations": [{"key": OWN, "value": "$NS"}]}
+ON_OWN_NODES: Document = {"nodeSelector": {OWN: "$NS"}, "tolerations": [{"key": OWN, "value": "$NS"}]}
 OWN_TAINT = {"key": OWN, "value": "$NS", "effect": "NoSchedule"}
 
 

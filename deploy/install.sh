@@ -114,7 +114,7 @@ fi
 # A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.
 kept=$PREFIX.previous
 if [ -e /etc/kybern/cluster.yaml ] && [ -x "$PREFIX/bin/kybern" ] && [ ! -d "$kept/settings" ]; then
-  rm -rf "$kept"
+  rm -rf "$kept" "$PREFIX/settings"
   cp -al "$PREFIX" "$kept"
   mkdir "$kept/settings.new"
   cp -p /etc/kybern/*.yaml "$UNITS"/kybern-* "$kept/settings.new" 2>/dev/null || true

@@ -10,6 +10,7 @@ They do so here, once that master has been upgraded.
 
 from __future__ import annotations
 
+import ctypes
 import hashlib
 import json
 import os
@@ -27,8 +28,9 @@ UNITS = Path("/etc/systemd/system")
 # In dependency order.
 KINDS = ("store", "master", "node")
 _RESTART_TIMEOUT = 180.0
-# A subfolder of the saved version; `install.sh` uses the same name.
+# A subfolder of the saved version, which is there only while that is whole; `install.sh` uses the same name.
 _SETTINGS = "settings"
+_AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 
 
 class UpgradeError(Exception):
@@ -55,6 +57,7 @@ def replace(wheel: Path, prefix: Path) -> None:
         raise UpgradeError(f"the old version is running again; {_describe_error(error)}") from error
     # pip syncs nothing: a power cut must not find the new version unwritten and the old one gone.
     os.sync()
+    (previous / _SETTINGS).rename(previous / f"{_SETTINGS}.new")
     shutil.rmtree(previous)
 
 
@@ -65,7 +68,9 @@ def save_previous(prefix: Path) -> Path:
     """
     previous = prefix.with_name(f"{prefix.name}.previous")
     if not (previous / _SETTINGS).is_dir():
-        shutil.rmtree(previous, ignore_errors=True)
+        # An interrupted rollback may have left either.
+        for leftover in (previous, prefix / _SETTINGS):
+            shutil.rmtree(leftover, ignore_errors=True)
         # Hard links are enough: pip replaces files instead of rewriting them.
         shutil.copytree(prefix, previous, symlinks=True, copy_function=os.link)
         # Renamed only when complete.
@@ -80,12 +85,26 @@ def save_previous(prefix: Path) -> Path:
 
 
 def _roll_back(previous: Path, prefix: Path) -> None:
+    """A machine that shuts down fails the upgrade too, so this may well be cut short."""
     for path in (previous / _SETTINGS).iterdir():
-        shutil.copy2(path, ETC if path.suffix == ".yaml" else UNITS)
-    shutil.rmtree(previous / _SETTINGS)
-    shutil.rmtree(prefix)
-    previous.rename(prefix)
+        target = (ETC if path.suffix == ".yaml" else UNITS) / path.name
+        # Most have not changed, and writing a file in place may tear it.
+        if not target.exists() or target.read_bytes() != path.read_bytes():
+            shutil.copy2(path, target)
+    os.sync()
+    _exchange(previous, prefix)
+    os.sync()
+    shutil.rmtree(prefix / _SETTINGS)
+    shutil.rmtree(previous)
     subprocess.run(["systemctl", "daemon-reload"], check=False, capture_output=True)
+
+
+def _exchange(one: Path, other: Path) -> None:
+    """Swap two folders: in one step, unless the file system cannot do that."""
+    if ctypes.CDLL(None).renameat2(_AT_FDCWD, bytes(one), _AT_FDCWD, bytes(other), _RENAME_EXCHANGE):
+        aside = other.rename(other.with_name(f"{other.name}.{os.getpid()}"))
+        one.rename(other)
+        aside.rename(one)
 
 
 def restart(prefix: Path) -> None:

@@ -42,7 +42,7 @@ class MachineService(machine_pb2_grpc.MachineServicer):
         self._required = root / "run/reboot-required"
         self._socket = root / "run/kybern-reboot.sock"
         # An upgrade keeps the old version there until the new one serves.
-        self._previous = Path(f"{prefix}.previous")
+        self._previous = Path(f"{prefix}.previous/settings")
 
     def serve(self, server: RpcServer) -> None:
         """Add the service to a server that has not started."""

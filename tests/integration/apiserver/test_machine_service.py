@@ -57,7 +57,7 @@ async def test_only_a_master_reboots_a_machine_and_only_the_boot_that_it_names(t
         before = await master.describe(machine)
         assert (before.boot_id, before.can_reboot, before.reboot_required, before.upgrading) == (FIRST, 0, 0, 0)
         (root / "run/reboot-required").touch()
-        (root / "opt.previous").mkdir()
+        (root / "opt.previous/settings").mkdir(parents=True)
         async with await asyncio.start_unix_server(systemd, root / "run/kybern-reboot.sock"):
             after = await master.describe(machine)
             assert (after.can_reboot, after.reboot_required, after.upgrading) == (True, True, True)

@@ -1,6 +1,14 @@
 """What an upgrade keeps, so that it can go back."""
 
+import contextlib
+import itertools
+import os
+
+import pytest
+
 from kybern.cli import replacing
+
+FILES = ("pyvenv.cfg", "bin/kybern", "lib/a.py", "lib/b.py")
 
 
 def test_drop_in_folders_and_masked_units_do_not_stop_an_upgrade(tmp_path, monkeypatch):
@@ -12,3 +20,71 @@ def test_drop_in_folders_and_masked_units_do_not_stop_an_upgrade(tmp_path, monke
     monkeypatch.setattr(replacing, "ETC", tmp_path / "etc")
     monkeypatch.setattr(replacing, "UNITS", units)
     assert [path.name for path in replacing.save_previous(prefix).glob("settings/*")] == ["kybern-master.service"]
+
+
+class PowerCut(BaseException):
+    pass
+
+
+def version_in(folder):
+    """Of a whole installation."""
+    (version,) = {(folder / name).read_text() for name in FILES}
+    return version
+
+
+def install(version, prefix):
+    for name in FILES:
+        if not (prefix / name).parent.exists():
+            (prefix / name).parent.mkdir(parents=True)
+        # As pip does it, so that a saved hard link keeps its content.
+        (prefix / "new").write_text(version)
+        (prefix / "new").replace(prefix / name)
+
+
+def cut_power(patch, after):
+    calls = itertools.count()
+
+    def cutting(function):
+        def call(*arguments, **options):
+            if next(calls) == after:
+                raise PowerCut
+            return function(*arguments, **options)
+
+        return call
+
+    for name in ("unlink", "rmdir", "rename", "link", "mkdir"):
+        patch.setattr(os, name, cutting(getattr(os, name)))
+
+
+@pytest.mark.parametrize("serves", [True, False])
+def test_a_power_cut_at_any_step_leaves_a_whole_version_and_the_way_back(tmp_path, monkeypatch, serves):
+    def restart(prefix):
+        if version_in(prefix) == "new" and not serves:
+            raise replacing.UpgradeError("it does not serve")
+
+    def upgrade(prefix):
+        with contextlib.suppress(replacing.UpgradeError):
+            replacing.replace(tmp_path / "wheel", prefix)
+
+    monkeypatch.setattr(replacing, "ETC", tmp_path / "etc")
+    monkeypatch.setattr(replacing, "UNITS", tmp_path / "units")
+    monkeypatch.setattr(replacing, "restart", restart)
+    monkeypatch.setattr(replacing, "_install", lambda _, prefix: install("new", prefix))
+    monkeypatch.setattr(replacing.subprocess, "run", lambda *_, **__: None)
+    monkeypatch.setattr(os, "sync", lambda: None)
+    for step in itertools.count():
+        prefix, previous = tmp_path / f"{step}/kybern", tmp_path / f"{step}/kybern.previous"
+        install("old", prefix)
+        with monkeypatch.context() as patch, contextlib.suppress(PowerCut):
+            cut_power(patch, step)
+            upgrade(prefix)
+            break
+        if (previous / "settings").exists():
+            assert (version_in(previous), version_in(prefix)) in (("old", "old"), ("old", "new"))
+        else:
+            assert version_in(prefix) in (("old", "new") if serves else ("old",))
+        upgrade(prefix)
+        assert version_in(prefix) == ("new" if serves else "old")
+        assert [path.name for path in prefix.parent.iterdir()] == ["kybern"]
+        assert not (prefix / "settings").exists()
+    assert step > len(FILES)

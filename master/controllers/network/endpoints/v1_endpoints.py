@@ -117,23 +117,36 @@ class EndpointsController(Controller):
             delay=slices.BATCH_PERIOD,
         )
         indices.by_label(self._pods)
-        # The uids of Endpoints whose Service was seen to go. Others may have been created ahead of their Service.
-        self._left_over: dict[Key, str] = {}
+        # Services that are known to have gone, with the uid of the Endpoints that they had in the cache. Others
+        # may be ahead of their Service: Velero restores them first, with our label.
+        self._left_over: dict[Key, str | None] = {}
         self._endings.append(self._services.on_change(self._service_changed))
 
     def _service_changed(self, old: Service | None, new: Service | None) -> None:
         if new is not None:
             self._left_over.pop(new.key, None)
-        elif old is not None and (endpoints := self._endpoints.get(old.key)) is not None:
-            self._left_over[old.key] = endpoints.uid
+        elif old is not None:
+            endpoints = self._endpoints.get(old.key)
+            self._left_over[old.key] = endpoints.uid if endpoints is not None else None
+
+    async def run(self) -> None:
+        """Reconcile until cancelled, beginning with the Services that went while no controller ran."""
+        await self._services.synced()
+        await self._endpoints.synced()
+        for endpoints in self._endpoints.all():
+            if self._services.get(endpoints.key) is None:
+                self._left_over.setdefault(endpoints.key, None)
+        await super().run()
 
     async def reconcile(self, key: Key) -> float | None:
         """Sync a Service's Endpoints with its pods."""
         service = self._services.get(key)
         existing = self._endpoints.get(key)
         if service is None:
-            if existing is not None and (
-                existing.metadata.labels.get(MANAGED_BY) == MANAGER or existing.uid == self._left_over.get(key)
+            if (
+                existing is not None
+                and key in self._left_over
+                and (existing.metadata.labels.get(MANAGED_BY) == MANAGER or existing.uid == self._left_over[key])
             ):
                 await self._delete(existing)
             self._left_over.pop(key, None)

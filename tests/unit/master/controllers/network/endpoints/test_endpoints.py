@@ -8,6 +8,7 @@ from kybern.api import resources
 from kybern.clock import run_virtual
 from kybern.document import Document
 from master.controllers.network.endpoints.mirroring import SKIP
+from master.controllers.network.endpoints.v1_endpoints import MANAGED_BY, MANAGER
 from tests.unit.master.cluster import NAMESPACE, World, deployment
 
 SERVICE: Document = {
@@ -117,6 +118,39 @@ def test_the_endpoints_of_a_service_without_selector_stay_as_they_are_until_it_i
             await world.until(
                 lambda: not slices(world) and not world.client.read(resources.ENDPOINTS, "web", NAMESPACE)
             )
+
+    run_virtual(main())
+
+
+BACKED_UP: Document = {
+    "metadata": {"name": "web", "namespace": NAMESPACE, "labels": {MANAGED_BY: MANAGER}},
+    "subsets": [{"addresses": [{"ip": "10.244.0.9"}]}],
+}
+
+
+def test_endpoints_that_velero_restores_ahead_of_their_service_are_kept() -> None:
+    async def main() -> None:
+        world = World()
+        async with world.running():
+            await asyncio.sleep(10)
+            restored = world.client.put(resources.ENDPOINTS, BACKED_UP)
+            await asyncio.sleep(10)
+            assert legacy(world) == restored
+            world.client.put(resources.SERVICES, SERVICE)
+            await world.until(lambda: not legacy(world).get("subsets"))
+            assert legacy(world)["metadata"]["uid"] == restored["metadata"]["uid"]
+
+    run_virtual(main())
+
+
+def test_endpoints_whose_service_went_while_no_controller_ran_are_deleted() -> None:
+    async def main() -> None:
+        world = World()
+        world.client.put(resources.ENDPOINTS, BACKED_UP)
+        own = world.client.put(resources.ENDPOINTS, {"metadata": {"name": "own", "namespace": NAMESPACE}})
+        async with world.running():
+            await asyncio.sleep(10)
+            assert world.client.all(resources.ENDPOINTS) == [own]
 
     run_virtual(main())
 

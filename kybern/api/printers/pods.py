@@ -113,7 +113,7 @@ def _init_containers(pod: Pod, sidecars: set[str], summary: Summary, of_sidecars
 
 
 def _containers(pod: Pod, summary: Summary) -> None:
-    running = False
+    running, failure = False, ""
     for status in reversed(pod.status.container_statuses):
         summary.count(status)
         state = status.state
@@ -121,12 +121,17 @@ def _containers(pod: Pod, summary: Summary) -> None:
             summary.reason = state.waiting.reason
         elif state.terminated is not None:
             summary.reason = _end(state)
+            if state.terminated.exit_code != 0:
+                failure = summary.reason
         elif status.ready and state.running is not None:
             running = True
             summary.ready += 1
-    # One container has completed, another serves: the pod as a whole runs.
-    if summary.reason == "Completed" and running:
-        summary.reason = "Running" if _condition(pod, "Ready") else "NotReady"
+    # One container has completed, but the pod has not if another serves or has failed.
+    if summary.reason == "Completed":
+        if running and _condition(pod, "Ready"):
+            summary.reason = "Running"
+        elif failure or running:
+            summary.reason = failure or "NotReady"
 
 
 def _end(state: ContainerState) -> str:

@@ -87,6 +87,10 @@ SIDECAR = {"containers": [{"name": "c"}], "initContainers": [{"name": "s", "rest
          "1/2", "Running", "0"),
         (TWO, {"phase": "Running", "containerStatuses": [
             container("c", **DONE), container("d", ready=True, **RUNNING)]}, {}, "1/2", "NotReady", "0"),
+        # The first has completed, the other has failed.
+        (TWO, {"phase": "Failed", "containerStatuses": [
+            container("c", **DONE), container("d", terminated={"exitCode": 1, "reason": "Error"})]}, {},
+         "0/2", "Error", "0"),
         (INITS, {"phase": "Pending", "initContainerStatuses": [container("a", **RUNNING), container("b", waiting={})]},
          {}, "0/1", "Init:0/2", "0"),
         (INITS, {"phase": "Pending", "initContainerStatuses": [

@@ -82,6 +82,9 @@ def build_status(facts: PodFacts, termination: Termination | None) -> dict[str, 
             for spec in pod.spec.ephemeral_containers
         ]
     status["conditions"] = _conditions(facts, status)
+    # Clients index these lists, which a kubelet sorts by name. The conditions' messages keep the order of the spec.
+    for field in ("containerStatuses", "ephemeralContainerStatuses"):
+        status.get(field, []).sort(key=lambda entry: entry["name"])
     if status["phase"] in _TERMINAL:
         _end_waiting_containers(facts, status)
     if facts.eviction is not None and facts.eviction.disruption and termination is not None:

@@ -66,6 +66,15 @@ def test_the_phase(given: PodFacts, phase: str) -> None:
     assert status(given)["phase"] == phase
 
 
+def test_container_statuses_are_sorted_by_name_except_those_of_init_containers() -> None:
+    containers, init = (container("wait"), container("main")), (container("z"), container("a"))
+    given = facts(pod(*containers, init=init, ephemeralContainers=[container("y"), container("x")]))
+    assert [entry["name"] for entry in status(given)["containerStatuses"]] == ["main", "wait"]
+    assert [entry["name"] for entry in status(given)["ephemeralContainerStatuses"]] == ["x", "y"]
+    assert [entry["name"] for entry in status(given)["initContainerStatuses"]] == ["z", "a"]
+    assert condition(given, "ContainersReady")["message"] == "containers with unready status: [wait main]"
+
+
 def test_active_deadline_exceeded_is_reported() -> None:
     pod_status = status(facts(pod(activeDeadlineSeconds=1, status={"startTime": "2026-01-01T11:00:00Z"}), running()))
     assert (pod_status["phase"], pod_status["reason"]) == ("Running", "DeadlineExceeded")

@@ -392,6 +392,11 @@
     - '\.annotations(: null != \{"|\.)endpoints.kubernetes.io/last-change-trigger-time("?: null != |": )"[^"]+"\}?$'
     - '^events\.Node/\S+ Normal RegisteredNode: null != true$'
 
+- subject: A CronJob's failed run
+  kybern: The CronJob names it in the annotation `kybern.io/failed-run`.
+  reason: The failure is still reported when the Job has been deleted.
+  lines: ['^objects\.CronJob/web\.metadata\.annotations: \{"kybern.io/failed-run": "[^"]+"\} != null$']
+
 - subject: Further events
   kybern: A CronJob that misses its starting deadline has a `MissSchedule` event, and an Ingress that no proxy serves `NoProxy`.
   reason: Kubernetes is silent about both.

@@ -224,6 +224,4 @@ def admission_policy(s: Script) -> None:
         s.create("ConfigMap", name, s.some(0.9, labels=[WEB]), data=data)
         _dry(s)
     s.patch("ConfigMap/old", {"data": {"size": s.one("1", "3")}})
-    # The policy stays: once the last one with ConfigMaps as parameters is gone, Kubernetes follows those no more.
-    s.delete("ValidatingAdmissionPolicyBinding/$NS")
-    s.hurry()
+    # The binding stays: once the last one with ConfigMaps as parameters is gone, Kubernetes follows those no more.

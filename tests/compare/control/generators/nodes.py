@@ -42,7 +42,6 @@ def placement(s: Script) -> None:
     for name in "uvw"[: s.randint(1, 3)]:
         anti = s.some(0.25, affinity=[{"podAntiAffinity": {_REQUIRED: [term()]}}])
         s.create("Pod", name, labels(), spec=pod_spec(nodeName=f"$NS-{s.choice('ab')}", **anti) | ON_OWN_NODES)
-        s.hurry()
     s.pods("ready")
 
     def by_node() -> Document:

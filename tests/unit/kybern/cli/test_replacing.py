@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import subprocess
 
 import pytest
 
@@ -70,7 +71,7 @@ def test_a_power_cut_at_any_step_leaves_a_whole_version_and_the_way_back(tmp_pat
     monkeypatch.setattr(replacing, "UNITS", tmp_path / "units")
     monkeypatch.setattr(replacing, "restart", restart)
     monkeypatch.setattr(replacing, "_install", lambda _, prefix: install("new", prefix))
-    monkeypatch.setattr(replacing.subprocess, "run", lambda *_, **__: None)
+    monkeypatch.setattr(subprocess, "run", lambda *_, **__: None)
     monkeypatch.setattr(os, "sync", lambda: None)
     for step in itertools.count():
         prefix, previous = tmp_path / f"{step}/kybern", tmp_path / f"{step}/kybern.previous"

@@ -82,10 +82,10 @@ async def test_finished_work_is_not_done_again_after_a_prune(node: Node, tmp_pat
     init, once = (shell(f"echo {name} >> /notes/log", name=name, volumeMounts=NOTES) for name in ("init", "once"))
     node.pod("job", once, shell(WAIT), initContainers=[init], restartPolicy="Never", volumes=notes(tmp_path))
 
-    def states() -> list[str]:
-        return [state for each in node.status("job").get("containerStatuses", ()) for state in each["state"]]
+    def states() -> dict[str, str]:
+        return {c["name"]: state for c in node.status("job").get("containerStatuses", ()) for state in c["state"]}
 
-    await node.until(lambda: states() == ["terminated", "running"])
+    await node.until(lambda: states() == {"once": "terminated", "main": "running"})
     for container in await runtime.containers():
         if container.state is ContainerState.EXITED:
             await runtime.remove_container(container.id)
@@ -93,7 +93,7 @@ async def test_finished_work_is_not_done_again_after_a_prune(node: Node, tmp_pat
     node.start()
     node.pod("later", shell(WAIT))
     await node.running("later")
-    assert (node.status("job")["phase"], states()) == ("Running", ["terminated", "running"])
+    assert (node.status("job")["phase"], states()) == ("Running", {"once": "terminated", "main": "running"})
     assert noted(tmp_path) == ["init", "once"]
 
 

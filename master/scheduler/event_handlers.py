@@ -170,6 +170,9 @@ class EventHandlers:
         if new.deleting:
             self._queue.changed(Change(What.GONE, info, new.spec.node_name))
         elif not assumed:
+            if already_placed and before is not None:
+                # Its earlier labels or requests may be what kept another pod out.
+                self._queue.changed(Change(What.GONE, before, new.spec.node_name))
             self._queue.changed(Change(What.PLACED, info, new.spec.node_name))
 
     def _unplaced(self, old: Pod | None, new: Pod) -> None:

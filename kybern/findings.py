@@ -52,7 +52,7 @@ CLUSTER, STORE = Ref("Cluster", "cluster"), Ref("Store", "store")
 MASTER, STORE_MEMBER = "Master", "StoreMember"
 REGISTRY, IMAGE, WEBHOOK, SCHEDULER = "Registry", "Image", "Webhook", "Scheduler"
 # What workloads of any namespace may need. A finding about one of these has the namespace that it hits.
-_SHARED_KINDS = frozenset({REGISTRY, IMAGE, WEBHOOK, SCHEDULER, "PriorityClass"})
+_SHARED_KINDS = frozenset({REGISTRY, IMAGE, WEBHOOK, SCHEDULER, "PriorityClass", "CSIDriver"})
 
 
 class Next(_Record):

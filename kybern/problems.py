@@ -22,6 +22,7 @@ class _Entry:
     shown_from: float
     shown_until: float
     scope: object
+    confirmed: bool
 
 
 # The innermost block of `Problems.scope` that the running code is in.
@@ -35,18 +36,19 @@ class Problems:
         self._monotonic = monotonic
         self._entries: dict[tuple[str, Ref | None], _Entry] = {}
 
-    def report(self, finding: Finding, *, after: float = 0.0, ttl: float = math.inf) -> None:
+    def report(self, finding: Finding, *, after: float = 0.0, ttl: float = math.inf, again: bool = False) -> None:
         """Add or update a finding.
 
         Args:
             finding: its reason and object identify it.
             after: seconds from its first report until it counts, for failures that a retry usually ends.
             ttl: seconds after its last report at which it ends by itself, where nothing will call `resolve`.
+            again: it counts only if it is reported again once `after` has passed, for work that nothing retries.
         """
         now, key = self._monotonic(), (finding.reason, finding.object)
         earlier = self._entries.get(key)
         shown_from = earlier.shown_from if earlier is not None and now < earlier.shown_until else now + after
-        self._entries[key] = _Entry(finding, shown_from, now + ttl, _SCOPE.get())
+        self._entries[key] = _Entry(finding, shown_from, now + ttl, _SCOPE.get(), not again or now >= shown_from)
 
     def resolve(self, reason: str, about: Ref | None = None) -> None:
         """End a finding, if there is one."""
@@ -72,7 +74,7 @@ class Problems:
         for key, entry in self._entries.copy().items():
             if now >= entry.shown_until:
                 self._entries.pop(key, None)
-            elif now >= entry.shown_from:
+            elif entry.confirmed and now >= entry.shown_from:
                 findings.append(entry.finding)
         return findings
 

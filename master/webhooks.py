@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import uuid
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
@@ -12,6 +13,8 @@ import msgspec
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
 from kybern.document import Document
+from kybern.findings import Finding, Identity
+from kybern.problems import problems
 from master.slow_backends import SlowBackends
 
 # Posts a document to the webhook of a `clientConfig`, with a timeout in seconds, and returns the response. Raises
@@ -23,6 +26,41 @@ _CONVERSION_TIMEOUT = 30.0
 _CONVERSION_BATCH_BYTES = 3 * 1024 * 1024
 # The metadata that a conversion may change.
 _CHANGEABLE = ("labels", "annotations")
+# Seconds for which a failure is a finding. Only another call would show that it works again, and none may come.
+FINDING_TTL = 300.0
+# Seconds of nothing but failures, which a restart of a webhook's server does not reach.
+_PATIENCE = 45.0
+_NO_BACKEND = re.compile(r'no endpoints available for service|services? "[^"]*" not found')
+
+
+def lacks_backend(error: StatusError) -> bool:
+    """Whether a call failed for its Service. The health checks see that, and also whether its pods are on their way."""
+    return _NO_BACKEND.search(error.message) is not None
+
+
+class FailingCalls:
+    """Reports the webhooks whose calls keep failing, by the name of the object that configures them."""
+
+    def __init__(self) -> None:
+        self._reported: dict[str, dict[str, Identity]] = {}
+
+    def failed(self, owner: str, webhook: str, finding: Finding, error: StatusError) -> None:
+        """A call has failed."""
+        if lacks_backend(error):
+            self.passed(owner, webhook)
+        elif error.reason != Reason.TOO_MANY_REQUESTS:
+            self._reported.setdefault(owner, {})[webhook] = finding.key
+            problems().report(finding, after=_PATIENCE, ttl=FINDING_TTL, again=True)
+
+    def passed(self, owner: str, webhook: str) -> None:
+        """A call has been answered."""
+        if (key := self._reported.get(owner, {}).pop(webhook, None)) is not None:
+            problems().resolve(*key)
+
+    def forget(self, owner: str) -> None:
+        """The object has been edited or deleted."""
+        for key in self._reported.pop(owner, {}).values():
+            problems().resolve(*key)
 
 
 class Webhooks:

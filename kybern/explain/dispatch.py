@@ -8,12 +8,21 @@ from dataclasses import dataclass
 from typing import Any
 
 from kybern.api import errors
+from kybern.api.kinds.admissionregistration import (
+    MUTATING_BINDINGS,
+    MUTATING_POLICIES,
+    MUTATING_WEBHOOKS,
+    VALIDATING_BINDINGS,
+    VALIDATING_POLICIES,
+    VALIDATING_WEBHOOKS,
+)
 from kybern.api.resources import Resource
 from kybern.api.types import Node, Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.formatting import ref
+from kybern.explain.kinds import extensions
 from kybern.explain.kinds.finalizers import explain_terminating
 from kybern.explain.kinds.generic import explain_any, explain_autoscaler, explain_budget, explain_namespace
 from kybern.explain.kinds.ignored import not_carried_out
@@ -55,10 +64,18 @@ _BY_KIND: Mapping[str, _Explainer] = {
     "gateways.gateway.networking.k8s.io": _Explainer(AnyObject, explain_route),
     "poddisruptionbudgets.policy": _Explainer(AnyObject, explain_budget),
     "horizontalpodautoscalers.autoscaling": _Explainer(AnyObject, explain_autoscaler),
+    VALIDATING_WEBHOOKS.qualified: _Explainer(extensions.WebhookConfiguration, extensions.explain_webhooks),
+    MUTATING_WEBHOOKS.qualified: _Explainer(extensions.WebhookConfiguration, extensions.explain_webhooks),
+    VALIDATING_POLICIES.qualified: _Explainer(AnyObject, extensions.explain_policy),
+    MUTATING_POLICIES.qualified: _Explainer(AnyObject, extensions.explain_policy),
+    VALIDATING_BINDINGS.qualified: _Explainer(AnyObject, extensions.explain_policy_binding),
+    MUTATING_BINDINGS.qualified: _Explainer(AnyObject, extensions.explain_policy_binding),
+    "customresourcedefinitions.apiextensions.k8s.io": _Explainer(AnyObject, extensions.explain_definition),
+    "csidrivers.storage.k8s.io": _Explainer(AnyObject, extensions.explain_driver),
 }
 _ANY = _Explainer(AnyObject, explain_any)
 # Kinds whose explainers handle deletion themselves.
-_KNOW_DELETION = frozenset({"pods", "namespaces"})
+_KNOW_DELETION = frozenset({"pods", "namespaces", "customresourcedefinitions.apiextensions.k8s.io"})
 # Faults of the cluster that let no controller do its work, and the findings that follow from that.
 HOLD_UP_ALL = frozenset({"StoreFull", "NoLeader"})
 HELD_UP = frozenset({"ApiFails", "ControllerSilent", "Overdue", "ScheduleMissed"})

@@ -12,26 +12,22 @@ from kybern.api.kinds.admissionregistration import (
 )
 from kybern.api.reporting import brief
 from kybern.api.resources import Resource
-from kybern.findings import Finding, Next, Ref, Severity
+from kybern.explain import webhooks
+from kybern.findings import Ref
 from kybern.problems import problems
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
-
-SKIPPED = "AdmissionSkipped"
-# Only another write would show that it works again, and none may come.
-_TTL = 300.0
+from master.webhooks import FINDING_TTL
 
 
 def report(resource: Resource, name: str, what: str, why: str) -> None:
     """`what` is the webhook or policy, and `name` the object that configures it."""
-    cause = f"{what} fails, so writes pass without it: {brief(why)}."
-    step = Next("Repair it, or delete it if it is not needed", f"kubectl describe {resource.plural} {name}")
-    problems().report(Finding(SKIPPED, cause, step, Ref(resource.kind, name), severity=Severity.WARNING), ttl=_TTL)
+    problems().report(webhooks.skipped(Ref(resource.kind, name), what, brief(why)), ttl=FINDING_TTL)
 
 
 def resolve(resource: Resource, name: str) -> None:
     """It works again."""
-    problems().resolve(SKIPPED, Ref(resource.kind, name))
+    problems().resolve(webhooks.SKIPPED, Ref(resource.kind, name))
 
 
 def resolve_on_change(lookup: Lookup) -> None:

@@ -27,7 +27,16 @@ _SUCCESSORS = {
 # It stands for whatever a CronJob's deleted Jobs have failed of.
 _RUN_FAILED = "RunFailed"
 # What the absence of any machine may cause, although the finding cannot say of which.
-_OF_ANY_ABSENCE = frozenset({"AdmissionSkipped", "ExtensionUnavailable", "ImageCopyMissing", "ImageLayersMissing"})
+_OF_ANY_ABSENCE = frozenset(
+    {
+        "AdmissionSkipped",
+        "WebhookFails",
+        "ConversionFails",
+        "ExtensionUnavailable",
+        "ImageCopyMissing",
+        "ImageLayersMissing",
+    }
+)
 
 
 def has_worsened(finding: Finding, current: Iterable[Finding]) -> bool:

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
 
 from kybern.api import errors
 from kybern.api.custom.resources import Converter, CustomResources, resources_of
@@ -16,10 +19,13 @@ from kybern.api.kinds.apiextensions import CUSTOM_RESOURCE_DEFINITIONS, ESTABLIS
 from kybern.api.reporting import READ_LOG, brief
 from kybern.api.resources import Registry, Resource
 from kybern.backoff import Backoff
+from kybern.document import Document
+from kybern.explain.webhooks import not_converting
 from kybern.findings import Finding, Ref
 from kybern.problems import problems
 from master.storage.cache.cacher import FRESH_TIMEOUT, MAX_ADMISSION_LAG, Cacher
 from master.storage.entry import Entry
+from master.webhooks import FailingCalls
 
 log = logging.getLogger(__name__)
 
@@ -33,6 +39,7 @@ class CrdHandler:
         self._registry = registry
         self._cacher = cacher
         self._converter = converter
+        self._failing = FailingCalls()
         # The source and the resources of each definition, by name.
         self._served: dict[str, tuple[str, CustomResources]] = {}
         self._complete = asyncio.Event()
@@ -170,7 +177,8 @@ class CrdHandler:
             served = None
         if not entry.notes or (served is not None and served[0] == entry.notes):
             return
-        defined = resources_of(entry.raw, self._converter)
+        self._failing.forget(entry.name)
+        defined = resources_of(entry.raw, partial(self._convert, entry.name))
         await self._cacher.grow(defined.stored)
         if served is not None:
             for resource in served[1].served:
@@ -180,7 +188,23 @@ class CrdHandler:
         self._served[entry.name] = (entry.notes, defined)
         log.info("serving %s (%s)", entry.name, ", ".join(r.version for r in defined.served))
 
+    async def _convert(
+        self, name: str, conversion: Mapping[str, Any], api_version: str, documents: list[Document]
+    ) -> list[Document]:
+        if all(document.get("apiVersion") == api_version for document in documents):
+            # The webhook is not asked, so this says nothing about it.
+            return documents
+        try:
+            converted = await self._converter(conversion, api_version, documents)
+        except StatusError as error:
+            why = brief(error.message.partition(" failed: ")[2])
+            self._failing.failed(name, name, not_converting(Ref(CUSTOM_RESOURCE_DEFINITIONS.kind, name), why), error)
+            raise
+        self._failing.passed(name, name)
+        return converted
+
     def _remove(self, name: str) -> None:
+        self._failing.forget(name)
         defined = self._served.pop(name)[1]
         for resource in defined.served:
             self._registry.remove(resource)

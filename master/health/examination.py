@@ -14,6 +14,7 @@ from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.resources import PODS, Resource
 from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
+from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState, Ports
 from kybern.explain.dispatch import diagnose, with_events
 from kybern.explain.formatting import ref
@@ -21,7 +22,7 @@ from kybern.explain.model import Diagnosis, State, fine
 from kybern.explain.owners import home
 from kybern.findings import Finding, Next, Ref, Severity, merged
 from kybern.struct import replace
-from master.health.suspects import Suspect
+from master.health.suspects import Suspect, is_settling
 
 # What somebody has asked for, and advice that comes with another finding.
 _INTENDED = frozenset(
@@ -32,6 +33,8 @@ _MINOR_KINDS = frozenset({"Service", "HorizontalPodAutoscaler", "Namespace"})
 _MINOR_REASONS = frozenset({"FinalizerHolds", "Evicted", "ControllerSilent"})
 # A finding about one of these, made on the way from another object, is left to their own examination.
 _EXAMINED_KINDS = frozenset({"Pod", "Service", "Node"})
+# These wait for the pods behind a webhook's Service as long as the pods' own findings do.
+_OF_WEBHOOKS = frozenset({webhooks.FAILS, webhooks.SKIPPED, webhooks.CONVERSION_FAILS})
 # A pod without a readiness probe is ready before its program listens.
 _LISTENS_AFTER = timedelta(seconds=45)
 
@@ -133,7 +136,11 @@ def _counting(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list
 
 
 def _holds(world: ClusterState, subject: Subject, finding: Finding) -> bool:
-    """A Service without pods is fine beside a workload that has none for it at the moment."""
+    """Whether a finding is more than a moment of an installation or a rollout."""
+    if finding.reason in _OF_WEBHOOKS and not subject.namespace:
+        pods = (world.get(PODS, Pod, p.name, p.namespace) for p in list(world.dependencies) if p.kind == "Pod")
+        return not any(pod is not None and is_settling(pod, world.now) for pod in pods)
+    # A Service without pods is fine beside a workload that has none for it at the moment.
     if subject.resource != resources.SERVICES or finding.reason not in ("SelectorMatchesNone", "NoEndpoints"):
         return True
     service = world.get(resources.SERVICES, Service, subject.name, subject.namespace)

@@ -9,6 +9,12 @@ from datetime import datetime, timedelta
 import msgspec
 
 from kybern.api import resources
+from kybern.api.kinds.admissionregistration import (
+    MUTATING_BINDINGS,
+    MUTATING_WEBHOOKS,
+    VALIDATING_BINDINGS,
+    VALIDATING_WEBHOOKS,
+)
 from kybern.api.kinds.apps import DAEMON_SETS, STATEFUL_SETS
 from kybern.api.kinds.autoscaling import HORIZONTAL_POD_AUTOSCALERS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
@@ -127,6 +133,12 @@ def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, d
     return start, max(changed + OVERDUE, start + SETTLE), None
 
 
+def is_settling(pod: Pod, now: datetime) -> bool:
+    """Whether a pod has come, changed or been deleted so recently that it may be no fault if it does not serve."""
+    times = _times_of_pod(pod, now)
+    return times is not None and now < times[0]
+
+
 def _proof_of_recovery(status: ContainerStatus) -> timedelta | None:
     """For how long a container must run to be out of its crash loop; None if it is in none."""
     last = status.last_state.terminated
@@ -150,9 +162,14 @@ def _starting(pod: Pod) -> Iterator[tuple[datetime | None, timedelta]]:
         yield status.state.running.started_at, SLOW_START + timedelta(seconds=min(seconds, 86_400))
 
 
+class _Conversion(View):
+    strategy: str = ""
+
+
 class _Spec(View):
     replicas: int = 1
     suspend: bool = False
+    conversion: _Conversion = _Conversion()
 
 
 class _Status(View):
@@ -221,6 +238,15 @@ def _autoscaler(scaler: Outline, now: datetime) -> Suspect | None:
     return Suspect(min(since or now, now) + _PATIENCE)
 
 
+def _extension(subject: Outline, now: datetime) -> Suspect | None:
+    """What it needs may be installed after it."""
+    return Suspect(min(subject.metadata.creation_timestamp or now, now) + _PATIENCE)
+
+
+def _definition(definition: Outline, now: datetime) -> Suspect | None:
+    return _extension(definition, now) if definition.spec.conversion.strategy == "Webhook" else None
+
+
 def _at_rest(_subject: Outline, _now: datetime) -> Suspect | None:
     """Only its deletion can fail."""
     return None
@@ -240,6 +266,11 @@ RULES: Mapping[Resource, _Rule] = {
     resources.INGRESSES: _always,
     HORIZONTAL_POD_AUTOSCALERS: _autoscaler,
     resources.NAMESPACES: _at_rest,
+    VALIDATING_WEBHOOKS: _extension,
+    MUTATING_WEBHOOKS: _extension,
+    VALIDATING_BINDINGS: _extension,
+    MUTATING_BINDINGS: _extension,
+    resources.CUSTOM_RESOURCE_DEFINITIONS: _definition,
 }
 # Kinds that are served only once their definitions are installed, by API version and kind.
 ROUTES = (("gateway.networking.k8s.io/v1", "Gateway"), ("gateway.networking.k8s.io/v1", "HTTPRoute"))

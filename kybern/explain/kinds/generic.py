@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from kybern.api.resources import PODS
 from kybern.api.types import Pod
 from kybern.api.types.base import Condition
@@ -17,6 +19,12 @@ from kybern.findings import Finding, Next, Severity
 # Conditions that are healthy when true; the first one present decides.
 _GOOD = ("Ready", "Available", "Healthy", "Synced", "Established", "Accepted", "Succeeded", "Complete", "Approved")
 _BAD = ("Failed", "Degraded", "Stalled", "Error", "Denied")
+# By an autoscaler's reason, the API of the metrics that an add-on supplies.
+_ADAPTER_GROUPS = {
+    "FailedGetExternalMetric": "external.metrics.k8s.io",
+    "FailedGetObjectMetric": "custom.metrics.k8s.io",
+    "FailedGetPodsMetric": "custom.metrics.k8s.io",
+}
 
 
 def explain_budget(world: ClusterState, budget: AnyObject) -> Diagnosis:
@@ -69,6 +77,9 @@ def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
         if condition is not None and condition.status == "False":
             cause = f"It has no metrics: {sentence(condition.message or condition.reason)}."
             step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
+            if group := _ADAPTER_GROUPS.get(condition.reason):
+                text = f"Check that an adapter serves {group}, and that it knows the metric"
+                step = Next(text, "kubectl get apiservices")
             return broken(about, "does not scale", Finding("NoMetrics", cause, step))
     if not scaler.conditions:
         cause = f"Nothing has acted on it: no metrics for {kind} {name} have reached an autoscaler."
@@ -105,9 +116,23 @@ def explain_namespace(world: ClusterState, namespace: AnyObject) -> Diagnosis:
             return broken(about, "is blocked by remaining objects", Finding("NamespaceNotEmpty", cause, step))
         if condition.true and condition.type.endswith("Failure"):
             cause = f"Its contents cannot be deleted: {sentence(condition.message)}."
-            step = Next("See whether every API service answers", "kubectl get apiservices")
+            step = _unblocking(world, condition.message)
             return broken(about, "cannot be emptied", Finding("NamespaceStuck", cause, step))
     return waiting(about, "is being emptied")
+
+
+def _unblocking(world: ClusterState, message: str) -> Next:
+    """Leads to the extension that keeps a namespace from being emptied."""
+    if (named := re.search(r"conversion webhook for (\S+), Kind=(\w+)", message)) and (
+        resource := world.registry.by_kind(named[1], named[2])
+    ):
+        return Next("Repair the conversion webhook", f"kybern why crd/{resource.qualified}")
+    if named := re.search(r"APIService ([\w.-]+) does not answer", message):
+        return Next("Repair its server, or delete the APIService", f"kybern why apiservice/{named[1]}")
+    if "webhook" in message or "AdmissionPolicy" in message:
+        kinds = "validatingwebhookconfigurations,mutatingwebhookconfigurations,validatingadmissionpolicybindings"
+        return Next("Repair the webhook or policy, or let it admit the deletion", f"kubectl get {kinds}")
+    return Next("See what else is wrong in the cluster", "kybern status")
 
 
 def explain_any(world: ClusterState, about: AnyObject) -> Diagnosis:

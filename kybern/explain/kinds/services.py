@@ -139,7 +139,7 @@ def _retarget(service: Service, port: ServicePort, available: Sequence[Container
 def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
     if service.metadata.annotations.get(wellknown.NODE_LOCAL) == "true":
         return fine(about, "is answered by each node itself")
-    number = _endpoints(world, service)
+    number = ready_endpoints(world, service)
     if number:
         return fine(
             about, f"has no selector; {count(number, 'endpoint')} {'was' if number == 1 else 'were'} given to it"
@@ -151,7 +151,7 @@ def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diag
 
 def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
     """Fall back to EndpointSlices for users who cannot read pods."""
-    number = _endpoints(world, service)
+    number = ready_endpoints(world, service)
     if number:
         return fine(about, f"{count(number, 'endpoint')} behind it")
     line = kubectl(service.namespace, "get", "pods", "--selector", labels(service.spec.selector))
@@ -159,7 +159,8 @@ def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
     return broken(about, "has no endpoints", Finding("NoEndpoints", "No ready pod is behind it.", step))
 
 
-def _endpoints(world: ClusterState, service: Service) -> int:
+def ready_endpoints(world: ClusterState, service: Service) -> int:
+    """How many its EndpointSlices have."""
     slices = world.find(
         ENDPOINT_SLICES, EndpointSlice, service.namespace, labels=f"{wellknown.LABEL_SERVICE_NAME}={service.name}"
     )

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import timedelta
 
 from kybern.api.helpers import default_classes, volume_faults
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.volume_faults import VolumeFault
 from kybern.api.kinds.core.volumes import ACCEPT_DATA_LOSS, PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
-from kybern.api.kinds.storage import STORAGE_CLASSES
+from kybern.api.kinds.storage import CSI_NODES, STORAGE_CLASSES
 from kybern.api.types import Pod
 from kybern.explain import legacy
 from kybern.explain.cluster_state import AnyObject, ClusterState
@@ -16,9 +17,12 @@ from kybern.explain.formatting import ago, kubectl, ref, sentence, several
 from kybern.explain.kinds import backups
 from kybern.explain.kinds.finalizers import explain_terminating
 from kybern.explain.model import Diagnosis, State, broken, fine, waiting
-from kybern.findings import Finding, Next
+from kybern.findings import Finding, Next, Ref
 
 _FIRST_CONSUMER = "WaitForFirstConsumer"
+_PROVISIONER = "volume.kubernetes.io/storage-provisioner"
+# For a driver that is installed together with its first claims.
+_DRIVER_STARTS = timedelta(minutes=2)
 
 
 def volume_problem(world: ClusterState, pod: Pod, message: str) -> Finding | None:
@@ -45,6 +49,20 @@ def finding_of(fault: VolumeFault) -> Finding:
     cause = f"The file system of {fault.path} does not answer on the pod's node."
     step = "Bring its server or disk back, and the pod starts by itself. On the node, see what is mounted"
     return Finding("VolumeHangs", cause, Next(step, "findmnt"))
+
+
+def nodes_with_driver(world: ClusterState, name: str) -> int | None:
+    """On how many nodes a CSI driver is registered; None if the user may not know."""
+    drivers = (driver for node in world.find(CSI_NODES, AnyObject) for driver in node.wanted.get("drivers") or ())
+    return sum(driver.get("name") == name for driver in drivers) if world.may_find(CSI_NODES) else None
+
+
+def driver_missing(name: str, place: str, namespace: str) -> Finding:
+    """A CSI driver that something in `namespace` waits for."""
+    cause = f"The CSI driver {name} is not registered on {place}."
+    text = "Install the driver, or see why its pods do not run; what waits for it then goes on by itself"
+    step = Next(text, "kubectl get daemonsets --all-namespaces")
+    return Finding("DriverMissing", cause, step, Ref("CSIDriver", name, namespace))
 
 
 def claims_of(world: ClusterState, pod: Pod) -> Iterator[AnyObject]:
@@ -146,6 +164,10 @@ def _pending(world: ClusterState, claim: AnyObject) -> Diagnosis:
         step = Next("See what the claim asks for", kubectl(claim.namespace, "describe", "pvc", claim.name))
         cause = f"No volume could be provided for the claim {claim.name}: {sentence(event.message)}."
         return broken(about, says, Finding("NotProvisioned", cause, step))
+    driver, created = claim.metadata.annotations.get(_PROVISIONER, ""), claim.metadata.creation_timestamp or world.now
+    # Provisioners with a slash in their name are no CSI drivers, and register nowhere.
+    if driver and "/" not in driver and world.now - created > _DRIVER_STARTS and nodes_with_driver(world, driver) == 0:
+        return broken(about, says, driver_missing(driver, "any node", claim.namespace))
     if any(e.reason in (_FIRST_CONSUMER, "WaitForPodScheduled") for e in events):
         return waiting(about, "gets its volume when a pod that uses it has a node")
     return waiting(about, f"has been waiting for its volume for {ago(claim.metadata.creation_timestamp, world.now)}")

@@ -17,15 +17,19 @@ from kybern.api.kind import Registry, Resource
 from kybern.api.kinds.admissionregistration import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
 from kybern.api.metadata import copy_json
 from kybern.api.patch.json_patch import apply_operations
+from kybern.api.reporting import brief
 from kybern.api.syntax import names
 from kybern.document import Document
+from kybern.explain.webhooks import refusing
+from kybern.findings import Ref
 from master import audit_annotations
 from master.admission import skipped
 from master.admission.attributes import AdmissionRequest, Operation
 from master.admission.webhook import matching, versioned_attributes
 from master.auth.authorizer import Authorizer
+from master.storage.entry import Entry
 from master.storage.lookup import Lookup
-from master.webhooks import Webhooks
+from master.webhooks import FailingCalls, Webhooks, lacks_backend
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +61,12 @@ class WebhookDispatcher:
         self._mutating = configurations is MUTATING_WEBHOOKS
         # By configuration, the webhook that its finding is about.
         self._skipped: dict[str, str] = {}
+        self._failing = FailingCalls()
+        lookup.follow(configurations, self._on_change)
+
+    def _on_change(self, old: Entry | None, _: Entry | None) -> None:
+        if old is not None:
+            self._failing.forget(old.name)
 
     def registered(self, request: AdmissionRequest) -> list[Mapping[str, Any]]:
         """The webhooks that might be asked, in the order of their configurations' names."""
@@ -125,9 +135,13 @@ class WebhookDispatcher:
                 raise
             if webhook.get("failurePolicy") == "Ignore":
                 log.warning("ignoring failed admission webhook %s: %s", webhook["name"], error)
-                self._skip(webhook, str(error))
+                if not lacks_backend(error):
+                    self._skip(webhook, str(error))
                 return {}
+            owner = Ref(self._configurations.kind, webhook["configuration"])
+            self._failing.failed(owner.name, webhook["name"], refusing(owner, webhook["name"], brief(error)), error)
             raise _failed(webhook, str(error)) from None
+        self._failing.passed(webhook["configuration"], webhook["name"])
         if self._skipped.get(webhook["configuration"]) == webhook["name"]:
             del self._skipped[webhook["configuration"]]
             skipped.resolve(self._configurations, webhook["configuration"])

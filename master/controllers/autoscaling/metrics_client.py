@@ -131,7 +131,7 @@ class MetricsClient:
                 raise MetricUnavailableError(f"unable to get metric {name}: no values are known")
             return samples
         group = served[0].partition("/")[0]
-        raise MetricUnavailableError(f"unable to get metric {name}: no API server serves {group}")
+        raise MetricUnavailableError(f"unable to get metric {name}: no API server serves {group} with this metric")
 
 
 def _labels(metric: Mapping[str, Any]) -> str:

@@ -19,6 +19,7 @@ from kybern.api.types.ingresses import SERVED
 from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED
 from kybern.clock import Clock
 from kybern.explain.cluster_state import Answer, Ports
+from kybern.explain.kinds.containers import is_stop_by_node
 from kybern.explain.kinds.ignored import EVENT_REASONS
 from kybern.findings import Finding, Identity, Next, Ref, Severity, not_checked
 from master.health import examination, suspects
@@ -52,6 +53,7 @@ class _Event(View):
     involved_object: ObjectReference = ObjectReference()
     reason: str = ""
     type: str = ""
+    message: str = ""
 
 
 @dataclass(slots=True)
@@ -240,7 +242,8 @@ def _event(entry: Entry) -> tuple[ObjectReference, str, Entry] | None:
     about = event.involved_object
     # Whoever may write events must not put words about another namespace's objects into findings.
     genuine = (about.namespace or "default") == entry.namespace
-    return (about, event.reason, entry) if genuine and (event.type == "Warning" or event.reason in _ENDING) else None
+    telling = event.type == "Warning" or event.reason in _ENDING or is_stop_by_node(event.reason, event.message)
+    return (about, event.reason, entry) if genuine and telling else None
 
 
 def _owner_key(pod: Subject) -> tuple[str, str]:

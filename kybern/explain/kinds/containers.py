@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from kybern.api import quantity
 from kybern.api.types import Container, ContainerStatus, Event, Pod
@@ -12,7 +12,7 @@ from kybern.api.types.pods import Probe, StateTerminated
 from kybern.explain.cluster_state import ClusterState, when
 from kybern.explain.formatting import ago, kubectl, limit_of, sentence
 from kybern.explain.kinds.images import image_problem
-from kybern.explain.kinds.volumes import volume_problem
+from kybern.explain.kinds.volumes import driver_missing, volume_problem
 from kybern.explain.owners import edit, read_log, set_in
 from kybern.findings import Finding, Next, Ref
 
@@ -23,8 +23,14 @@ _NOT_STARTED = frozenset({"RunContainerError", "StartError", "CreateContainerErr
 _ON_ITS_WAY = frozenset({"", "ContainerCreating", "PodInitializing"})
 _KEY = re.compile(r"couldn't find key (?P<key>\S+) in (?P<kind>Secret|ConfigMap) (?:[^/\s]+/)?(?P<name>\S+)")
 _OBJECT = re.compile(r'(?P<kind>secret|configmap)s? "(?P<name>[^"]+)" (?:was )?not found', re.IGNORECASE)
+_DRIVER = re.compile(r"driver name (?P<name>\S+) not found in the list of registered CSI drivers")
 # A container restarted this recently counts as unhealthy, whatever its current state.
 _RECENT = timedelta(minutes=10)
+# What a node's Killing event says of a container that has done nothing wrong.
+_ON_PURPOSE = re.compile(r"definition changed|resize requires restart|all containers will be restarted")
+_SANDBOX_LOST = "SandboxChanged"
+# The reasons of a container that has gone down with its node or its runtime.
+_LOST = frozenset({"ContainerStatusUnknown", "Unknown"})
 _SHELL_CODES = {126: "cannot be executed", 127: "does not exist"}
 
 
@@ -42,7 +48,7 @@ def container_problem(
     if waiting is not None and waiting.reason in _ON_ITS_WAY and waiting.message:
         return volume_problem(world, pod, waiting.message) or configuration(waiting.message, where)
     ended = state.terminated or status.last_state.terminated
-    if ended is not None and _counts(world, pod, status, ended):
+    if ended is not None and _counts(world, pod, status, ended) and not _blameless(world, pod, status, ended):
         # One restart, such as that of its node, does not explain why it has not become ready since.
         restarted_once = state.running is not None and not status.ready and status.restart_count < 2
         if restarted_once and _ran_long(ended) and (unready := _unready(world, pod, spec, status, where)):
@@ -71,6 +77,33 @@ def _counts(world: ClusterState, pod: Pod, status: ContainerStatus, ended: State
     return ended.finished_at is not None and world.now - ended.finished_at < _RECENT
 
 
+def is_stop_by_node(reason: str, message: str) -> bool:
+    """Whether an event says that containers have ended for no fault of their own."""
+    return reason == _SANDBOX_LOST or (reason == "Killing" and _ON_PURPOSE.search(message) is not None)
+
+
+def _blameless(world: ClusterState, pod: Pod, status: ContainerStatus, ended: StateTerminated) -> bool:
+    """Whether a run was ended from outside. Its exit code looks like that of a crash, as with a kubelet."""
+    waiting, running = status.state.waiting, status.state.running
+    if pod.finished or ended.reason == "OOMKilled" or (waiting is not None and waiting.reason not in _ON_ITS_WAY):
+        return False
+    stops = [event for event in world.events(pod) if is_stop_by_node(event.reason, event.message)]
+    if any(_between(event, ended.started_at, ended.finished_at) for event in _about(stops, status.name)):
+        return True
+    # To go down with its node or sandbox time and again is a fault, whoever's it is.
+    if status.state.terminated is not None or (status.restart_count >= 2 and not _ran_long(ended)):
+        return False
+    restarted = running.started_at if running is not None else world.now
+    lost = any(event.reason == _SANDBOX_LOST and _between(event, ended.started_at, restarted) for event in stops)
+    return lost or ended.reason in _LOST
+
+
+def _between(event: Event, start: datetime | None, end: datetime | None) -> bool:
+    """Repeats update the same event, so it stands for the time from the first to the last."""
+    last = when(event)
+    return bool(last and start and end and start <= last and (event.first_timestamp or last) <= end)
+
+
 # --- before it runs
 
 
@@ -93,6 +126,8 @@ def configuration(message: str, where: Ref) -> Finding:
             Ref(kind, matched["name"], namespace),
         )
         return Finding("SecretMissing" if kind == "Secret" else "ConfigMapMissing", cause, step, about)
+    if matched := _DRIVER.search(message):
+        return driver_missing(matched["name"], "the pod's node", namespace)
     if "runAsNonRoot" in message:
         cause = f"The pod may not run as root, and its image does: {sentence(message)}."
         return Finding("RunsAsRoot", cause, edit(where, "Set securityContext.runAsUser to a non-root user ID"))

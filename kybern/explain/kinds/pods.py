@@ -98,6 +98,9 @@ def _containers(pod: Pod) -> Iterator[tuple[Container, ContainerStatus]]:
         ended = status.state.terminated
         if ended is not None and ended.exit_code == 0 and spec.restart_policy != "Always":
             continue
+        if spec.restart_policy == "Always" and pod.finished and ended is not None:
+            # The node stops sidecars when the pod is over.
+            continue
         yield spec, status
         if not (spec.restart_policy == "Always" and status.started):
             return
@@ -180,6 +183,12 @@ def _failed(pod: Pod, about: Ref, where: Ref, findings: tuple[Finding, ...]) -> 
         return broken(
             about, "was ended", Finding("DeadlineExceeded", cause, edit(where, "Raise activeDeadlineSeconds"))
         )
+    disruption = pod.condition("DisruptionTarget")
+    if disruption is not None and disruption.true:
+        # Its containers were stopped, whatever their exit codes.
+        cause = f"It was stopped from outside: {message or sentence(disruption.message or disruption.reason)}."
+        step = Next("See its events; only a controller replaces it", kubectl(pod.namespace, "describe", str(about)))
+        return broken(about, "was stopped", Finding("PodFailed", cause, step))
     if findings:
         return broken(about, "has failed", *findings)
     text = f"It has failed: {reason or 'its status does not say why'} {message}".rstrip()

@@ -21,7 +21,7 @@ from kybern.api.errors import Reason, StatusError, no_such_path
 from kybern.api.helpers.conditions import with_document
 from kybern.api.kinds.apiregistration import API_SERVICES, AVAILABLE
 from kybern.api.reporting import brief
-from kybern.api.resources import ENDPOINTS, SERVICES
+from kybern.api.resources import ENDPOINTS, SERVICES, Resource
 from kybern.backoff import Backoff
 from kybern.client.interface import Client
 from kybern.clock import Clock, rfc3339
@@ -95,6 +95,24 @@ class ExtensionServer:
     def service(self) -> tuple[str, str]:
         """Namespace and name of its Service."""
         return self.spec["service"]["namespace"], self.spec["service"]["name"]
+
+    @property
+    def stored(self) -> list[Resource]:
+        """The resources whose objects are deleted with their namespace, as far as they are known."""
+        return [
+            Resource(*self.group_version, entry.get("kind", ""), entry["name"])
+            for entry in self.resources or ()
+            if entry.get("namespaced")
+            and "/" not in entry["name"]
+            and {"list", "delete"} <= set(entry.get("verbs") or ())
+        ]
+
+    @property
+    def may_store(self) -> bool:
+        """Whether it may have objects in a namespace, whose deletion then waits for it."""
+        if self.resources is None:
+            return not self.spec.get("group", "").endswith("metrics.k8s.io")
+        return bool(self.stored)
 
 
 class AvailabilityController:
@@ -357,6 +375,10 @@ def _report(extension: ExtensionServer) -> None:
         problems().resolve(_UNAVAILABLE, about)
         return
     why = brief(extension.state[1] or "its check fails")
-    cause = f"The API {extension.name} is not served, which also keeps namespaces from being deleted: {why}."
+    holds = ", which also keeps namespaces from being deleted" if extension.may_store else ""
+    cause = f"The API {extension.name} is not served{holds}: {why}."
     step = Next("Repair its server, or delete the APIService", f"kybern why service/{service} -n {namespace}")
+    if extension.state[0] == "ServiceNotFound":
+        text = "Install its add-on again. If that is gone for good, delete what it has left"
+        step = Next(text, f"kubectl delete apiservice/{extension.name}")
     problems().report(Finding(_UNAVAILABLE, cause, step, about), after=30.0)

@@ -11,7 +11,7 @@ from kybern.api.errors import StatusError, unavailable
 from kybern.api.resources import Resource
 from kybern.api.types import Object
 from master.auth.users import CONTROLLERS
-from master.rest.aggregation.availability import AvailabilityController, ExtensionServer
+from master.rest.aggregation.availability import AvailabilityController
 
 
 class _List(msgspec.Struct):
@@ -26,32 +26,16 @@ async def sweep(
     failures = []
     for extension in extensions.all():
         if not extension.available:
-            if _awaited(extension, namespace):
+            # A server in this very namespace is deleted with it, and would be awaited forever.
+            if extension.may_store and extension.service[0] != namespace:
                 failures.append(unavailable(f"APIService {extension.name} does not answer: {extension.state[1]}"))
             continue
-        for resource in _stored(extension):
+        for resource in extension.stored:
             try:
                 left[resource] = await _empty(extensions, resource, namespace)
             except (StatusError, msgspec.MsgspecError) as error:
                 failures.append(unavailable(f"{resource}: {error}"))
     return left, failures
-
-
-def _stored(extension: ExtensionServer) -> list[Resource]:
-    return [
-        Resource(*extension.group_version, entry.get("kind", ""), entry["name"])
-        for entry in extension.resources or ()
-        if entry.get("namespaced") and "/" not in entry["name"] and {"list", "delete"} <= set(entry.get("verbs") or ())
-    ]
-
-
-def _awaited(extension: ExtensionServer, namespace: str) -> bool:
-    """Whether a silent server may hold objects and may come back."""
-    if extension.service[0] == namespace or extension.state[0] == "ServiceNotFound":
-        return False
-    if extension.resources is None:
-        return not extension.group_version[0].endswith("metrics.k8s.io")
-    return bool(_stored(extension))
 
 
 async def _empty(extensions: AvailabilityController, resource: Resource, namespace: str) -> list[Object]:

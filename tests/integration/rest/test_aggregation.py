@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
@@ -31,6 +32,7 @@ from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
 from master.controllers.api.namespaces import NamespaceController
+from master.rest.aggregation import availability
 from master.rest.aggregation.namespace_cleanup import sweep
 from master.rest.server import RestServer
 from tests.integration.rest.agent import FakeAgent, start_agent
@@ -295,6 +297,20 @@ async def test_autoscaler_requests_use_its_own_identity(world: World) -> None:
     )
     assert answer["path"] == f"{BASE}/namespaces/team/pods/*/hits?labelSelector=a%3Db"
     assert ["X-Remote-User", "system:serviceaccount:kube-system:horizontal-pod-autoscaler"] in answer["headers"]
+
+
+@pytest.mark.parametrize(("group", "holds"), [(GROUP, True), ("external.metrics.k8s.io", False)])
+async def test_an_api_service_without_its_service_holds_namespaces_as_its_finding_says(
+    group: str, holds: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spec = {"group": group, "version": "v1", "service": {"namespace": "add-on", "name": "api"}}
+    server = availability.ExtensionServer(f"v1.{group}", "uid", spec, state=("ServiceNotFound", "it is not present"))
+    extensions = Mock(all=lambda: [server])
+    assert bool((await sweep(extensions, "team"))[1]) == holds
+    assert not (await sweep(extensions, "add-on"))[1]
+    monkeypatch.setattr(availability, "problems", reported := Mock())
+    availability._report(server)
+    assert ("keeps namespaces" in reported().report.call_args.args[0].cause) == holds
 
 
 async def test_namespace_deletion_deletes_aggregated_objects(world: World) -> None:

@@ -280,11 +280,13 @@ def summary(sample: UsageSample, before: UsageSample | None, node: str, disk: tu
     seconds = (sample.at - before.at).total_seconds() if before is not None else 0.0
     earlier = {c.container_id: c.cpu_nanoseconds for c in before.containers} if before is not None else {}
 
-    def cpu(total: int, then: int | None) -> dict[str, Any]:
-        stats: dict[str, Any] = {"time": time, "usageCoreNanoSeconds": total}
-        if then is not None and seconds > 0:
-            stats["usageNanoCores"] = int(max(0, total - then) / seconds)
-        return stats
+    def cpu(total: int, then: int | None, started: datetime | None) -> dict[str, Any]:
+        span = seconds
+        if then is None or span <= 0:
+            # Clients count on the rate, so without an earlier reading it is the average since the start.
+            then, span = 0, (sample.at - (started or sample.started)).total_seconds()
+        rate = int(max(0, total - then) / span) if span > 0 else 0
+        return {"time": time, "usageCoreNanoSeconds": total, "usageNanoCores": rate}
 
     pods = []
     for pod in _by_pod(sample.containers):
@@ -292,17 +294,17 @@ def summary(sample: UsageSample, before: UsageSample | None, node: str, disk: tu
         for used in pod:
             entry: dict[str, Any] = {
                 "name": used.name,
-                "cpu": cpu(used.cpu_nanoseconds, earlier.get(used.container_id)),
+                "cpu": cpu(used.cpu_nanoseconds, earlier.get(used.container_id), used.started_at),
                 "memory": _memory(time, [used]),
             }
             if used.started_at is not None:
                 entry["startTime"] = rfc3339(used.started_at)
             containers.append(entry)
-        earlier_cpu = [earlier[c.container_id] for c in pod if c.container_id in earlier]
+        sums = {key: sum(c["cpu"][key] for c in containers) for key in ("usageCoreNanoSeconds", "usageNanoCores")}
         whole: dict[str, Any] = {
             "podRef": {"name": pod[0].pod.name, "namespace": pod[0].pod.namespace, "uid": pod[0].pod.uid},
             "containers": containers,
-            "cpu": cpu(sum(c.cpu_nanoseconds for c in pod), sum(earlier_cpu) if len(earlier_cpu) == len(pod) else None),
+            "cpu": {"time": time, **sums},
             "memory": _memory(time, pod),
         }
         started = [c.started_at for c in pod if c.started_at is not None]
@@ -316,7 +318,7 @@ def summary(sample: UsageSample, before: UsageSample | None, node: str, disk: tu
         "node": {
             "nodeName": node,
             "startTime": rfc3339(sample.started),
-            "cpu": cpu(sample.node_cpu_nanoseconds, before.node_cpu_nanoseconds if before is not None else None),
+            "cpu": cpu(sample.node_cpu_nanoseconds, before.node_cpu_nanoseconds if before is not None else None, None),
             "memory": {
                 "time": time,
                 "workingSetBytes": sample.node_memory_bytes,

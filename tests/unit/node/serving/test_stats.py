@@ -69,7 +69,9 @@ def test_stats_summary_reports_current_cpu_usage() -> None:
     assert pods["web"]["containers"][0]["cpu"]["usageNanoCores"] == 500_000_000
     assert pods["web"]["network"]["rxBytes"] == 100
     first = summary(READING, None, "n1", (10, 4))
-    assert "usageNanoCores" not in first["pods"][0]["cpu"]
+    # Without an earlier reading, it is the average since the start.
+    assert first["node"]["cpu"]["usageNanoCores"] == 90_000_000_000 // 86_400
+    assert all("usageNanoCores" in part["cpu"] for pod in first["pods"] for part in (pod, *pod["containers"]))
     assert first["node"]["fs"] == {
         "time": "2026-01-01T12:00:00Z",
         "capacityBytes": 10,

@@ -90,8 +90,9 @@ class RbacEscalationCheck:
             raise errors.forbidden(request.resource.plural, request.resource.group, request.name, text)
         missing = await offload.run(lambda: uncovered(owned, granted), comparisons=count * (1 + len(owned)))
         if missing:
+            groups = " ".join(f'"{group}"' for group in user.groups)
             text = (
-                f'user "{user.name}" (groups={list(user.groups)!r}) is attempting to grant RBAC permissions not '
+                f'user "{user.name}" (groups=[{groups}]) is attempting to grant RBAC permissions not '
                 "currently held:\n" + "\n".join(compact(missing[:_MAX_SHOWN]))
             )
             raise errors.forbidden(request.resource.plural, request.resource.group, request.name, text)

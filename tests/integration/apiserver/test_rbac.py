@@ -63,7 +63,8 @@ async def test_privilege_escalation_is_refused(api: Api) -> None:
     await api.create(rbac.ROLE_BINDINGS, bound, "team")
     ann = api.as_user(ANN)
     await ann.create(rbac.ROLES, role("mine", "configmaps", "get"), "team")
-    text = r'not currently held:\n{APIGroups:\[""\], Resources:\["secrets"\], Verbs:\["get" "list"\]}'
+    text = r'groups=\["[^,]*"\]\) .* not currently held:'
+    text += r'\n{APIGroups:\[""\], Resources:\["secrets"\], Verbs:\["get" "list"\]}'
     await forbidden(ann.create(rbac.ROLES, role("more", "secrets", "get", "list"), "team"), text)
     await forbidden(ann.create(rbac.ROLE_BINDINGS, binding("bob", "ClusterRole", "cluster-admin", "bob"), "team"))
     await ann.create(rbac.ROLE_BINDINGS, binding("bob", "Role", "mine", "bob"), "team")

@@ -328,8 +328,12 @@
 - subject: Missed runs
   kybern: A CronJob starts the latest run that it has missed, whatever its schedule.
   reason: Kubernetes estimates from the first two missed runs, and finds none if the intervals are uneven.
-  # Kubernetes keeps the scripted time, which is not on a full minute.
-  lines: ['^objects\.CronJob/web\.status\.lastScheduleTime: "[^"]+:00Z" != "[^"]+:(?!00)\d\dZ"$']
+  lines:
+    # Kubernetes keeps the scripted time, which is not on a full minute.
+    - '^objects\.CronJob/web\.status\.lastScheduleTime: "[^"]+:00Z" != "[^"]+:(?!00)\d\dZ"$'
+    # The run that only Kybern finds is held back by the policy Forbid.
+    - '^events\.CronJob/web Normal JobAlreadyActive: true != null$'
+  when: uneven_schedule
   diverges: true
 
 - subject: '`TooManyMissedTimes`'
@@ -348,7 +352,8 @@
 - subject: Pods that end while they terminate
   kybern: Deleting such a pod again removes it.
   reason: Its grace period serves nothing.
-  lines: ['^objects\.Pod/\S+: null != .*"deletionGracePeriodSeconds": [1-9].*"phase": "(Failed|Succeeded)"']
+  lines: ['^objects\.Pod/\S+: null != .*"deletionGracePeriodSeconds": [1-9]']
+  when: ended_while_terminating
   diverges: true
 
 - subject: Patches
@@ -446,8 +451,13 @@
 - subject: Extension API servers
   kybern: >-
     Their objects are deleted with their namespace, but not with their owners. While one that may store namespaced
-    objects is down, deleted namespaces stay Terminating; a metrics server does not hold them up.
+    objects is down or has no Service, deleted namespaces stay Terminating, except the server's own. A metrics server
+    does not hold them up.
   reason: The garbage collector does not depend on other servers.
+
+- subject: Certificates of webhooks and extension API servers
+  kybern: One that has no DNS names is accepted if its common name matches; Kubernetes refuses it.
+  reason: Earlier versions accepted it, and an upgrade must not make a webhook refuse every write.
 
 - subject: Admission
   kybern: >-

@@ -74,6 +74,19 @@ def _evicted_while_terminating(line: str, step: Document) -> bool:
     return any(c.get("DisruptionTarget", {}).get("observedGeneration") == 2 for c in conditions if isinstance(c, dict))
 
 
+def _ended_while_terminating(line: str, step: Document) -> bool:
+    """A pod with the line's name has finished within its grace period.
+
+    Pods with one generated name are numbered, so whichever of them is missing, the line is about the last.
+    """
+    name = re.match(r"objects\.(Pod/[^:*]+\*?)", line)
+    pods = (pod for key, pod in step.get("objects", {}).items() if name and re.sub(r"\*\d+$", "*", key) == name[1])
+    return any(
+        pod["metadata"].get("deletionGracePeriodSeconds") and pod["status"]["phase"] in ("Succeeded", "Failed")
+        for pod in pods
+    )
+
+
 def _set_is_deleted(line: str, step: Document) -> bool:
     """A StatefulSet is being deleted, or is gone."""
     objects = step.get("objects", {})
@@ -147,6 +160,7 @@ SITUATIONS: dict[str, Callable[[str, Document], bool]] = {
         _parallel_rollout,
         _replaced_on_delete,
         _evicted_while_terminating,
+        _ended_while_terminating,
         _finished_endpoint,
         _gone_before_its_volume,
         _claim_of_finished_pod,

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import errors, resources
+from kybern.api import errors, resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.apiextensions import DELETION_COMPLETED
 from kybern.api.resources import Registry, Resource
@@ -38,6 +38,8 @@ _OWNER, _OWNER_KIND, _UID = "owner", "owner-kind", "uid"
 _UNSYNCED = 0.2
 # Seconds that the first list of a kind is waited for.
 _SYNC_TIMEOUT = 10.0
+# Seconds that a deletion may take beyond its grace period before an event says what holds it, and between two checks.
+_BLOCKED_TIMEOUT = 30.0
 # How many deleted custom objects are remembered as owners.
 _MAX_DELETED_OWNERS = 100_000
 # Events are numerous, have no owners and expire on their own.
@@ -62,6 +64,8 @@ class GarbageCollector(Controller):
         self._caches: dict[str, Informer[Object]] = {}
         # The uids of custom objects that were seen to go. Once their definition has gone too, no read can tell.
         self._deleted: OrderedDict[str, None] = OrderedDict()
+        # The queue's keys of the objects that are being deleted, by uid.
+        self._terminating: dict[str, Key] = {}
         self._unsubscribe: dict[str, Callable[[], None]] = {}
         self._sync_deadline = 0.0
         for resource in built_in:
@@ -99,9 +103,14 @@ class GarbageCollector(Controller):
         del self._kinds[_group_kind(resource.api_version, resource.kind)]
         cache = self._caches.pop(resource.qualified)
         self.context.informers.drop(cache.kind)
-        # The watch may not have delivered the last deletions.
-        for item in cache.all() if emptied else ():
-            self._changed(resource, item, None)
+        for item in cache.all():
+            if emptied:
+                # The watch may not have delivered the last deletions.
+                self._changed(resource, item, None)
+            else:
+                # No change of it will be seen any more, so its owners would wait for good.
+                self._terminating.pop(item.uid, None)
+                self._owners_too(item)
 
     def close(self) -> None:
         """Stop listening, including to kinds added later."""
@@ -128,6 +137,7 @@ class GarbageCollector(Controller):
         """React only to changes in owner references, finalizers and deletion; most changes are to status."""
         if new is None:
             if old is not None:
+                self._terminating.pop(old.uid, None)
                 if resource.defined_by:
                     self._deleted[old.uid] = None
                     if len(self._deleted) > _MAX_DELETED_OWNERS:
@@ -144,6 +154,7 @@ class GarbageCollector(Controller):
         if new.metadata.owner_references or new.deleting:
             self.queue.add(pack(resource, new.key))
         if new.deleting:
+            self._terminating[new.uid] = pack(resource, new.key)
             self._dependents_too(new)
         self._owners_too(new if old is None else old)
 
@@ -153,14 +164,10 @@ class GarbageCollector(Controller):
 
     def _owners_too(self, dependent: Object) -> None:
         """Also queue terminating owners, which may be waiting for this object."""
-        for ref in dependent.metadata.owner_references:
-            resource = self._resource_of(ref)
-            if resource is None:
-                continue
-            key = Key(dependent.namespace if resource.namespaced else "", ref.name)
-            owner = self._caches[resource.qualified].get(key)
-            if owner is not None and owner.deleting:
-                self.queue.add(pack(resource, key))
+        # By uid alone, as dependents are found: one that blocks may have another scope, or name its owner wrongly.
+        for uid in _owners(dependent):
+            if (key := self._terminating.get(uid)) is not None:
+                self.queue.add(key)
 
     def _dependents(self, owner: Object) -> Iterator[tuple[Resource, Object]]:
         for cache in self._caches.values():
@@ -184,8 +191,44 @@ class GarbageCollector(Controller):
         try:
             await self._act(resource, item, decision)
         except StatusError as error:
-            if isinstance(error, LeadershipLostError) or error.reason != Reason.NOT_FOUND:
+            if isinstance(error, LeadershipLostError):
                 raise
+            if error.reason != Reason.NOT_FOUND:
+                if error.reason != Reason.CONFLICT and self._overdue(item):
+                    self._blocked(item, f"cannot be completed: {error}")
+                raise
+        if not (item.deleting and waits and decision.action is Action.NOTHING):
+            return None
+        if self._overdue(item) and (blocker := self._blocker(item)) is not None:
+            self._blocked(item, f"waits for {_described(*blocker)}")
+        return _BLOCKED_TIMEOUT
+
+    def _overdue(self, item: Object) -> bool:
+        """Whether a deleted object should be gone. Its deletionTimestamp is the end of its grace period."""
+        due = item.metadata.deletion_timestamp
+        return due is not None and (self.clock.now() - due).total_seconds() >= _BLOCKED_TIMEOUT
+
+    def _blocked(self, owner: Object, why: str) -> None:
+        """Only the collector knows the dependents of all kinds, so `kybern why` learns of them from this event."""
+        self.events.record(owner, wellknown.EVENT_DELETION_BLOCKED, f"Its deletion {why}", type=WARNING)
+
+    def _blocker(self, owner: Object) -> tuple[Resource, Object] | None:
+        """A direct or indirect dependent that holds up a foreground deletion, and is not just taking its time."""
+        waiting, seen = [owner], {owner.uid}
+        while waiting:
+            parent = waiting.pop()
+            for resource, item in self._dependents(parent):
+                if not references.blocking(parent, (item,)):
+                    continue
+                if item.uid == owner.uid:
+                    # They wait for each other.
+                    return resource, item
+                if item.uid in seen or (item.deleting and not self._overdue(item)):
+                    continue
+                seen.add(item.uid)
+                if not (item.deleting and references.FOREGROUND in item.metadata.finalizers):
+                    return resource, item
+                waiting.append(item)
         return None
 
     async def _owner(self, item: Object, ref: OwnerReference) -> OwnerState:
@@ -279,6 +322,12 @@ class GarbageCollector(Controller):
     async def _patch(self, resource: Resource, item: Object, meta: dict[str, Any]) -> Object:
         meta = {"uid": item.uid, "resourceVersion": item.metadata.resource_version, **meta}
         return decode(await self.client.patch(resource, item.name, {"metadata": meta}, item.namespace), Object)
+
+
+def _described(resource: Resource, blocker: Object) -> str:
+    place = f" in namespace {blocker.namespace}" if blocker.namespace else ""
+    state = "was deleted but is not gone" if blocker.deleting else "has not been deleted"
+    return f"{resource.qualified}/{blocker.name}{place}, which has blockOwnerDeletion and {state}"
 
 
 def _owners(item: Object) -> list[str]:

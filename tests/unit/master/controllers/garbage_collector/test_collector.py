@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 
@@ -9,7 +10,7 @@ import pytest
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
-from kybern.api.resources import CONFIG_MAPS, NODES, SECRETS, Resource
+from kybern.api.resources import CONFIG_MAPS, EVENTS, NODES, SECRETS, Resource
 from kybern.client.controller import Controller
 from kybern.clock import run_virtual
 from kybern.document import Document
@@ -181,5 +182,51 @@ def test_orphaning_misses_no_dependent_of_a_kind_without_a_cache(
                 await collector.reconcile(OWNER)
                 assert [call.key.name for call in world.client.calls] == ["child", "owner"]
                 assert owners(world) == []
+
+    run_virtual(scenario())
+
+
+@pytest.mark.parametrize("change", ["deleted", "unreferenced", "unblocking"])
+@pytest.mark.parametrize(
+    ("resource", "namespace", "kind"), [(NODES, "", "ConfigMap"), (SECRETS, "shop", "ConfigMap"), (NODES, "", "Widget")]
+)
+def test_any_dependent_that_stops_blocking_wakes_its_owner(
+    resource: Resource, namespace: str, kind: str, change: str
+) -> None:
+    async def scenario() -> None:
+        world = World()
+        place = {"namespace": namespace} if namespace else {}
+        held = {**DELETED, "finalizers": ["example.com/a"], **place}
+        put(world, CONFIG_MAPS, "owner", **FOREGROUND)
+        put(world, resource, "child", ref("owner", kind, blockOwnerDeletion=True), **held)
+        async with world.running():
+            await asyncio.sleep(5)
+            assert "foregroundDeletion" in meta(world, CONFIG_MAPS, "owner")["finalizers"]
+            changes: dict[str, Document] = {
+                "deleted": {"finalizers": None},
+                "unreferenced": {"ownerReferences": None},
+                "unblocking": {"ownerReferences": [ref("owner", kind)]},
+            }
+            await world.client.patch(resource, "child", {"metadata": changes[change]}, namespace)
+            await asyncio.sleep(5)
+            assert meta(world, CONFIG_MAPS, "owner")["finalizers"] == ["example.com/a"]
+
+    run_virtual(scenario())
+
+
+@pytest.mark.parametrize("in_grace_period", [False, True])
+def test_an_event_names_the_dependent_that_blocks_a_deletion(in_grace_period: bool) -> None:
+    async def scenario() -> None:
+        world = World()
+        since = {"deletionTimestamp": "2000-01-01T00:00:00Z"}
+        grace = {"deletionTimestamp": "2100-01-01T00:00:00Z", "finalizers": ["a.b/c"]} if in_grace_period else {}
+        put(world, CONFIG_MAPS, "owner", **FOREGROUND | since)
+        put(world, SECRETS, "child", ref("owner", blockOwnerDeletion=True), **FOREGROUND | since)
+        put(world, NODES, "last", ref("child", "Secret", blockOwnerDeletion=True), **grace)
+        async with world.running():
+            await asyncio.sleep(40)
+        said = {e["involvedObject"]["name"]: e for e in world.client.all(EVENTS) if e["reason"] == "DeletionBlocked"}
+        assert set(said) == (set() if in_grace_period else {"owner", "child"})
+        assert all("waits for nodes/last, which" in event["message"] for event in said.values())
 
     run_virtual(scenario())

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequenc
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from kybern.api.resources import Registry, Resource
+from kybern.api.resources import NAMESPACES, Registry, Resource
 from kybern.client.interface import Fence, Past, PatchType, WatchEvent
 
 
@@ -44,6 +44,15 @@ class Target:
     subresource: str = ""
     # The version that the client named, once `resource` has been replaced by the stored one.
     requested: Resource | None = None
+
+    def request_namespace(self, verb: str) -> str:
+        """The namespace in which a request is authorized, audited and queued.
+
+        As in Kubernetes, a request for one Namespace is a request within it. The verb counts too, since a gRPC request
+        or an apply can name what it creates, and no RoleBinding may allow that.
+        """
+        within_itself = self.resource == NAMESPACES and verb in ("get", "update", "patch", "delete")
+        return self.name if within_itself else self.namespace
 
 
 @dataclass(frozen=True, slots=True)

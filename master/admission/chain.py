@@ -18,6 +18,7 @@ from master.admission.plugins.default_tolerations import DefaultTolerationSecond
 from master.admission.plugins.external_ips import ExternalIps
 from master.admission.plugins.limit_ranger import LimitRanger, LimitRangerDefaults
 from master.admission.plugins.mountable_secrets import MountableSecrets
+from master.admission.plugins.namespace_grants import NamespaceGrants
 from master.admission.plugins.namespace_lifecycle import NamespaceLifecycle
 from master.admission.plugins.node_claims import NodeClaims
 from master.admission.plugins.node_restriction import NodeRestriction
@@ -134,6 +135,7 @@ def default_chain(
             MountableSecrets(lookup),
             ExternalIps(lookup, settings),
             ClusterSettings(lookup, authorizer, settings.current),
+            NamespaceGrants(authorizer),
             LimitRanger(lookup),
             ValidatingPolicyAdmission(lookup, registry, authorizer),
             ValidatingWebhookAdmission(lookup, webhooks, authorizer, registry),

@@ -181,7 +181,8 @@ class ApiHandlers(Handlers):
 
     @override
     async def permit(self, user: User, verb: str, target: Target) -> None:
-        access = AccessRequest(user, verb, target.resource, target.namespace, target.name, target.subresource)
+        namespace = target.request_namespace(verb)
+        access = AccessRequest(user, verb, target.resource, namespace, target.name, target.subresource)
         await self._context.authorizer.check(access)
 
     @override

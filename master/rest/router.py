@@ -230,9 +230,9 @@ class Router:
             verb = "watch"
         stream = self._stream(resource, path)
         info.verb, info.resource, info.subresource = verb, resource, path.subresource
-        info.namespace, info.name, info.dry_run = path.namespace, path.name, query.get("dryRun", "")
-        info.long_running = verb == "watch" or stream is not None
         target = Target(resource, path.namespace, path.name, path.subresource)
+        info.namespace, info.name, info.dry_run = target.request_namespace(verb), path.name, query.get("dryRun", "")
+        info.long_running = verb == "watch" or stream is not None
         call = ResourceRequest(request, user, target, query)
         if self._main is not None and resource.group == NODE_METRICS.group and verb in ("get", "list"):
             return await self._main.forward(request, user)

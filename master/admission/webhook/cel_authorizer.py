@@ -13,7 +13,7 @@ from kybern.api import cel
 from kybern.api.cel import BudgetError
 from kybern.api.cel.functions.authorizer import Authorizer as Value
 from kybern.api.cel.functions.authorizer import AuthorizerAttributes, AuthorizerDecision, ResourceCheck
-from kybern.api.resources import Resource
+from kybern.api.resources import NAMESPACES, Resource
 from master.admission.attributes import AdmissionRequest
 from master.auth import users
 from master.auth.attributes import AccessRequest
@@ -44,7 +44,7 @@ class CachingAuthorizer:
             group=resource.group,
             resource=resource.plural,
             subresource=self._request.subresource,
-            namespace=self._request.namespace,
+            namespace=self._request.name if resource == NAMESPACES else self._request.namespace,
             name=self._request.name,
         )
         return Value(self._decide, AuthorizerAttributes(), requestResource=ResourceCheck(self._decide, about))

@@ -52,7 +52,8 @@ class Caller:
         Raises:
             StatusError: 429 when it has waited too long.
         """
-        info = RequestInfo("POST", self.user, verb, target.resource, target.namespace, target.name, target.subresource)
+        namespace = target.request_namespace(verb)
+        info = RequestInfo("POST", self.user, verb, target.resource, namespace, target.name, target.subresource)
         info.long_running = verb == "watch"
         if self._audit is None:
             async with self._queues.turn(info):

@@ -58,7 +58,7 @@ class ServerContext:
             name = selection.exact("metadata.name") or ""
             node = selection.exact("spec.nodeName") or ""
         access = AccessRequest(
-            user, verb, target.resource, target.namespace, target.name, target.subresource, name, node
+            user, verb, target.resource, target.request_namespace(verb), target.name, target.subresource, name, node
         )
         await self.authorizer.check(access)
         _supported(verb, target)

@@ -141,3 +141,11 @@ async def test_grpc_requests_are_audited(api: Api, tmp_path: Path) -> None:
     ]  # fmt: skip
     assert (logged[0]["requestObject"]["data"], logged[0]["sourceIPs"]) == ({"key": "value"}, ["127.0.0.1"])
     assert (logged[2]["objectRef"]["name"], logged[2]["annotations"][DECISION]) == ("login", "forbid")
+
+
+async def test_a_request_for_a_namespace_is_audited_within_it(api: Api, tmp_path: Path) -> None:
+    with audit_log(tmp_path, "Metadata") as log:
+        async with serve(api.handlers, api.server.authenticator, tmp_path, log) as served, served.session() as session:
+            for path in ("/api/v1/namespaces/default", "/api/v1/namespaces"):
+                await (await session.get(path)).read()
+    assert [event["objectRef"].get("namespace") for event in events(tmp_path)] == ["default", None]

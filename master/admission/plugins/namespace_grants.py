@@ -1,0 +1,37 @@
+"""Guards the annotations of a Namespace by which an administrator grants it something, such as hosts of Ingresses."""
+
+from __future__ import annotations
+
+from kybern.api import errors, resources
+from kybern.document import Document
+from master.admission.attributes import AdmissionRequest
+from master.auth.attributes import AccessRequest
+from master.auth.authorizer import Authorizer
+
+_PREFIX = "kybern.io/"
+
+
+class NamespaceGrants:
+    """A RoleBinding can allow changing its own Namespace, but these annotations take something from other tenants."""
+
+    def __init__(self, authorizer: Authorizer) -> None:
+        self._authorizer = authorizer
+
+    async def admit(self, request: AdmissionRequest) -> None:
+        """Refuse a change of them by a user who may write the Namespace only through a RoleBinding."""
+        if request.resource != resources.NAMESPACES or request.document is None or request.old is None:
+            return
+        changed = _grants(request.document) ^ _grants(request.old)
+        if not changed:
+            return
+        for verb in ("update", "patch"):
+            access = AccessRequest(request.user, verb, request.resource, "", request.name, request.subresource)
+            if (await self._authorizer.decide(access)).allowed:
+                return
+        why = f"changing the annotation {min(changed)[0]} takes the right to update namespaces at the cluster scope"
+        raise errors.forbidden("namespaces", "", request.name, why)
+
+
+def _grants(namespace: Document) -> set[tuple[str, str]]:
+    annotations = (namespace.get("metadata") or {}).get("annotations") or {}
+    return {(key, value) for key, value in annotations.items() if key.startswith(_PREFIX)}

@@ -79,7 +79,8 @@ class RbacAuthorizer:
             size = sum(len(part) if isinstance(part, str) else sum(map(len, part)) + len(part) for part in key)
             if size <= _MAX_KEY_SIZE:
                 self._cache[key] = grants
-        name = access.name or access.selected_name
+        # As in Kubernetes, a field selector does not turn deletecollection into a request for one name.
+        name = access.name or (access.selected_name if access.verb in ("list", "watch") else "")
         for grant in grants:
             if not grant.names or name in grant.names:
                 return grant.verdict

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Any
 
 import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.kinds import rbac
 from kybern.api.resources import Resource
 from master.auth import users
-from master.interface import ANONYMOUS, Target, User
+from master.interface import ANONYMOUS, DeleteOptions, ListOptions, Target, User
 from tests.integration.apiserver.api import Api, config_map, node, pod
 
 N1 = User("system:node:n1", ("system:nodes", users.AUTHENTICATED))
@@ -228,3 +230,59 @@ async def test_a_node_creates_only_mirror_pods(api: Api) -> None:
     good["metadata"] |= {**mark, "ownerReferences": [owner]}
     created = await node_api.create(resources.PODS, good)
     assert "volumes" not in created["spec"]
+
+
+async def _tenant(api: Api, role: str, kind: str = "ClusterRole") -> Api:
+    """A user who is bound to a role in the namespace shop."""
+    await api.create(resources.NAMESPACES, {"metadata": {"name": "shop"}}, "")
+    binding = {"roleRef": {"kind": kind, "name": role}, "subjects": [{"kind": "User", "name": "ann"}]}
+    await api.create(rbac.ROLE_BINDINGS, {"metadata": {"name": "ann"}, **binding}, "shop")
+    return api.as_user(User("ann", (users.AUTHENTICATED,)))
+
+
+async def test_a_role_binding_reaches_its_own_namespace_object_and_no_other(api: Api) -> None:
+    await api.bootstrap()
+    ann = await _tenant(api, "cluster-admin")
+    label = {"metadata": {"labels": {"a": "b"}}}
+    await ann.get(resources.NAMESPACES, "shop", "")
+    await ann.patch(resources.NAMESPACES, "shop", label, namespace="")
+    await forbidden(ann.get(resources.NAMESPACES, "default", ""), 'in the namespace "default"')
+    await forbidden(ann.patch(resources.NAMESPACES, "default", label, namespace=""))
+    await forbidden(ann.list(resources.NAMESPACES, ""), "at the cluster scope")
+    for verb in ("create", "list", "watch", "deletecollection"):
+        await forbidden(api.handlers.permit(ann.user, verb, Target(resources.NAMESPACES, name="shop")), "cluster scope")
+    await ann.delete(resources.NAMESPACES, "shop", "")
+
+
+async def test_a_role_binding_cannot_grant_its_namespace_hosts_or_addresses(api: Api) -> None:
+    await api.bootstrap()
+    ann = await _tenant(api, "cluster-admin")
+    for key in ("kybern.io/reserved-hosts", "kybern.io/allowed-source-ranges"):
+        grant, removal = ({"metadata": {"annotations": {key: value}}} for value in ("a", None))
+        await forbidden(ann.patch(resources.NAMESPACES, "shop", grant, namespace=""), key)
+        await api.patch(resources.NAMESPACES, "shop", grant, namespace="")
+        await forbidden(ann.patch(resources.NAMESPACES, "shop", removal, namespace=""), key)
+    await ann.patch(resources.NAMESPACES, "shop", {"metadata": {"annotations": {"a": "b"}}}, namespace="")
+
+
+async def test_a_namespace_admin_may_only_read_their_namespace_object(api: Api) -> None:
+    await api.bootstrap()
+    # No controller aggregates roles here.
+    parts = [await api.get(rbac.CLUSTER_ROLES, f"system:aggregate-to-{r}", "") for r in ("view", "edit", "admin")]
+    rules = [rule for part in parts for rule in part["rules"]]
+    await api.create(rbac.CLUSTER_ROLES, {"metadata": {"name": "whole-admin"}, "rules": rules}, "")
+    ann = await _tenant(api, "whole-admin")
+    await ann.get(resources.NAMESPACES, "shop", "")
+    for verb, sub in product(("update", "patch", "delete"), ("", "status", "finalize")):
+        await forbidden(api.handlers.permit(ann.user, verb, Target(resources.NAMESPACES, "", "shop", sub)))
+    more = [{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["patch"]}]
+    await forbidden(ann.create(rbac.ROLES, {"metadata": {"name": "more"}, "rules": more}, "shop"), "not currently held")
+
+
+async def test_a_field_selector_gives_deletecollection_no_resource_name(api: Api) -> None:
+    ann = await _tenant(api, "one", "Role")
+    rule = {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["*"], "resourceNames": ["a"]}
+    await api.create(rbac.ROLES, {"metadata": {"name": "one"}, "rules": [rule]}, "shop")
+    target, named = Target(resources.CONFIG_MAPS, "shop"), ListOptions(fields="metadata.name=a")
+    await api.handlers.list(ann.user, target, named)
+    await forbidden(api.handlers.delete_collection(ann.user, target, named, DeleteOptions()))

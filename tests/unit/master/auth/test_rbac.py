@@ -73,9 +73,13 @@ async def test_a_missing_role_grants_nothing_and_is_not_taken_for_the_cluster_ro
 
 
 async def test_a_remembered_rbac_decision_serves_no_other_request() -> None:
-    rules = (policy_rule("get", "", "secrets", name) for name in "ab")
+    rules = (policy_rule(verb, "", "secrets", name) for verb in ("get", "list") for name in "ab")
     async with lookup_of(*granted(*rules)) as (_, authorizer):
-        for access in (get_secret(), get_secret(name="b"), replace(get_secret(name=""), selected_name="b")):
+        for access in (
+            get_secret(),
+            get_secret(name="b"),
+            replace(get_secret(name=""), verb="list", selected_name="b"),
+        ):
             assert authorizer.roles.decide(access).allowed
         for access in (
             get_secret(name="c"),

@@ -165,7 +165,7 @@ class Scheduler:
                 document = await self._client.get(resources.PODS, member.key.name, member.namespace)
                 await self.extenders.ask(member, names, msgspec.json.decode(document))
         except (ExtenderError, StatusError) as error:
-            self.status_updater.update(info.pod, "SchedulerError", str(error))
+            self._failed(info, "SchedulerError", str(error))
             self.queue.retry(info.uid)
         else:
             # It may have been placed with its gang meanwhile, or changed, or deleted.
@@ -310,6 +310,11 @@ class Scheduler:
         finally:
             slot.release()
 
+    def _failed(self, info: PodInfo, reason: str, message: str) -> None:
+        """Report a failed attempt in an event and in the pod's condition. A webhook may refuse either."""
+        self._events.record(info.pod, "FailedScheduling", message, type=WARNING)
+        self.status_updater.update(info.pod, reason, message)
+
     def _stay(self, idea: Preemption) -> None:
         """After a failed preemption, restore the victims that were not deleted."""
         for victim in idea.victims:
@@ -336,14 +341,14 @@ class Scheduler:
                 # If it is bound all the same, the cache will show it, and it leaves the queue.
                 self.queue.retry(info.uid)
                 if isinstance(error, UnfitError):
-                    self.status_updater.update(info.pod, "Unschedulable", f"not bound to {node}: {error}")
+                    self._failed(info, "Unschedulable", f"not bound to {node}: {error}")
                 elif error.reason not in (Reason.NOT_FOUND, Reason.CONFLICT) and error.code not in (429, 503, 504):
                     # A webhook or a policy refuses the binding.
-                    self.status_updater.update(info.pod, "SchedulerError", f"not bound to {node}: {error}")
+                    self._failed(info, "SchedulerError", f"not bound to {node}: {error}")
         except Exception as error:
             log.exception("a plugin failed on %s", info.key)
             self._unreserve(info)
-            self.status_updater.update(info.pod, "SchedulerError", f"a plugin failed: {error!r}")
+            self._failed(info, "SchedulerError", f"a plugin failed: {error!r}")
             self.queue.retry(info.uid)
         else:
             self.queue.remove(info.uid)

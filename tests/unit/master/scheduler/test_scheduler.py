@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.api.errors import unavailable
+from kybern.api.errors import StatusError, unavailable
 from kybern.client.controller import ControllerContext
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
@@ -148,6 +148,21 @@ def test_failed_binding_is_retried_and_releases_assumed_resources() -> None:
             await cluster.pod("c", requests={"cpu": "1"})
             await asyncio.sleep(1)
             assert cluster.where("c") == ""
+
+    run_virtual(main())
+
+
+def test_a_refused_binding_gets_a_failed_scheduling_event() -> None:
+    async def main() -> None:
+        cluster = Cluster()
+        cluster.node("n1", cpu="2")
+        async with cluster.running():
+            await asyncio.sleep(1)
+            await cluster.pod("a")
+            cluster.client.fail_next("create", StatusError(500, "InternalError", "the webhook is down"))
+            await asyncio.sleep(10)
+        said = {event["reason"]: event["message"] for event in cluster.client.all(resources.EVENTS)}
+        assert "the webhook is down" in said["FailedScheduling"]
 
     run_virtual(main())
 

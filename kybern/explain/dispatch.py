@@ -16,14 +16,14 @@ from kybern.api.kinds.admissionregistration import (
     VALIDATING_POLICIES,
     VALIDATING_WEBHOOKS,
 )
-from kybern.api.resources import Resource
+from kybern.api.resources import NAMESPACES, Resource
 from kybern.api.types import Node, Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.formatting import ref
 from kybern.explain.kinds import extensions
-from kybern.explain.kinds.finalizers import explain_terminating
+from kybern.explain.kinds.finalizers import explain_blocked, explain_terminating
 from kybern.explain.kinds.generic import explain_any, explain_autoscaler, explain_budget, explain_namespace
 from kybern.explain.kinds.ignored import not_carried_out
 from kybern.explain.kinds.jobs import explain_cron_job, explain_job
@@ -99,7 +99,8 @@ def explain(world: ClusterState, resource: Resource, namespace: str, name: str) 
     if subject is None:
         raise _not_found(world, resource, namespace, name)
     verdict = with_events(world, subject, _diagnose(world, resource, subject))
-    if verdict.state is State.FINE and world.incomplete:
+    # A Namespace's tenants may read it, but not its events, which are in `default`. Its own document tells enough.
+    if verdict.state is State.FINE and world.incomplete and resource != NAMESPACES:
         verdict = replace(verdict, state=State.UNKNOWN)
     owners = tuple(reversed(above(world, subject)))
     about = ref(subject, resource.kind)
@@ -115,6 +116,8 @@ def diagnose(world: ClusterState, resource: Resource, namespace: str, name: str)
 
 
 def _diagnose(world: ClusterState, resource: Resource, subject: Object) -> Diagnosis:
+    if (blocked := explain_blocked(world, subject)) is not None:
+        return blocked
     if subject.deleting and resource.qualified not in _KNOW_DELETION:
         return explain_terminating(world, subject)
     return _BY_KIND.get(resource.qualified, _ANY).explain(world, subject)
@@ -142,6 +145,9 @@ def with_reported(explanation: Explanation, found: Sequence[Finding]) -> Explana
     position = next((i for i, link in enumerate(explanation.chain) if link.object == explanation.object), 0)
     owners, chain = explanation.chain[:position], explanation.chain[position:]
     own = (explanation.finding, *explanation.others) if explanation.finding is not None else ()
+    # A daemon's finding about an object says more than the condition in which it has put the same fault.
+    reported = {finding.object for finding in found if finding.severity is Severity.CRITICAL}
+    own = tuple(f for f in own if f.reason != "ConditionFails" or f.object not in reported)
     known = {finding.key for finding in own}
     verdict = also(Diagnosis(explanation.state, chain, own), [f for f in found if f.key not in known])
     if verdict.state is State.FINE and any(finding.severity is Severity.UNKNOWN for finding in found):

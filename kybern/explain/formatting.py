@@ -66,7 +66,11 @@ def size(amount: float) -> str:
 def sentence(text: str, limit: int = 300) -> str:
     """Shorten a program's message to one line without a full stop."""
     line = " ".join(text.split()).rstrip(".")
-    return line if len(line) <= limit else f"{line[: limit - 1]}…"
+    if len(line) <= limit:
+        return line
+    # At the end of a word, unless that would drop most of the text.
+    end = line.rfind(" ", limit // 2, limit)
+    return f"{line[: end if end > 0 else limit - 1]}…"
 
 
 def limit_of(spec: Container | None, resource: str) -> str:

@@ -18,6 +18,7 @@ from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState, Ports
 from kybern.explain.dispatch import diagnose, with_events
 from kybern.explain.formatting import ref
+from kybern.explain.kinds.finalizers import explain_blocked
 from kybern.explain.model import Diagnosis, State, fine
 from kybern.explain.owners import home
 from kybern.findings import Finding, Next, Ref, Severity, merged
@@ -77,7 +78,7 @@ def examine(world: ClusterState, subject: Subject) -> Result:
         return Result()
     where = workload_of(world, found)
     if subject.only_events:
-        verdict: Diagnosis | None = with_events(world, found, fine(subject.ref, ""))
+        verdict: Diagnosis | None = explain_blocked(world, found) or with_events(world, found, fine(subject.ref, ""))
     else:
         verdict = diagnose(world, subject.resource, subject.namespace, subject.name)
     if verdict is None:

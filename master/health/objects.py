@@ -17,6 +17,7 @@ from kybern.api.types.base import Object, ObjectMeta, View, decode
 from kybern.api.types.cluster import ObjectReference
 from kybern.api.types.ingresses import SERVED
 from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED
+from kybern.api.wellknown import EVENT_DELETION_BLOCKED
 from kybern.clock import Clock
 from kybern.explain.cluster_state import Answer, Ports
 from kybern.explain.kinds.containers import is_stop_by_node
@@ -168,7 +169,7 @@ class ObjectChecks:
     def _with_events(self, now: datetime) -> Iterator[tuple[_Group, Subject]]:
         """The objects of any kind of which an event says that something is not carried out."""
         for about, reason, _ in self._events.kept.values():
-            if reason != RULES_REFUSED and reason not in EVENT_REASONS:
+            if reason not in (RULES_REFUSED, EVENT_DELETION_BLOCKED) and reason not in EVENT_REASONS:
                 continue
             resource = self._registry.by_kind(about.api_version, about.kind)
             if resource is None or resource.computed or not self._cacher.count(resource):

@@ -117,12 +117,20 @@ _CASES: tuple[tuple[str, Callable[[_Case], Finding]], ...] = (
 )  # fmt: skip
 
 
-def refused(message: str, where: Ref) -> Finding:
-    """Why pods (or other objects) of `where` are not created."""
+def by_admission(message: str, where: Ref) -> Finding | None:
+    """The finding about a refusal by admission that a message quotes, whatever was written; None without one."""
     text = " ".join(message.split())
     for pattern, explain in _CASES:
         if matched := re.search(pattern, text):
             return explain(_Case(matched, where))
+    return None
+
+
+def refused(message: str, where: Ref) -> Finding:
+    """Why pods (or other objects) of `where` are not created."""
+    if (finding := by_admission(message, where)) is not None:
+        return finding
+    text = " ".join(message.split())
     reason = _SUBJECT.sub("", text).removeprefix("Error creating: ")
     if _INTERNAL_ERROR in reason:
         cause = f"The API fails to create it: {sentence(reason.partition(_INTERNAL_ERROR)[2])}."

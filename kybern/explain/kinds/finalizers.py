@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+
 from kybern.api import wellknown
 from kybern.api.types.base import Object
 from kybern.explain.cluster_state import ClusterState
-from kybern.explain.formatting import ago, kubectl, ref, several
+from kybern.explain.formatting import ago, kubectl, ref, sentence, several
 from kybern.explain.model import Diagnosis, broken, waiting
 from kybern.findings import Finding, Next, Ref
 
 # Seconds a controller may take before it counts as stuck.
 _STUCK_AFTER = 30
+# Seconds for which the garbage collector's event counts: it is repeated while it holds.
+_BLOCKED_LASTS = 600
+_BLOCKER = re.compile(r"waits for (?P<object>\w[\w.-]*/\S+)(?: in namespace (?P<namespace>\S+))?, which")
 _KNOWN = {
     "foregroundDeletion": "the objects that it manages are deleted first",
     "orphan": "the objects that it manages are freed first",
@@ -36,6 +42,22 @@ def explain_terminating(world: ClusterState, about: Object) -> Diagnosis:
     if since is not None and (world.now - since).total_seconds() < _STUCK_AFTER:
         says = f"has been terminating for {lasts}"
     return broken(named, says, _held(named, strange))
+
+
+def explain_blocked(world: ClusterState, about: Object) -> Diagnosis | None:
+    """The verdict on a deleted object of which the garbage collector has said what holds it; None for any other."""
+    if not about.deleting or {"foregroundDeletion", "orphan"}.isdisjoint(about.metadata.finalizers):
+        return None
+    event = next((e for e in world.events(about) if e.reason == wellknown.EVENT_DELETION_BLOCKED), None)
+    if event is None or (world.now - world.time_of(event)).total_seconds() > _BLOCKED_LASTS:
+        return None
+    step = Next("See what else is wrong in the cluster", "kybern status")
+    if blocker := _BLOCKER.search(event.message):
+        place = ("-n", blocker["namespace"]) if blocker["namespace"] else ()
+        text = "Ask about that object; then delete it, or remove its ownerReference"
+        step = Next(text, shlex.join(["kybern", "why", blocker["object"], *place]))
+    says = f"was deleted {ago(about.metadata.deletion_timestamp, world.now)} ago and is held"
+    return broken(ref(about), says, Finding("FinalizerHolds", f"{sentence(event.message, 600)}.", step))
 
 
 def _held(named: Ref, finalizers: list[str]) -> Finding:

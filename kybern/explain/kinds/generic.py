@@ -9,6 +9,7 @@ from kybern.api.types import Pod
 from kybern.api.types.base import Condition
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.formatting import count, kubectl, ref, sentence
+from kybern.explain.kinds.admission import by_admission
 from kybern.explain.kinds.ignored import warnings_about
 from kybern.explain.kinds.pods import explain_pods
 from kybern.explain.kinds.workloads import unattended
@@ -75,6 +76,11 @@ def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
         if condition is not None and condition.reason == "ScalingDisabled":
             return fine(about, f"does nothing while {kind} {name} is scaled to 0")
         if condition is not None and condition.status == "False":
+            if condition_type == "AbleToScale":
+                cause = f"It cannot scale {kind} {name}: {sentence(condition.message or condition.reason)}."
+                step = Next("Check the autoscaler's target", kubectl(scaler.namespace, "describe", str(about)))
+                finding = by_admission(condition.message, about) or Finding("FailedRescale", cause, step)
+                return broken(about, "does not scale", finding)
             cause = f"It has no metrics: {sentence(condition.message or condition.reason)}."
             step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
             if group := _ADAPTER_GROUPS.get(condition.reason):

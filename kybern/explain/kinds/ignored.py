@@ -9,7 +9,9 @@ from kybern.api.types import Event
 from kybern.api.types.base import Object
 from kybern.explain.cluster_state import ClusterState
 from kybern.explain.formatting import kubectl, ref, sentence
+from kybern.explain.kinds.admission import by_admission
 from kybern.findings import Finding, Next, Severity
+from kybern.struct import replace
 
 # Seconds for which an event counts: it is repeated with each attempt.
 _LASTS = 600.0
@@ -46,4 +48,5 @@ def not_carried_out(world: ClusterState, subject: Object) -> Iterator[Finding]:
         if abs((world.now - world.time_of(event)).total_seconds()) < _LASTS:
             step = Next(EVENT_REASONS[event.reason], kubectl(about.namespace, "describe", str(about)))
             cause = f"{about.kind} {about.name}: {sentence(event.message)}."
-            yield Finding(event.reason, cause, step, about, severity=Severity.WARNING)
+            finding = by_admission(event.message, about) or Finding(event.reason, cause, step)
+            yield replace(finding, object=finding.object or about, severity=Severity.WARNING)

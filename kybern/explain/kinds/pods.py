@@ -158,6 +158,9 @@ def _unscheduled(world: ClusterState, pod: Pod, about: Ref, where: Ref) -> Diagn
     scheduled = pod.condition("PodScheduled")
     if scheduled is not None and scheduled.message:
         return broken(about, "has no node", explain_unschedulable(world, pod, scheduled.message, where))
+    # The webhook that refuses its binding may refuse its status too.
+    if (failure := next((e for e in world.events(pod) if e.reason == "FailedScheduling"), None)) is not None:
+        return broken(about, "has no node", explain_unschedulable(world, pod, failure.message, where))
     if pod.spec.scheduler_name != _DEFAULT_SCHEDULER:
         cause = f"It waits for the scheduler {pod.spec.scheduler_name}, which has not looked at it."
         step = edit(where, "Start that scheduler, or take schedulerName out of the pod template")

@@ -14,10 +14,13 @@ from kybern.api.resources import NODES
 from kybern.api.types import Node, Pod, Taint
 from kybern.explain.cluster_state import ClusterState
 from kybern.explain.formatting import count, labels, sentence, several, size
+from kybern.explain.kinds.admission import by_admission
 from kybern.explain.owners import edit, set_in
 from kybern.findings import Finding, Next, Ref
 
 _PART = re.compile(r"(?P<number>\d+) (?P<text>.+)")
+# How the scheduler says that something else than the choice of a node has failed.
+_FAILURE = re.compile(r"^not bound to |a plugin failed: ")
 _HINDERING = ("NoSchedule", "NoExecute")
 # Taints that the cluster itself puts on nodes.
 # Taints that follow from a node's conditions. Tolerating or removing one cures nothing.
@@ -69,11 +72,18 @@ _RULES: Mapping[str, tuple[str, str, str]] = {
 
 
 def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Ref) -> Finding:
-    """Why no node fits a pod. `message` is the scheduler's."""
-    if "persistentvolumeclaim" in message.lower():
+    """Why a pod gets no node. `message` is the scheduler's."""
+    scheduled = pod.condition("PodScheduled")
+    failed = bool(_FAILURE.search(message)) or (scheduled is not None and scheduled.reason == "SchedulerError")
+    if failed and (finding := by_admission(message, where)) is not None:
+        return finding
+    if "persistentvolumeclaim" in message.lower() or (failed and re.search(r"\b(persistent)?volumes? ", message)):
         return Finding(
             "VolumeNotBound", f"Its volume is not ready yet: {_told(message)}.", edit(where, "Fix the claim")
         )
+    if failed:
+        step = Next("Repair what fails, such as an extender; the scheduler keeps trying", "kybern status")
+        return Finding("SchedulingFails", f"The scheduler fails to place it: {_told(message)}.", step)
     nodes = world.find(NODES, Node)
     if not nodes:
         if world.may_find(NODES):

@@ -18,8 +18,10 @@ from kybern.api.helpers import node_findings
 from kybern.api.kinds.apps import DAEMON_SETS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
-from kybern.api.kinds.rbac import ROLE_BINDINGS
+from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.types.acme import AcmeTable, Attempts
+from kybern.api.types.base import Object, decode
+from kybern.client.interface import Propagation
 from kybern.clock import LoopClock, rfc3339, run_virtual
 from kybern.config.models import Acme
 from kybern.explain.cluster_state import Ports, Tail
@@ -426,3 +428,27 @@ def test_an_acme_wait_from_a_wrong_clock_ends():
     orders = {"near": Attempts(1, now + 3600), "far": Attempts(1, now + 30 * schedule.DAY)}
     table = schedule.carried_over(replace(table, orders=orders), settings, {"near", "far"}, now)
     assert {host: attempts.next_attempt for host, attempts in table.orders.items()} == {"near": now + 3600, "far": 0}
+
+
+@virtual
+async def test_a_blocked_foreground_deletion_is_a_finding_until_its_dependent_goes():
+    async with checked() as cluster:
+        client = cluster.client
+        owner = decode(await client.create(resources.CONFIG_MAPS, {"metadata": {"name": "o"}}, NAMESPACE), Object)
+        reference = {"apiVersion": "v1", "kind": "ConfigMap", "name": "o", "uid": owner.uid, "blockOwnerDeletion": True}
+        await client.create(CLUSTER_ROLES, {"metadata": {"name": "child", "ownerReferences": [reference]}})
+        await client.delete(resources.CONFIG_MAPS, "o", NAMESPACE, propagation=Propagation.FOREGROUND)
+        await asyncio.sleep(70)
+        (finding,) = [f for f in await cluster.monitor.findings() if f.reason == "FinalizerHolds"]
+        assert finding.next.command == "kybern why clusterroles.rbac.authorization.k8s.io/child"
+        await client.delete(CLUSTER_ROLES, "child")
+        await asyncio.sleep(5)
+        assert await cluster.found() == []
+
+
+@virtual
+async def test_a_tenant_asks_why_about_their_namespace():
+    async with checked() as cluster:
+        await cluster.let_tenant_view()
+        await asyncio.sleep(5)
+        assert (await cluster.why(resources.NAMESPACES, NAMESPACE, TENANT)).state == "Fine"

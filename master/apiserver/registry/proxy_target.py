@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from ipaddress import ip_address
-from random import Random
 from typing import Any, NamedTuple
 
 from kybern.api import errors, resources
 from kybern.api.helpers.pods.pod_security import is_confined
 from master.apiserver.registry.context import ServerContext
 from master.apiserver.registry.pod_location import PodLocator, agent_address
+from master.apiserver.registry.service_endpoints import custom_slices, ready
 from master.interface import Backend, PodLocation, Target
 
 
@@ -58,10 +58,14 @@ class ProxyResolver:
         if service is None:
             raise errors.not_found("services", "", requested.name)
         port = port_of_service(service.document(), requested)
-        endpoints = await lookup.get(resources.ENDPOINTS, target.namespace, requested.name)
-        choice = choose(endpoints.document() if endpoints else {}, port, self._context.rng)
-        if choice is None:
+        slices = custom_slices(lookup, target.namespace, requested.name)
+        # A Service with slices of its own rarely has Endpoints: asking the store for them would slow every call.
+        where = resources.ENDPOINTS, target.namespace, requested.name
+        endpoints = lookup.cached(*where) if slices else await lookup.get(*where)
+        candidates = ready(endpoints.document() if endpoints else {}, slices, port)
+        if not candidates:
             raise errors.unavailable(f'no endpoints available for service "{requested.name}"')
+        choice = self._context.rng.choice(candidates)
         if choice.pod:
             return await self._in_pod(target.namespace, requested._replace(name=choice.pod), choice.port)
         return Backend(choice.port, requested.secure, host=proxyable(choice.address))
@@ -136,30 +140,6 @@ def port_of_service(service: Mapping[str, Any], requested: SchemeNamePort) -> st
         if requested.port in (port.get("name", ""), str(port.get("port"))) or (not requested.port and len(ports) == 1):
             return str(port.get("name", ""))
     raise errors.unavailable(f'no service port "{requested.port}" found for service "{requested.name}"')
-
-
-class ChosenEndpoint(NamedTuple):
-    """One endpoint of a Service; `pod` is empty when none is known to stand behind the address."""
-
-    address: str
-    port: int
-    pod: str
-
-
-def choose(endpoints: Mapping[str, Any], port: str, rng: Random) -> ChosenEndpoint | None:
-    """An endpoint that is ready, any of them; None when there is none."""
-    candidates = [
-        (address, int(offered["port"]))
-        for subset in endpoints.get("subsets") or ()
-        for offered in subset.get("ports") or ()
-        for address in subset.get("addresses") or ()
-        if offered.get("name", "") == port
-    ]
-    if not candidates:
-        return None
-    address, number = rng.choice(candidates)
-    reference = address.get("targetRef") or {}
-    return ChosenEndpoint(address["ip"], number, reference.get("name", "") if reference.get("kind") == "Pod" else "")
 
 
 def proxyable(host: str) -> str:

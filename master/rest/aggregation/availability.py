@@ -10,7 +10,7 @@ import contextlib
 import functools
 import hashlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -21,7 +21,8 @@ from kybern.api.errors import Reason, StatusError, no_such_path
 from kybern.api.helpers.conditions import with_document
 from kybern.api.kinds.apiregistration import API_SERVICES, AVAILABLE
 from kybern.api.reporting import brief
-from kybern.api.resources import ENDPOINTS, SERVICES, Resource
+from kybern.api.resources import ENDPOINT_SLICES, ENDPOINTS, SERVICES, Resource
+from kybern.api.wellknown import LABEL_SERVICE_NAME
 from kybern.backoff import Backoff
 from kybern.client.interface import Client
 from kybern.clock import Clock, rfc3339
@@ -29,6 +30,7 @@ from kybern.document import Document
 from kybern.findings import Finding, Next, Ref
 from kybern.problems import problems
 from kybern.tasks import spawn_supervised
+from master.apiserver.registry.service_endpoints import custom_slices, ready
 from master.auth.users import AUTHENTICATED
 from master.interface import SYSTEM_MASTERS, User
 from master.rest.aggregation.transport import ExtensionTransport
@@ -142,6 +144,7 @@ class AvailabilityController:
         lookup.follow(API_SERVICES, self._on_api_service)
         for resource in (SERVICES, ENDPOINTS):
             lookup.follow(resource, self._on_service)
+        lookup.follow(ENDPOINT_SLICES, self._on_slice)
 
     def of(self, group: str, version: str) -> ExtensionServer | None:
         """The extension server that answers for a group-version; None when this server does."""
@@ -197,6 +200,11 @@ class AvailabilityController:
         changed = new or old
         for extension in self._servers.values():
             if changed is not None and extension.service == (changed.namespace, changed.name):
+                extension.changed.set()
+
+    def _on_slice(self, old: Entry | None, new: Entry | None) -> None:
+        for extension in self._servers.values():
+            if any(e and extension.service == (e.namespace, e.labels.get(LABEL_SERVICE_NAME)) for e in (old, new)):
                 extension.changed.set()
 
     async def run(self) -> None:
@@ -280,8 +288,9 @@ class AvailabilityController:
             return "ServiceNotFound", f'service/{name} in "{namespace}" is not present'
         endpoints = self._lookup.cached(ENDPOINTS, namespace, name)
         port = extension.spec["service"].get("port") or 443
+        slices = custom_slices(self._lookup, namespace, name)
         return unavailable_reason(
-            namespace, name, port, service.document(), endpoints.document() if endpoints else None
+            namespace, name, port, service.document(), endpoints.document() if endpoints else None, slices
         )
 
     async def _fetch_openapi(self, extension: ExtensionServer, path: str) -> tuple[str, bytes] | None:
@@ -352,19 +361,23 @@ class AvailabilityController:
 
 
 def unavailable_reason(
-    namespace: str, name: str, port: int, service: Mapping[str, Any], endpoints: Mapping[str, Any] | None
+    namespace: str,
+    name: str,
+    port: int,
+    service: Mapping[str, Any],
+    endpoints: Mapping[str, Any] | None,
+    slices: Sequence[Document],
 ) -> tuple[str, str] | None:
     """The reason and message for an unreachable Service; None if it has endpoints."""
     ports = (service.get("spec") or {}).get("ports") or ()
     chosen = next((p for p in ports if p.get("port") == port), None)
     if chosen is None:
         return "ServicePortError", f'service/{name} in "{namespace}" is not listening on port {port}'
-    if endpoints is None:
+    if endpoints is None and not slices:
         return "EndpointsNotFound", f'cannot find endpoints for service/{name} in "{namespace}"'
     port_name = chosen.get("name", "")
-    for subset in endpoints.get("subsets") or ():
-        if subset.get("addresses") and any(p.get("name", "") == port_name for p in subset.get("ports") or ()):
-            return None
+    if ready(endpoints or {}, slices, port_name):
+        return None
     text = f'endpoints for service/{name} in "{namespace}" have no addresses with port name "{port_name}"'
     return "MissingEndpoints", text
 

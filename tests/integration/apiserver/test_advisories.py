@@ -58,6 +58,16 @@ async def test_cve_2021_25740_a_tenant_neither_writes_endpoints_nor_is_proxied_t
         await api.handlers.reach(tenant.user, target, verb="get")
     # A webhook may be there.
     assert (await api.handlers.reach(APISERVER, target, verb="get")).host == "192.0.2.7"
+    await api.delete(resources.ENDPOINTS, "db")
+    by_hand = {
+        "metadata": {"name": "by-hand", "labels": {"kubernetes.io/service-name": "db"}}, "addressType": "IPv4",
+        "endpoints": [{"addresses": ["192.0.2.8"]}], "ports": [{"port": 80}],
+    }  # fmt: skip
+    await api.create(resources.ENDPOINT_SLICES, by_hand)
+    await api.server.cacher.fresh()
+    with pytest.raises(StatusError, match="only pods are proxied to"):
+        await api.handlers.reach(tenant.user, target, verb="get")
+    assert (await api.handlers.reach(APISERVER, target, verb="get")).host == "192.0.2.8"
 
 
 async def test_a_forged_pod_address_does_not_steer_the_proxy(api: Api) -> None:

@@ -205,6 +205,21 @@ async def test_requests_are_proxied_with_identity_headers(world: World) -> None:
     assert 'User "ben" cannot list resource "fruits" in API group "tastes.example.com"' in refused["message"]
 
 
+async def test_a_service_with_only_an_endpoint_slice_is_reached(world: World) -> None:
+    await world.register()
+    await world.condition("EndpointsNotFound")
+    endpoint = {"addresses": ["10.244.0.9"], "targetRef": {"kind": "Pod", "name": "taster"}}
+    by_hand = {
+        "metadata": {"name": "by-hand", "labels": {"kubernetes.io/service-name": "taster"}}, "addressType": "IPv4",
+        "endpoints": [{**endpoint, "conditions": {"ready": False}}], "ports": [{"port": world.port}],
+    }  # fmt: skip
+    await world.client.create(resources.ENDPOINT_SLICES, by_hand, "team")
+    await world.condition("MissingEndpoints")
+    await world.client.patch(resources.ENDPOINT_SLICES, "by-hand", {"endpoints": [endpoint]}, "team")
+    await world.condition("Passed")
+    await world.get(f"{BASE}/fruits")
+
+
 async def test_cve_2022_3172_a_redirect_is_not_passed_on(world: World) -> None:
     await world.expose()
     await world.register()

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-from random import Random
-
 import pytest
 
 from kybern.api.errors import StatusError
 from master.apiserver.registry.proxy_target import (
-    ChosenEndpoint,
     SchemeNamePort,
-    choose,
     parse,
     port_of_pod,
     port_of_service,
     proxyable,
 )
+from master.apiserver.registry.service_endpoints import ReadyEndpoint, ready
 
 POD = {"spec": {"containers": [{"ports": [{"containerPort": 8080, "name": "web"}, {"containerPort": 9090}]}]}}
 SERVICE = {"spec": {"ports": [{"name": "web", "port": 80}, {"name": "tls", "port": 443}]}}
@@ -62,9 +59,17 @@ def test_ports_of_services() -> None:
 def test_endpoints() -> None:
     pod = {"ip": "10.1.0.2", "targetRef": {"kind": "Pod", "name": "p"}}
     subset = {"addresses": [pod], "notReadyAddresses": [{"ip": "10.1.0.3"}], "ports": [{"name": "web", "port": 8080}]}
-    assert choose({"subsets": [subset]}, "web", Random(1)) == ChosenEndpoint("10.1.0.2", 8080, "p")
-    assert choose({"subsets": [subset]}, "tls", Random(1)) is None
-    assert choose({}, "", Random(1)) is None
+    assert ready({"subsets": [subset]}, [], "web") == [ReadyEndpoint("10.1.0.2", 8080, "p")]
+    assert not ready({"subsets": [subset]}, [], "tls")
+    assert not ready({}, [], "")
+
+
+def test_endpoint_slices_count_if_ready_with_an_address_and_a_port() -> None:
+    endpoints = [{"addresses": ["10.1.0.2"]}, {"addresses": ["10.1.0.3"], "conditions": {"ready": False}}]
+    usable = {"addressType": "IPv4", "endpoints": endpoints, "ports": [{"name": "web", "port": 8080}]}
+    named = {**usable, "addressType": "FQDN", "endpoints": [{"addresses": ["a.example"]}]}
+    portless = {**usable, "ports": [{"name": "web"}]}
+    assert ready({}, [usable, usable, named, portless], "web") == [ReadyEndpoint("10.1.0.2", 8080, "")]
 
 
 def test_loopback_and_link_local_are_not_proxied() -> None:

@@ -82,7 +82,7 @@ def carry_over(new: dict[str, Any], old: Mapping[str, Any]) -> None:
     if now == "ExternalName" and then != "ExternalName":
         _drop_addresses(spec, before)
     external = ("NodePort", "LoadBalancer")
-    if now in external and then in external:
+    if _gets_node_ports(spec) and _gets_node_ports(before):
         _keep_ports(spec, before)
     elif now not in external and then in external:
         _drop_ports(spec, before)
@@ -116,11 +116,18 @@ def _drop_addresses(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
     _drop_unchanged(spec, before, "clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy")
 
 
+def _gets_node_ports(spec: Mapping[str, Any]) -> bool:
+    """A load balancer that gets none must be able to give up those that it has, by leaving them out."""
+    kind = spec.get("type")
+    return kind == "NodePort" or (kind == "LoadBalancer" and spec.get("allocateLoadBalancerNodePorts") is not False)
+
+
 def _keep_ports(spec: dict[str, Any], before: Mapping[str, Any]) -> None:
-    old_ports = {(p.get("protocol") or "TCP", p.get("port")): p.get("nodePort") for p in before.get("ports") or ()}
+    """Ports are matched by name, so one keeps its node port when its number or protocol changes."""
+    old_ports = {p.get("name") or "": p.get("nodePort") for p in before.get("ports") or ()}
     used = {p["nodePort"] for p in spec.get("ports") or () if p.get("nodePort")}
     for port in spec.get("ports") or ():
-        node_port = old_ports.get((port.get("protocol") or "TCP", port.get("port")))
+        node_port = old_ports.get(port.get("name") or "")
         if not port.get("nodePort") and node_port and node_port not in used:
             port["nodePort"] = node_port
 

@@ -98,15 +98,28 @@ def test_local_load_balancer_gets_a_health_check_node_port() -> None:
     assert "nodePort" not in without["spec"]["ports"][0]
 
 
-def test_an_update_keeps_a_port_unless_it_is_given_to_another() -> None:
-    old = service(type="NodePort", clusterIP="10.0.0.1", ports=[{"port": 1, "protocol": "TCP", "nodePort": 30001}])
-    new = service(type="NodePort", ports=[{"port": 1}, {"port": 2}])
+def test_an_update_keeps_a_node_port_by_name_unless_it_is_given_to_another() -> None:
+    old = service(type="NodePort", clusterIP="10.0.0.1", ports=[{"name": "a", "port": 1, "nodePort": 30001}])
+    new = service(type="NodePort", ports=[{"name": "a", "port": 2}, {"name": "b", "port": 1}])
     carry_over(new, old)
-    assert new["spec"]["ports"] == [{"port": 1, "nodePort": 30001}, {"port": 2}]
+    assert [port.get("nodePort") for port in new["spec"]["ports"]] == [30001, None]
     assert new["spec"]["clusterIP"] == "10.0.0.1"
-    moved = service(type="NodePort", ports=[{"port": 1}, {"port": 2, "nodePort": 30001}])
+    moved = service(type="NodePort", ports=[{"name": "a", "port": 1}, {"name": "b", "port": 2, "nodePort": 30001}])
     carry_over(moved, old)
-    assert moved["spec"]["ports"][0] == {"port": 1}
+    assert "nodePort" not in moved["spec"]["ports"][0]
+
+
+@pytest.mark.parametrize("port", [{"port": 2}, {"name": "", "port": 2}])
+def test_an_unnamed_port_keeps_its_node_port_with_a_new_number(port: dict[str, object]) -> None:
+    new = service(type="NodePort", ports=[dict(port)])
+    carry_over(new, service(type="NodePort", ports=[{"port": 1, "protocol": "TCP", "nodePort": 30001}]))
+    assert new["spec"]["ports"][0]["nodePort"] == 30001
+
+
+def test_a_load_balancer_without_allocation_gives_up_node_ports_that_are_left_out() -> None:
+    new = service(type="LoadBalancer", allocateLoadBalancerNodePorts=False, ports=[{"port": 1}])
+    carry_over(new, service(type="LoadBalancer", ports=[{"port": 1, "nodePort": 30001}]))
+    assert new["spec"]["ports"] == [{"port": 1}]
 
 
 DUAL = {"pod_cidr_v6": "fd00:10:244::/112", "service_cidr_v6": "fd00:10:96::/112"}

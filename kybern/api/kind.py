@@ -139,6 +139,19 @@ class Conversion(Protocol):
         ...
 
 
+class Version(Protocol):
+    """One version of a custom kind that has a conversion webhook, served or not."""
+
+    @property
+    def schema(self) -> Schema:
+        """Its schema."""
+        ...
+
+    async def convert(self, document: Document) -> Document:
+        """A document of any version in this one, without adding defaults. The argument is not changed."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class Resource:
     """One kind of object in one API version."""
@@ -178,6 +191,8 @@ class Resource:
     published: Callable[[], Document] | None = field(default=None, compare=False, repr=False)
     # For versions that are not the stored one.
     conversion: Conversion | None = field(default=None, compare=False, repr=False)
+    # All versions by apiVersion, if a conversion webhook may give their fields different names.
+    versions: Mapping[str, Version] = field(default_factory=dict, compare=False, repr=False)
     # Set by a reader that needs only metadata: within a master, it gets objects in whichever version they are stored,
     # so that it does not depend on a conversion webhook. Writes ignore it.
     unconverted: bool = field(default=False, compare=False, repr=False)

@@ -419,6 +419,12 @@
     Versions with different schemas may declare the same fields, which Kubernetes 1.34 refuses.
   reason: Selectors are matched against stored objects, so that lists and watches convert only what they return.
 
+- subject: Owners of renamed fields
+  kybern: >-
+    Server-side apply follows a field that a conversion webhook renames, but an update or another kind of patch does not take it from
+    a manager that uses another version: both own it afterwards. Between versions of a built-in kind, fields are matched by name.
+  reason: Following it would add calls of the webhook to ordinary writes.
+
 - subject: Defaults of another version
   kybern: Those that a custom resource gets when it is written in another version than it is stored in are no change of its spec.
   reason: In Kubernetes a new label can raise the generation that way, or break a rule that makes the spec immutable.

@@ -56,6 +56,9 @@ def resources_of(raw: bytes, converter: Converter) -> CustomResources:
         # Selectors are matched against stored objects, whose fields are those of every version.
         selectable = dict.fromkeys(field for version in (storage, *versions) for field in version.selectable)
         stored = replace(stored, selectable_fields=tuple(selectable))
+    else:
+        convert = partial(converter, conversion_spec)
+        stored = replace(stored, versions={v.api_version: _WebhookVersion(v, convert) for v in versions})
     # Objects that predate a default get it on read. That cannot happen in a definition's first generation.
     plain = metadata.get("generation", 1) == 1 or b'"default":' not in raw
     # Objects may also still be in an earlier storage version.
@@ -64,7 +67,10 @@ def resources_of(raw: bytes, converter: Converter) -> CustomResources:
     served = [
         stored
         if version is storage and plain
-        else version.resource(_Conversion(version, versions, stored, conversion_spec, converter))
+        else replace(
+            version.resource(_Conversion(version, versions, stored, conversion_spec, converter)),
+            versions=stored.versions,
+        )
         for version in versions
         if version.served
     ]
@@ -200,6 +206,27 @@ class _Version:
                 # Compiling a large definition's rules takes seconds, so it is left to the attempt in a worker.
                 raise cel.BudgetError("the rules are not compiled yet")
         return cel_rules.evaluate(self._ruled, new, old, cel.Budget(limit))
+
+
+@dataclass(frozen=True, slots=True)
+class _WebhookVersion:
+    """A version that the webhook converts to directly: the way through the storage version would add its defaults."""
+
+    version: _Version
+    converter: Callable[[str, list[Document]], Awaitable[list[Document]]]
+
+    @property
+    def schema(self) -> Schema:
+        """Its schema."""
+        return self.version.schema
+
+    async def convert(self, document: Document) -> Document:
+        """The document in this version."""
+        if document.get("apiVersion") == self.version.api_version:
+            return document
+        (converted,) = await self.converter(self.version.api_version, [document])
+        await offload.run(lambda: prune(self.schema, converted))
+        return converted
 
 
 class _Conversion:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from kybern.api.codec.pruning import prune
 from kybern.api.errors import Cause, CauseType, Reason, StatusError, bad_request
@@ -23,6 +23,15 @@ from kybern.clock import rfc3339
 _BEFORE_FIRST_APPLY = "before-first-apply"
 # What one refusal reports.
 _MAX_CONFLICTS, _MAX_PATH_LENGTH = 1000, 2048
+# The object is named in metadata, which therefore stays.
+ALWAYS_KEPT: Fields = {"f:metadata": {"f:name": {}}}
+
+
+class AcrossVersions(NamedTuple):
+    """The merged and pruned object, and how it differs from the live one in the other versions that managers use."""
+
+    result: dict[str, Any]
+    compared: Mapping[str, Comparison]
 
 
 def apply(
@@ -37,6 +46,7 @@ def apply(
     now: datetime,
     status_isolated: bool = True,
     default: Callable[[dict[str, Any]], object] = lambda _: None,
+    across: AcrossVersions | None = None,
 ) -> dict[str, Any]:
     """The object after a manager has applied its configuration; the arguments are not changed.
 
@@ -54,19 +64,14 @@ def apply(
         now: Time of the write.
         status_isolated: Whether the object has a `status` subresource.
         default: Fills in a document's defaults.
+        across: What `versions.across_versions` has found, if managers use other versions.
 
     Raises:
         StatusError: 400 when the configuration sets managedFields, or has list items that cannot be told apart; 409
             when it conflicts with other managers.
     """
-    if (applied.get("metadata") or {}).get("managedFields"):
-        raise bad_request("metadata.managedFields must be nil")
     ignored = ignored_fields(subresource, status_isolated=status_isolated)
-    configuration = {k: v for k, v in applied.items() if k not in ignored}
-    try:
-        merge.check(schema, configuration)
-    except merge.NotMergeableError as error:
-        raise bad_request(f"failed to create typed patch object: {error}") from None
+    configuration = configuration_of(schema, applied, ignored)
     applier = Manager(manager, APPLY, "", subresource)
     fields = fields_of(schema, configuration)
     if live is None:
@@ -77,7 +82,7 @@ def apply(
     managed = _listed(schema, live, api_version, now)
     last = next((e for e in managed if entries.manager_of(e) == applier), None)
     others = [e for e in managed if e is not last]
-    result = _merged(schema, live, configuration, last, fields, others)
+    result = copy_json(across.result) if across else _merged(schema, live, configuration, last, fields, others)
     prune(schema, result)
     compared = compare(schema, live, result, ignored)
     if not fields and last is None and not compared.changed and not compared.removed:
@@ -86,11 +91,27 @@ def apply(
     by_kubectl = manager == last_applied.MANAGER and not subresource
     inherited = last_applied.inherited(schema, live) if by_kubectl else {}
     effective = _effective(schema, live, configuration, result, compared, default)
-    others = _others_after(others, effective, inherited, force=force)
+    others = _others_after(others, effective, across.compared if across else {}, inherited, force=force)
     if by_kubectl and (compared.changed or compared.removed):
         last_applied.record(result, applied)
     entries.store(result, [*others, _own_entry(applier, api_version, fields, last, compared, now)])
     return result
+
+
+def configuration_of(schema: Schema, applied: dict[str, Any], ignored: frozenset[str]) -> dict[str, Any]:
+    """What is applied, without the `ignored` top-level fields.
+
+    Raises:
+        StatusError: 400 when it sets managedFields, or has list items that cannot be told apart.
+    """
+    if (applied.get("metadata") or {}).get("managedFields"):
+        raise bad_request("metadata.managedFields must be nil")
+    configuration = {k: v for k, v in applied.items() if k not in ignored}
+    try:
+        merge.check(schema, configuration)
+    except merge.NotMergeableError as error:
+        raise bad_request(f"failed to create typed patch object: {error}") from None
+    return configuration
 
 
 def _effective(
@@ -134,28 +155,30 @@ def _merged(
     """The live object with the configuration merged in, and without what the manager does not apply any more."""
     result: dict[str, Any] = merge.merge(schema, live, applied)
     if last is not None:
-        # The object is named in metadata, which therefore stays.
-        owned = fieldset.union_all([fields, {"f:metadata": {"f:name": {}}}, *(e.get("fieldsV1") or {} for e in others)])
+        owned = fieldset.union_all([fields, ALWAYS_KEPT, *(e.get("fieldsV1") or {} for e in others)])
         merge.remove(schema, result, last.get("fieldsV1") or {}, owned)
     return result
 
 
-def _others_after(others: list[Entry], compared: Comparison, inherited: Fields, *, force: bool) -> list[Entry]:
+def _others_after(
+    others: list[Entry], compared: Comparison, by_version: Mapping[str, Comparison], inherited: Fields, *, force: bool
+) -> list[Entry]:
     """The entries of the other managers after the change; `inherited` fields change hands without a conflict.
 
     Raises:
         StatusError: 409 when fields of theirs are changed without `force`.
     """
-    overlaps = [(e, fieldset.intersection(e.get("fieldsV1") or {}, compared.changed)) for e in others]
+    seen = [(e, by_version.get(e.get("apiVersion") or "", compared)) for e in others]
+    overlaps = [(e, fieldset.intersection(e.get("fieldsV1") or {}, c.changed), c.removed) for e, c in seen]
     if not force:
         conflicts = (
             (entries.manager_of(e), format_path(path)[:_MAX_PATH_LENGTH])
-            for e, common in overlaps
+            for e, common, _ in overlaps
             for path in fieldset.members(fieldset.difference(common, inherited))
         )
         if reported := list(islice(conflicts, _MAX_CONFLICTS)):
             raise conflict(reported)
-    return [_without(entry, common, compared.removed) for entry, common in overlaps]
+    return [_without(entry, common, removed) for entry, common, removed in overlaps]
 
 
 def _without(entry: Entry, transferred: Fields, removed: Fields) -> Entry:

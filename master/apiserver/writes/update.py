@@ -13,7 +13,9 @@ from kybern.api.defaults import apply_defaults
 from kybern.api.errors import Cause, CauseType
 from kybern.api.kind import Part, Resource
 from kybern.api.managed_fields import apply, track_update
+from kybern.api.managed_fields.apply import AcrossVersions
 from kybern.api.managed_fields.entries import keep_times
+from kybern.api.managed_fields.versions import across_versions
 from kybern.api.metadata import (
     bump_generation,
     copy_json,
@@ -129,7 +131,9 @@ class Updater:
         set_type(applied, resource)
         inner = conversion.working(target)
 
-        def merge(live: Document | None, view: Document | None, now: datetime) -> Document:
+        def merge(
+            live: Document | None, view: Document | None, across: AcrossVersions | None, now: datetime
+        ) -> Document:
             result = apply(
                 schema,
                 view,
@@ -141,6 +145,7 @@ class Updater:
                 default=lambda document: _complete(resource, document, live or {}),
                 now=now,
                 status_isolated=resource.status_isolated,
+                across=across,
             )
             if not resource.defined_by:
                 # A configuration need not be complete, but the object must be.
@@ -149,7 +154,13 @@ class Updater:
 
         async def merged(live: Document | None) -> Document:
             view = None if live is None else await _view(resource, live)
-            result = await offload.run(partial(merge, live, view, self._context.clock.now()))
+            across = None
+            if view is not None:
+                across = await across_versions(
+                    resource.versions, view, applied, manager=options.field_manager, api_version=resource.api_version,
+                    subresource=target.subresource, status_isolated=resource.status_isolated,
+                )  # fmt: skip
+            result = await offload.run(partial(merge, live, view, across, self._context.clock.now()))
             return await conversion.to_working(resource, result)
 
         async def transform(old: Document) -> NextState:

@@ -12,7 +12,7 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds.admissionregistration import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
 from kybern.api.kinds.storagemigration import MIGRATIONS
 from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS, Resource
-from kybern.client.interface import EventType
+from kybern.client.interface import EventType, PatchType
 from kybern.clock import run_virtual
 from kybern.document import Document
 from tests.integration.apiserver.api import Api, read
@@ -58,7 +58,10 @@ class Shop(Api):
                 {
                     **document,
                     "apiVersion": desired_version,
-                    "spec": {FIELD[desired_version]: document["spec"][FIELD[document["apiVersion"]]]},
+                    "spec": {
+                        FIELD[desired_version] if key == FIELD[document["apiVersion"]] else key: value
+                        for key, value in document.get("spec", {}).items()
+                    },
                 }
                 for document in request["objects"]
             ]
@@ -66,6 +69,10 @@ class Shop(Api):
 
         self.server.webhooks.post = post
         return reviews
+
+    async def apply(self, resource: Resource, manager: str, *, force: bool = False, **spec: Any) -> Document:
+        document = {"apiVersion": resource.api_version, "kind": "Box", **box(**spec)}
+        return await self.patch(resource, "a", document, kind=PatchType.APPLY, force=force, field_manager=manager)
 
     async def define(self, *versions: Document) -> list[Resource]:
         webhook = {"clientConfig": {"url": "https://hooks.example/"}, "conversionReviewVersions": ["v1"]}
@@ -162,5 +169,49 @@ def test_storage_version_migration_rewrites_objects() -> None:
             assert [document["spec"] for document in shop.world.client.all(v1)] == [{"litres": 1}]
             assert (await shop.get(CUSTOM_RESOURCE_DEFINITIONS, NAME))["status"]["storedVersions"] == ["v2"]
             await shop.world.until(lambda: conditions(shop.world, "secrets", MIGRATIONS) == {"Failed": "True"})
+
+    run_virtual(main())
+
+
+async def renamed(shop: Shop) -> list[Resource]:
+    """Two versions of a box whose size the manager `old` has applied in the first."""
+    v1, v2 = await shop.define(
+        version("v1", True, size=NUMBER, lids=NUMBER), version("v2", False, litres=NUMBER, lids=NUMBER)
+    )
+    await shop.apply(v1, "old", size=1, lids=1)
+    return [v1, v2]
+
+
+def test_apply_conflicts_with_the_owner_of_a_renamed_field() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            v1, v2 = await renamed(shop)
+            with pytest.raises(StatusError, match=r'conflict with "old": \.spec\.size'):
+                await shop.apply(v2, "new", litres=2)
+            await shop.apply(v2, "new", force=True, litres=2)
+            with pytest.raises(StatusError, match=r'conflict with "new": \.spec\.litres'):
+                await shop.apply(v1, "old", size=1, lids=1)
+            assert (await shop.apply(v1, "old", lids=1))["spec"] == {"size": 2, "lids": 1}
+
+    run_virtual(main())
+
+
+def test_apply_keeps_a_renamed_field_until_its_last_owner_drops_it() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            v1, v2 = await renamed(shop)
+            await shop.apply(v2, "new", litres=1)
+            assert (await shop.apply(v2, "new", lids=1))["spec"] == {"litres": 1, "lids": 1}
+            assert (await shop.apply(v1, "old", lids=1))["spec"] == {"lids": 1}
+
+    run_virtual(main())
+
+
+def test_apply_prunes_what_its_manager_applied_in_another_version() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            v1, v2 = await renamed(shop)
+            assert (await shop.apply(v2, "old", litres=1, lids=1))["spec"] == {"litres": 1, "lids": 1}
+            assert (await shop.apply(v1, "old", lids=1))["spec"] == {"lids": 1}
 
     run_virtual(main())

@@ -403,9 +403,11 @@
   lines: ['^objects\.CronJob/web\.metadata\.annotations: \{"kybern.io/failed-run": "[^"]+"\} != null$']
 
 - subject: Further events
-  kybern: A CronJob that misses its starting deadline has a `MissSchedule` event, and an Ingress that no proxy serves `NoProxy`.
-  reason: Kubernetes is silent about both.
-  lines: ['^events\.(CronJob/\S+ Warning MissSchedule|Ingress/\S+ Warning NoProxy): true != null$']
+  kybern: >-
+    A CronJob that misses its starting deadline has a `MissSchedule` event, an Ingress that no proxy serves `NoProxy`, and
+    an object whose deletion waits for a dependent `DeletionBlocked`.
+  reason: Kubernetes is silent about these.
+  lines: ['^events\.(CronJob/\S+ Warning MissSchedule|Ingress/\S+ Warning NoProxy|\S+ Warning DeletionBlocked): true != null$']
 
 - subject: Terminating namespaces
   kybern: Pods that are still stopping are reported as remaining content, and not as a failure.

@@ -94,6 +94,19 @@ def test_backoff_limit_per_index() -> None:
     run_virtual(main())
 
 
+def test_failed_indexes_outweigh_a_success_policy_that_the_last_index_meets() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await create(world, 2, backoffLimitPerIndex=0, successPolicy={"rules": [{"succeededIndexes": "0"}]})
+            await end(world, 1, 1)
+            await world.until(lambda: status(world).get("failedIndexes") == "1")
+            await end(world, 0, 0)
+            await world.until(lambda: len(outcome(world)) == 2)
+            assert outcome(world) == {"FailureTarget": "FailedIndexes", "Failed": "FailedIndexes"}
+
+    run_virtual(main())
+
+
 def test_max_failed_indexes_ends_the_job() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):

@@ -184,15 +184,13 @@ def verdict(job: Job, counts: Tally, owned: Collection[Pod], now: datetime) -> t
     if spec.max_failed_indexes is not None and len(counts.given_up) > spec.max_failed_indexes:
         return "Failed", "MaxFailedIndexesExceeded", "Job has exceeded the specified maximal number of failed indexes"
     if spec.completion_mode == "Indexed":
+        enough = len(counts.done | counts.given_up) >= (spec.completions or 0)
+        if enough and counts.given_up:
+            return "Failed", "FailedIndexes", "Job has failed indexes"
         if (rule := policies.success_rule(job, counts.done)) is not None:
             return "Complete", "SuccessPolicy", f"Matched rules at index {rule}"
-        if len(counts.done | counts.given_up) >= (spec.completions or 0):
-            if counts.given_up:
-                return "Failed", "FailedIndexes", "Job has failed indexes"
-            return "Complete", "CompletionsReached", "Reached expected number of succeeded pods"
-        return "", "", ""
-    alive = not spec.suspend and any(map(pods.live, owned))
-    if spec.completions is None:
+    elif spec.completions is None:
+        alive = not spec.suspend and any(map(pods.live, owned))
         enough = counts.all_succeeded > 0 and not alive
     else:
         enough = counts.all_succeeded >= spec.completions

@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from kybern.api import resources
-from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import conditions
 from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, WAITING_EVENT
 from kybern.api.types import Condition, Node, Pod, Taint
@@ -24,6 +22,7 @@ from kybern.key import Key
 from master.controllers.nodes import taints
 from master.controllers.nodes.failover import FailoverPolicy
 from master.controllers.util import indices
+from master.controllers.util.pod_removal import disrupt, write_conditions
 
 # Seconds between two looks for a node that could take a waiting replica.
 _RECHECK_INTERVAL = 5.0
@@ -152,12 +151,12 @@ class TaintEvictionController(Controller):
             timers.returned_at = self.clock.monotonic()
         if (wait := timers.returned_at + _RECOVERY_TIMEOUT - self.clock.monotonic()) > 0:
             return wait
-        await _write_conditions(self.client, pod, conditions.without(pod.status.conditions, FAILOVER_CONDITION))
+        await write_conditions(self.client, pod, conditions.without(pod.status.conditions, FAILOVER_CONDITION))
         return None
 
     async def _mark(self, pod: Pod, mark: Condition) -> None:
         new_conditions = conditions.with_condition(pod.status.conditions, mark, self.clock.now())
-        await _write_conditions(self.client, pod, new_conditions)
+        await write_conditions(self.client, pod, new_conditions)
 
 
 async def evict(client: FencedClient, events: EventRecorder, clock: Clock, pod: Pod) -> None:
@@ -166,30 +165,8 @@ async def evict(client: FencedClient, events: EventRecorder, clock: Clock, pod: 
     Raises:
         StatusError: a write was refused, for example because the pod has changed.
     """
-    if pod.condition("DisruptionTarget") is None:
-        reason = Condition(
-            "DisruptionTarget", "True", "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint",
-            pod.metadata.generation,
-        )  # fmt: skip
-        await _write_conditions(client, pod, conditions.with_condition(pod.status.conditions, reason, clock.now()))
+    await disrupt(client, clock, pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint")
     events.record(pod, "TaintManagerEviction", f"Marking for deletion Pod {pod.key}")
-    try:
-        await client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid)
-    except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
-            raise
-
-
-async def _write_conditions(client: FencedClient, pod: Pod, new_conditions: Iterable[Condition]) -> None:
-    patch = {
-        "metadata": {"uid": pod.uid, "resourceVersion": pod.metadata.resource_version},
-        "status": {"conditions": [conditions.to_document(c) for c in new_conditions]},
-    }
-    try:
-        await client.patch(resources.PODS, pod.name, patch, pod.namespace, subresource="status")
-    except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
-            raise
 
 
 def _evicting(node: Node | None) -> tuple[Taint, ...]:

@@ -12,15 +12,14 @@ from datetime import UTC, datetime
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers import conditions
-from kybern.api.types import Condition, Node, Pod
+from kybern.api.types import Node, Pod
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
-from kybern.client.fenced import LeadershipLostError
 from kybern.clock import MAX_CLOCK_SKEW
 from kybern.key import Key
 from master.controllers.nodes import taints
 from master.controllers.util import batches, indices
+from master.controllers.util.pod_removal import remove_now
 
 # Finished pods beyond this number are deleted, oldest first.
 TERMINATED_LIMIT = 12500
@@ -120,24 +119,7 @@ class PodGarbageCollector(Controller):
             raise refused[0]
 
     async def _remove(self, pod: Pod, reason: str = "", message: str = "") -> None:
-        try:
-            # A Job may hold on to the pod until it has a final phase, and no node is going to write one.
-            if not pod.finished:
-                await self._fail(pod, Condition("DisruptionTarget", "True", reason, message) if reason else None)
-            await self.client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid, grace_seconds=0)
-        except StatusError as error:
-            if isinstance(error, LeadershipLostError) or error.reason != Reason.NOT_FOUND:
-                raise
-
-    async def _fail(self, pod: Pod, why: Condition | None) -> None:
-        new_conditions = pod.status.conditions
-        if why is not None:
-            new_conditions = conditions.with_condition(new_conditions, why, self.clock.now())
-        patch = {
-            "metadata": {"uid": pod.uid, "resourceVersion": pod.metadata.resource_version},
-            "status": {"phase": "Failed", "conditions": [conditions.to_document(c) for c in new_conditions]},
-        }
-        await self.client.patch(resources.PODS, pod.name, patch, pod.namespace, subresource="status")
+        await remove_now(self.client, self.clock, pod, reason, message)
 
 
 def _out_of_service(node: Node) -> bool:

@@ -21,9 +21,10 @@ from kybern.api.resources import CONFIG_MAPS, CUSTOM_RESOURCE_DEFINITIONS
 from kybern.findings import Finding
 from kybern.problems import PROBLEMS, Problems, problems
 from tests.integration.control.test_custom_resources import CRON, GROUP, cron, definition
-from tests.integration.control.test_health import Checked, checked, service, virtual
+from tests.integration.control.test_health import Checked, checked, service
 from tests.integration.control.test_webhooks import EVERYTHING, answers, hook, register
 from tests.unit.master.cluster import NAMESPACE, image_patch
+from tests.virtual_time import virtual
 
 BY_SERVICE = {"service": {"namespace": NAMESPACE, "name": "web", "port": 8080}}
 CRD = f"crontabs.{GROUP}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping
 from datetime import timedelta
@@ -39,19 +38,12 @@ from master.health.monitor import HealthMonitor
 from master.interface import User
 from tests.integration.control.served import SIGNING_KEY, ServedWorld, serving
 from tests.unit.master.cluster import NAMESPACE, deployment, image_patch
+from tests.virtual_time import virtual
 
 WEB = Ref("Deployment", "web", NAMESPACE)
 NO_IMAGE = {"reason": "ErrImagePull", "message": "manifest unknown"}
 NO_SECRET = {"reason": "CreateContainerConfigError", "message": 'secret "login" not found'}
 TENANT = User("anna", ("system:authenticated",))
-
-
-def virtual(test):
-    @functools.wraps(test)
-    def run(*arguments, **named):
-        run_virtual(test(*arguments, **named))
-
-    return run
 
 
 class Checked:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
-from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from typing import Any
 
@@ -13,19 +11,11 @@ import pytest
 from kybern.api import resources
 from kybern.api.helpers import reboots
 from kybern.api.helpers.reboots import Phase
-from kybern.clock import run_virtual
 from kybern.errors import UserError
 from tests.integration.control.rebooting import Site, site
 from tests.integration.control.test_evictions import BUDGETS
 from tests.unit.master.cluster import NAMESPACE, deployment
-
-
-def virtual(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    def run(**fixtures: Any) -> None:
-        run_virtual(test(**fixtures))
-
-    run.__signature__ = inspect.signature(test)  # type: ignore[attr-defined]
-    return run
+from tests.virtual_time import virtual
 
 
 async def deploy(cluster: Site, replicas: int, name: str = "web", **pod_spec: Any) -> None:

@@ -18,7 +18,7 @@ NO_RESOURCE = Resource("", "", "", "")
 class AccessRequest:
     """One request: who wants to do what with which object, or with which path when `path` is set.
 
-    Only the name and the node are taken from the selector.
+    Only the name, the node and the keys of required labels are taken from the selectors.
     """
 
     user: User
@@ -31,6 +31,8 @@ class AccessRequest:
     selected_name: str = ""
     selected_node: str = ""
     path: str = ""
+    # The labels that its label selector requires.
+    selected_labels: frozenset[str] = frozenset()
 
     def denied(self, reason: str = "") -> StatusError:
         """The refusal, in Kubernetes' words."""

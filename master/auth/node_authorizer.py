@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from kybern.api import resources
+from kybern.api.helpers import replication
 from kybern.api.helpers.ingress_annotations import auth_secret
 from kybern.api.kinds.certificates import POD_CERTIFICATE_REQUESTS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
@@ -143,15 +144,17 @@ class NodeAuthorizer:
         return self._related(node, access.namespace, (access.resource.plural, name))
 
     async def _attached(self, access: AccessRequest, node: str) -> AuthorizationResult:
-        """Volumes that a pod on the node claims or that are its directories, and attachments to the node."""
+        """Volumes that a pod on the node claims or that it has files of, and attachments to the node."""
+        copy = replication.label_of(node) if access.resource.qualified == _VOLUMES else None
         if access.verb in ("list", "watch") and not access.subresource:
-            return ALLOWED if access.selected_node == node else no_opinion(_UNRELATED.format(node))
+            own = access.selected_node == node or copy in access.selected_labels
+            return ALLOWED if own else no_opinion(_UNRELATED.format(node))
         local = access.verb == "patch" and access.resource.qualified == _VOLUMES
         if not (access.verb == "get" or local) or access.subresource:
             return NO_OPINION
         entry = await self._lookup.get(access.resource, "", access.name)
-        if entry is not None and entry.fields(access.resource).get("spec.nodeName") == node:
-            # Admission lets it record the volume's identity and take its finalizer away, and change nothing else.
+        if entry is not None and (entry.fields(access.resource).get("spec.nodeName") == node or copy in entry.labels):
+            # Admission says what it may change.
             return ALLOWED
         if local:
             return no_opinion(_UNRELATED.format(node))

@@ -7,6 +7,7 @@ from typing import Any
 
 from kybern.api import quantity, wellknown
 from kybern.api.field_errors import Causes, forbidden, invalid, not_supported, one_of, required
+from kybern.api.helpers import replication
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.volume_binding import path_in
 from kybern.api.metadata import copy_json
@@ -65,6 +66,10 @@ def volume(document: Mapping[str, Any], out: Causes) -> None:
 def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
     """Reject changes to a PersistentVolume's source, mode and node affinity."""
     now, then = new.get("spec") or {}, old.get("spec") or {}
+    before, after = ((document.get("metadata") or {}).get("annotations") or {} for document in (old, new))
+    if replication.in_force(before, then) and not replication.in_force(after, now):
+        detail = "a replicated volume must keep a valid record, which alone says where its data is"
+        out.append(forbidden(f"metadata.annotations[{replication.RECORD}]", detail))
     if _completes_transfer(new, old):
         then = {**_with_directory(then, now), "nodeAffinity": now.get("nodeAffinity")}
     elif _is_provisioned(old) and path_in(now) == path_in(then) != "":
@@ -192,6 +197,19 @@ def storage_class(document: Mapping[str, Any], out: Causes) -> None:
     one_of("volumeBindingMode", document.get("volumeBindingMode"), _BINDING, out)
     if len(document.get("parameters") or {}) > 512:
         out.append(invalid("parameters", len(document["parameters"]), "must have at most 512 entries"))
+    if document.get("provisioner") == replication.PROVISIONER:
+        _replication_parameters(document.get("parameters") or {}, out)
+
+
+def _replication_parameters(parameters: Mapping[str, str], out: Causes) -> None:
+    for name, text in parameters.items():
+        if name not in replication.PARAMETERS:
+            out.append(not_supported("parameters", name, replication.PARAMETERS))
+            continue
+        try:
+            replication.PARAMETERS[name](text)
+        except ValueError as error:
+            out.append(invalid(f"parameters[{name}]", text, str(error)))
 
 
 def storage_class_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:

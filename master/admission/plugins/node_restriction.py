@@ -8,6 +8,7 @@ from typing import Any
 from cryptography import x509
 
 from kybern.api import errors, resources, wellknown
+from kybern.api.helpers import replication
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.api.kinds.storage import CSI_NODES
@@ -189,14 +190,25 @@ def _admit_volume(request: AdmissionRequest, node: str) -> None:
     changed = _changes(request, "metadata", (*_BOOKKEEPING, "annotations", "finalizers"))
     changed += _changes(request, "spec") + _changes(request, "status")
     annotations = _nested(new, "annotations")
-    changed += _differences(
-        _nested(old, "annotations"), annotations, [VOLUME_IDENTITY] if annotations.get(VOLUME_IDENTITY) else []
-    )
+    writable = [VOLUME_IDENTITY] if annotations.get(VOLUME_IDENTITY) else []
+    was, now = replication.record_of(_nested(old, "annotations")), replication.record_of(annotations)
+    if was and now and node in was.nodes and _terms(was, node) == _terms(now, node) and was.blank >= now.blank:
+        writable.append(replication.RECORD)
+    changed += _differences(_nested(old, "annotations"), annotations, writable)
     before, after = list(old.get("finalizers") or ()), list(new.get("finalizers") or ())
     released = "deletionTimestamp" in old and after == [f for f in before if f != LOCAL_FINALIZER]
     if changed or request.verb is not Operation.UPDATE or not (after == before or released):
         text = f"may only set the annotation {VOLUME_IDENTITY}, and release a volume that is being deleted"
         raise _forbidden(request, f'node "{node}" {text}')
+
+
+def _terms(record: replication.Replication, node: str) -> object:
+    """What a node cannot change in the record of a replicated volume: above all, who gets the data, and where."""
+    fixed = (record.folder, record.size, record.minor, record.storage_class, record.policy, record.keep_files)
+    holders = (record.primary, record.peer)
+    # One that is retired has no say in which copy counts.
+    roles = set(holders) if node in holders else (*holders, record.standing, record.waiting, record.move)
+    return fixed, roles, set(record.retired) - {node}
 
 
 def _admit_mirror_pod(request: AdmissionRequest, node: str) -> None:

@@ -7,6 +7,7 @@ from random import Random
 
 from kybern.api import errors
 from kybern.api.resources import Registry
+from kybern.api.selectors import Operator
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
@@ -53,13 +54,13 @@ class ServerContext:
         Raises:
             StatusError: 403, 404 (no such subresource) or 405.
         """
-        name, node = "", ""
+        name, node, labels = "", "", frozenset[str]()
         if selection is not None:
             name = selection.exact("metadata.name") or ""
             node = selection.exact("spec.nodeName") or ""
-        access = AccessRequest(
-            user, verb, target.resource, target.request_namespace(verb), target.name, target.subresource, name, node
-        )
+            labels = frozenset(r.key for r in selection.labels.requirements if r.operator is Operator.EXISTS)
+        subject = target.resource, target.request_namespace(verb), target.name, target.subresource
+        access = AccessRequest(user, verb, *subject, name, node, selected_labels=labels)
         await self.authorizer.check(access)
         _supported(verb, target)
 

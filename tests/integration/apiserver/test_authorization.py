@@ -9,7 +9,9 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers.replication import label_of
 from kybern.api.kinds import rbac
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
 from master.auth import users
 from master.interface import ANONYMOUS, DeleteOptions, ListOptions, Target, User
@@ -90,6 +92,20 @@ async def test_a_node_has_its_own_lease(api: Api) -> None:
     await forbidden(n1.get(resources.LEASES, "n2", "kube-node-lease"))
     await forbidden(n1.create(resources.LEASES, lease, "default"))
     await forbidden(n1.list(resources.LEASES, "kube-node-lease"))
+
+
+async def test_a_node_sees_only_the_replicated_volumes_that_it_has_a_copy_of(api: Api) -> None:
+    spec = {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}}
+    for name, holder in (("mine", "n1"), ("other", "n2")):
+        await api.create(
+            PERSISTENT_VOLUMES, {"metadata": {"name": name, "labels": {label_of(holder): ""}}, "spec": spec}, ""
+        )
+    n1 = api.as_user(N1)
+    assert await n1.names(PERSISTENT_VOLUMES, "", labels=label_of("n1")) == ["mine"]
+    await n1.get(PERSISTENT_VOLUMES, "mine", "")
+    await forbidden(n1.get(PERSISTENT_VOLUMES, "other", ""))
+    for labels in (label_of("n2"), f"!{label_of('n1')}", f"{label_of('n1')}!=a"):
+        await forbidden(n1.list(PERSISTENT_VOLUMES, "", labels=labels))
 
 
 async def test_a_node_sees_and_reports_its_own_pods(api: Api) -> None:

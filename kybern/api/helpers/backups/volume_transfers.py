@@ -51,7 +51,7 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     """What a user asks for. Removing it from the claim cancels it."""
 
     id: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
-    action: Literal["backup", "restore", "move", "import"]
+    action: Literal["backup", "restore", "move", "import", "convert"]
     # So that a request that was copied with a claim's manifest does nothing. Empty in a new, provisional claim.
     claim_uid: _Name
     # Restore: the id of the backup or its beginning, and whose backup it is. Default: this claim's newest.
@@ -67,6 +67,8 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     group: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=MAX_GROUP)] = ()
     # Restore: the Secret with the `Grant` for a backup that is not this namespace's.
     grant: _Name = ""
+    # Convert: the replicated class whose parameters the volume gets.
+    storage_class: _Name = ""
 
 
 class Grant(Record, frozen=True):

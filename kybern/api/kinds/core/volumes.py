@@ -8,6 +8,7 @@ from typing import Any
 
 from kybern.api import wellknown
 from kybern.api.defaults import storage as defaults
+from kybern.api.helpers import replication
 from kybern.api.kind import STATUS, Kind, Resource
 from kybern.api.kinds.validators import status as statuses
 from kybern.api.kinds.validators import storage
@@ -37,6 +38,8 @@ def _node_of(obj: Mapping[str, Any]) -> str:
     annotations = obj["metadata"].get("annotations") or {}
     if annotations.get(PROVISIONED_BY) != PROVISIONER:
         return ""
+    if (record := replication.in_force(annotations, obj.get("spec") or {})) is not None:
+        return record.primary
     if VOLUME_NODE in annotations:
         return str(annotations[VOLUME_NODE])
     required = (((obj.get("spec") or {}).get("nodeAffinity") or {}).get("required") or {}).get(

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import ipaddress
 from dataclasses import replace
+from typing import Any
 
+import msgspec
 import pytest
 from cryptography import x509
 
+from kybern.api.helpers.backups.volume_backups import encode
+from kybern.api.helpers.replication import RECORD, Policy, Replication, Standing
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, VOLUME_IDENTITY
 from kybern.document import Document
 from master.admission.plugins.node_restriction import NodeRestriction, is_restricted_label
@@ -34,6 +38,11 @@ def deleting(*finalizers: str) -> Document:
 def mirror_with(**metadata: object) -> Document:
     pod = mirror_pod()
     return pod | meta(**pod["metadata"] | metadata)
+
+
+def replicated(**changes: Any) -> Document:
+    record = msgspec.structs.replace(Replication("/v", 1, "replicated", Policy(), "n1", "n2"), **changes)
+    return meta(annotations={RECORD: encode(record)})
 
 
 TAINTED = {"spec": {"taints": [{"key": "a"}]}}
@@ -92,6 +101,15 @@ WRITES: dict[str, list[Write]] = {
         ({}, meta(annotations={VOLUME_IDENTITY: "a"}), ONLY_IDENTITY),
         (meta(annotations={VOLUME_IDENTITY: "a", "b": "c"}), {}, ONLY_IDENTITY),
         (meta(labels={"a": "b"}), {}, ONLY_IDENTITY),
+        (replicated(primary="n2", peer="n1", standing=Standing.CURRENT), replicated(), ""),
+        (replicated(primary="n3"), replicated(primary="n3", retired=("n1",)), ""),
+        (replicated(primary="n3", waiting=True), replicated(primary="n3", retired=("n1",)), ONLY_IDENTITY),
+        (replicated(primary="n3", waiting=True), replicated(primary="n3"), ONLY_IDENTITY),
+        *(
+            (replicated(**change), replicated(), ONLY_IDENTITY)
+            for change in ({"peer": "n3"}, {"folder": "/etc"}, {"blank": True}, {"retired": ("n3",)}, {"size": 2})
+        ),
+        ({}, replicated(), ONLY_IDENTITY),
         ({"status": {"phase": "Released"}}, {}, ONLY_IDENTITY),
         ({}, None, ONLY_IDENTITY),
         (meta(finalizers=[LOCAL_FINALIZER]), meta(finalizers=[LOCAL_FINALIZER]), ""),

@@ -64,10 +64,15 @@ def open_regular(directory: Path, name: str, flags: int = os.O_RDONLY) -> Binary
 
 def mount_points() -> list[Path]:
     """Where something is mounted, in the order of mounting. It touches none of them, so a dead share cannot hang it."""
+    return [point for _, point in mounts_in(Path("/proc/self/mountinfo").read_bytes())]
+
+
+def mounts_in(mountinfo: bytes) -> Iterator[tuple[str, Path]]:
+    """The device, as MAJOR:MINOR, and the mount point in each line of a mountinfo file. Pure."""
     # Not splitlines(): the kernel does not escape a carriage return.
-    lines = Path("/proc/self/mountinfo").read_bytes().split(b"\n")[:-1]
-    escaped = (line.split(b" ", 5)[4] for line in lines)
-    return [Path(os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda m: bytes([int(m[1], 8)]), point))) for point in escaped]
+    for _, _, device, _, escaped, _ in (line.split(b" ", 5) for line in mountinfo.split(b"\n")[:-1]):
+        point = re.sub(rb"\\([0-7]{3})", lambda m: bytes([int(m[1], 8)]), escaped)
+        yield device.decode(), Path(os.fsdecode(point))
 
 
 def gateways(routes: Path = Path("/proc/self/net/route")) -> list[IPv4Address]:

@@ -28,6 +28,8 @@ from node.volumes import csi_drivers
 from node.volumes.fs.mounts import LinuxMounter, mount_points
 from node.volumes.interface import VolumeError
 from node.volumes.kubelet_layout import KubeletLayout
+from node.volumes.replicated import drbd
+from node.volumes.replicated.host import ThisHost
 
 # Pods removed concurrently; engines cope badly with more.
 _MAX_PARALLEL_REMOVALS = 8
@@ -57,6 +59,10 @@ async def clear(config: NodeConfig, runtime: Runtime, report: Callable[[str], No
         report(f"mounts below {config.data_dir}: {unmount(config.data_dir)} removed")
     except VolumeError as error:
         problems.append(f"mounts: {error}")
+    try:
+        await drbd.remove_all(ThisHost())
+    except OSError as error:
+        problems.append(f"replicated volumes: {error}")
     csi_drivers.remove_folders(config.kubelet_dir)
     pod_resources.remove_folder(config.kubelet_dir)
     plugins.remove_folder(config.kubelet_dir)

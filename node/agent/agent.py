@@ -51,6 +51,7 @@ from node.agent.pod_range import follow_pod_range
 from node.agent.prober.pauses import Pauses
 from node.agent.prober.prober import NetworkProber
 from node.agent.prober.worker import Prober
+from node.agent.replication import AgentReplication
 from node.agent.runtime_health import RuntimeHealth
 from node.agent.shutdown import stop_pods
 from node.agent.slots import Slots
@@ -73,6 +74,7 @@ from node.volumes.interface import Blocking, HostFacts, Mounter, run_in_thread
 from node.volumes.kubelet_layout import KubeletLayout
 from node.volumes.manager import VolumeManager
 from node.volumes.reclaimer import Reclaimer
+from node.volumes.replicated.host import has_drbd
 
 log = logging.getLogger(__name__)
 
@@ -138,6 +140,13 @@ class Agent:
             self._drivers, sources, sources.document, dependencies.blocking, config.kubelet_dir, config.name
         )
         self._node = self._build_context(config, client, clock, network, informers, sources, csi, dependencies)
+        self._replication: AgentReplication | None = None
+        # Simulated nodes share one host, and its kernel.
+        if config.network and has_logs:
+            nodes, pleg = informers.of(kinds.NODES), self._node.pleg
+            self._replication = AgentReplication(config, client, clock, nodes, self.pods, pleg)
+            self._node.volumes.persistent.replicator = self._replication.replicator
+            self.registration.has_drbd = has_drbd
         self.devices = self._node.devices
         self.registration.devices = self.devices.counts
         self._device_plugins = PluginServer(config.kubelet_dir, self.devices.register, dependencies.blocking)
@@ -355,6 +364,8 @@ class Agent:
             "local volumes": self._reclaimer.run,
             "volume expansion": self._expander.run,
         }
+        if self._replication is not None:
+            parts["replicated volumes"] = self._replication.run
         # A CNI plugin need not keep to the range.
         if config.cluster.pod_transport != "cni":
             parts["pod range"] = lambda: follow_pod_range(self._node, self.registration.node)
@@ -404,6 +415,8 @@ class Agent:
         await self.registration.announce_shutdown()
         self.registration.check()
         await stop_pods(self.workers, self._node.pleg, self._node.config.shutdown_grace_seconds, alive)
+        if self._replication is not None:
+            await self._replication.replicator.shut_down()
 
     def check(self) -> None:
         """The node's health may have changed: report it soon."""

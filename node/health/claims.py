@@ -12,6 +12,7 @@ from pathlib import Path
 
 from kybern.api import quantity
 from kybern.api.errors import StatusError
+from kybern.api.helpers.replication import is_replicated
 from kybern.explain.formatting import size
 from kybern.findings import Finding, Next, Ref
 from node.agent.agent import Agent
@@ -53,7 +54,7 @@ class ClaimSizeCheck:
         """Returns the seconds of CPU time that it took."""
         volumes, seconds = self._node.volumes, 0.0
         try:
-            if await volumes.probe(path, lambda: path.is_mount() or not path.is_dir()):
+            if is_replicated(path) or await volumes.probe(path, lambda: path.is_mount() or not path.is_dir()):
                 return 0.0
             used, seconds = await self._node.blocking(partial(_walk, path))
             if _is_filling(used, self._claimed.get(path, 0)):

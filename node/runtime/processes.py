@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import signal
+from collections.abc import Collection
 from pathlib import Path
 
 from kybern.linux import signal_if
@@ -23,3 +24,16 @@ def kill_member(pid: int, container_id: str, number: int = signal.SIGKILL) -> bo
         return signal_if(pid, number, lambda: container_id in Path(f"/proc/{pid}/cgroup").read_text())
     except OSError:
         return False
+
+
+def kill_all(container_ids: Collection[str]) -> None:
+    """Send SIGKILL to every process of these containers, without waiting for their end. Blocks."""
+    killed: set[int] = set()
+    # Again for those that were forked meanwhile.
+    while True:
+        count = len(killed)
+        for pid in {int(process.name) for process in Path("/proc").glob("[0-9]*")} - killed:
+            if any(kill_member(pid, container_id) for container_id in container_ids):
+                killed.add(pid)
+        if len(killed) == count:
+            return

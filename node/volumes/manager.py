@@ -61,7 +61,7 @@ class VolumeManager:
         self._memory_bytes = host.memory_bytes
         self._image = image
         self.placement = Placement(host.name, data_dir, sources, clock, blocking)
-        self._persistent = PersistentVolumes(read, mounter, blocking, csi, self.placement)
+        self.persistent = PersistentVolumes(read, mounter, blocking, csi, self.placement)
         self._mounter = mounter
         # By pod and volume, a hash of the files as last written: most refreshes need not touch the disk.
         self._written: dict[str, dict[str, int | None]] = {}
@@ -125,7 +125,7 @@ class VolumeManager:
                     await self.probe(source, partial(host_path.responds, source))
                 elif _is_persistent(pod, volume):
                     path = self._volume_dir(pod.uid, volume.name)
-                    paths[volume.name] = await self._persistent.verify(pod, volume, path)
+                    paths[volume.name] = await self.persistent.verify(pod, volume, path)
         if paths:
             await self._show(pod, paths)
         return paths
@@ -143,7 +143,7 @@ class VolumeManager:
         with _logged(pod):
             await self._blocking(add)
         for volume in pod.spec.volumes:
-            place = kubelet_layout.place_of(volume) or self._persistent.place_of(pod.uid, volume.name)
+            place = kubelet_layout.place_of(volume) or self.persistent.place_of(pod.uid, volume.name)
             if place and (path := paths.get(volume.name)) is not None:
                 with _logged(pod):
                     await self.probe(path, partial(layout.show, pod.uid, place, path))
@@ -177,7 +177,7 @@ class VolumeManager:
             OSError: when it cannot be opened or created.
         """
         target = self.pod_dir(uid) / "sub-paths" / container / str(index)
-        sub_path.pin(volume, part, target, self._mounter, create=not self._persistent.is_read_only(uid, volume))
+        sub_path.pin(volume, part, target, self._mounter, create=not self.persistent.is_read_only(uid, volume))
         return target
 
     async def tear_down(self, uid: str) -> None:
@@ -187,7 +187,7 @@ class VolumeManager:
             VolumeError: when something cannot be unmounted or removed.
         """
         self._collector.forget(uid)
-        self._persistent.forget(uid)
+        self.persistent.forget(uid)
         self._written.pop(uid, None)
         self._sizes.pop(uid, None)
         root = self.pod_dir(uid)
@@ -220,7 +220,7 @@ class VolumeManager:
             return await self.probe(Path(source.path), lambda: host_path.prepare(Path(source.path), source.type))
         path = self._volume_dir(pod.uid, volume.name)
         if _is_persistent(pod, volume):
-            return await self._persistent.set_up(pod, volume, path)
+            return await self.persistent.set_up(pod, volume, path)
         if volume.image is not None:
             return await self._image(pod, volume.image, path)
         if volume.empty_dir is not None:

@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from kybern.api.helpers import replication
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.kinds.core.volumes import CLAIM_PROTECTION, PROVISIONED_BY, PROVISIONER
 from kybern.api.types import Pod
@@ -25,6 +26,7 @@ from node.volumes.fs import devices, tree
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, Mounter, VolumeError
 from node.volumes.placement import Placement, has_started
+from node.volumes.replicated.replicator import Replicator
 
 # Reads an object as a document: plural, name, namespace; None when there is none. Raises StatusError.
 Read: TypeAlias = Callable[[str, str, str], Awaitable[Mapping[str, Any] | None]]
@@ -80,6 +82,7 @@ class PersistentVolumes:
         self._blocking = blocking
         self._placement = placement
         self._prober = placement.prober if placement is not None else PathProber(blocking)
+        self.replicator: Replicator | None = None
         # By pod uid and volume name.
         self._mounted: dict[str, dict[str, MountedVolume]] = {}
 
@@ -160,14 +163,21 @@ class PersistentVolumes:
     ) -> MountedVolume:
         path = Path(host_path_of(volume))
         host_path.check_path(path)
+        replicator = self.replicator
+        if (record := replication.of_volume(volume)) is not None:
+            if replicator is None:
+                raise VolumeError(f"this node cannot mount the replicated volume {volume.name}")
+            await replicator.wait_until_usable(volume, record)
         expected = await placement.provide(pod, claim, volume)
         if not read_only and not has_started(pod):
             await self._prober.run(path, lambda: _make_writable(path, pod.spec.security_context.fs_group))
-        return MountedVolume(
-            path,
-            lambda: identity.read(path).identity == expected and host_path.responds(path),
-            place=f"{kubelet_layout.LOCAL}/{volume.name}",
-        )
+
+        def intact() -> bool:
+            if record is not None and replicator is not None and not replicator.is_usable(volume):
+                return False
+            return identity.read(path).identity == expected and host_path.responds(path)
+
+        return MountedVolume(path, intact, place=f"{kubelet_layout.LOCAL}/{volume.name}")
 
     async def _set_up_host_path(
         self, pod: Pod, claim: StorageObject, volume: StorageObject, path: Path, *, read_only: bool

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import replication
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.api.types import Pod, decode
@@ -62,7 +63,8 @@ def directory_of(volume: StorageObject, others: Collection[StorageObject]) -> Pa
     shared = any(Path(host_path_of(other)).is_relative_to(path) for other in others if other.uid != volume.uid)
     # The provisioner names directories after their volumes; any other path is not ours.
     ours = path.is_absolute() and ".." not in path.parts and path.name.startswith(f"{volume.name}_")
-    return path if ours and not kept and not shared else None
+    # A replicated one goes with its file system.
+    return path if ours and not kept and not shared and replication.of_volume(volume) is None else None
 
 
 def remove_directory(path: Path, recorded: str) -> str:
@@ -137,7 +139,12 @@ class Reclaimer:
         while True:
             for volume in list(self._volumes.all()):
                 recorded = volume.metadata.annotations.get(VOLUME_IDENTITY, identity.UNKNOWN)
-                if recorded == identity.UNKNOWN and not volume.deleting and host_path_of(volume):
+                if (
+                    recorded == identity.UNKNOWN
+                    and not volume.deleting
+                    and host_path_of(volume)
+                    and not replication.of_volume(volume)
+                ):
                     try:
                         await self._placement.adopt(
                             volume, used=any(map(has_started, pods_using(volume, self._pods.all())))

@@ -16,7 +16,7 @@ from typing import Any
 
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers import node_findings
+from kybern.api.helpers import node_findings, replication
 from kybern.api.types import Node
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, SERVING, is_autostarted
@@ -84,6 +84,7 @@ class NodeRegistration:
         self.devices: Callable[[], Mapping[str, tuple[int, int]]] = dict
         # Set by the agent: the eviction signals that are low, and the images on this node.
         self.low_signals: Callable[[], frozenset[str]] = frozenset
+        self.has_drbd: Callable[[], bool] = lambda: False
         self.images: list[dict[str, Any]] | None = None
         # Seconds between two writes of an unchanged status.
         self.refresh_interval: Callable[[], float] = lambda: timing(config.cluster, len(nodes)).refresh_interval
@@ -262,7 +263,7 @@ class NodeRegistration:
             ],
             **({"images": self.images} if self.images is not None else {}),
             "daemonEndpoints": {"kubeletEndpoint": {"Port": int(config.agent_address.rpartition(":")[2] or 0)}},
-            "declaredFeatures": [*_FEATURES, *([AUTOSTART] if config.network else [])],
+            "declaredFeatures": [*_FEATURES, *[AUTOSTART] * config.network, *[replication.FEATURE] * self.has_drbd()],
             "nodeInfo": machine_info.node_info(self._runtime_version(), git_version(KUBERNETES_VERSION)),
             "conditions": conditions_of(
                 self._health(), pressure, before, self._clock.now(), self._thresholds, self.network_health()

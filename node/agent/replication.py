@@ -1,0 +1,80 @@
+"""Connects the copies of replicated volumes with the agent's pods and network."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable
+from pathlib import PurePosixPath
+
+from typing_extensions import override
+
+from kybern.api.helpers.replication import Replication
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.types import Node, Pod
+from kybern.client.informer import Informer
+from kybern.client.interface import Client
+from kybern.clock import Clock
+from kybern.config.models import NodeConfig
+from node.agent.pleg import PLEG
+from node.runtime.processes import kill_all
+from node.volumes.interface import run_in_thread
+from node.volumes.placement import read_uses
+from node.volumes.reclaimer import pods_using
+from node.volumes.replicated.drbd import Endpoints
+from node.volumes.replicated.host import ThisHost
+from node.volumes.replicated.network import ReplicationNetwork
+from node.volumes.replicated.replica import NodeParts, Surroundings
+from node.volumes.replicated.replicator import Replicator
+
+_RUNTIME_TIMEOUT = 20.0
+
+
+class AgentReplication(Surroundings):
+    """Nothing is loaded or written before a volume has a copy here."""
+
+    def __init__(
+        self, config: NodeConfig, client: Client, clock: Clock, nodes: Informer[Node], pods: Informer[Pod], pleg: PLEG
+    ) -> None:
+        self._folder = config.data_dir / "pods"
+        self._pods = pods
+        self._pleg = pleg
+        self.replicator = Replicator(NodeParts(config.name, client, clock, ThisHost(), self))
+        self._network = ReplicationNetwork(config, nodes, clock, lambda: [r for _, r in self.replicator.records()])
+        self.replicator.volumes.on_change(lambda *_: self._network.changed())
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._network.run(), name="replication-rules")
+            await self.replicator.run()
+
+    @override
+    async def endpoints(self, record: Replication) -> Endpoints:
+        return await self._network.endpoints(record)
+
+    def _users(self, record: Replication) -> Callable[[], set[str]]:
+        return lambda: {
+            use.pod for use in read_uses(self._folder) if PurePosixPath(use.path).parent == record.mount_point
+        }
+
+    @override
+    async def in_use(self, record: Replication) -> bool:
+        return bool(await run_in_thread(self._users(record)))
+
+    @override
+    def is_needed(self, volume: StorageObject) -> bool:
+        return not self._pods.has_synced or any(not pod.deleting for pod in pods_using(volume, self._pods.all()))
+
+    @override
+    async def kill(self, record: Replication) -> None:
+        if not (users := await run_in_thread(self._users(record))):
+            return
+        try:
+            async with asyncio.timeout(_RUNTIME_TIMEOUT):
+                await self._pleg.fresh()
+        except TimeoutError:
+            raise OSError(errno.EIO, "the container runtime does not say which containers use the volume") from None
+        # Not through the runtime, which would wait for processes that cannot end before their writes have failed.
+        containers = [container.id for uid in users for container in self._pleg.seen(uid).containers]
+        await run_in_thread(lambda: kill_all(containers))

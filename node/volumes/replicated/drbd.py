@@ -1,0 +1,256 @@
+"""One DRBD 8.4 device and its file system, through drbdsetup and /proc/drbd. Methods raise OSError.
+
+No handler is used: the agent itself sees that a device is frozen, and thaws it once the record allows that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import re
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+from kybern.api.helpers.replication import FILES, FIRST_PORT, INSTALL, Replication
+from kybern.linux import mounts_in
+from node.volumes.replicated.files import CopyFiles
+from node.volumes.replicated.host import Host
+from node.volumes.replicated.protocol import Copy, Disk, Link
+
+_MAJOR = 147
+_DIRECT_SINCE = 6
+# DRBD calls one program for all events. Success lets a resynchronization begin, and leaves a frozen device frozen.
+_HELPER, _NO_HELPER = "/sys/module/drbd/parameters/usermode_helper", "/bin/true"
+_DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/\w+ ds:(\w+)/(\w+) . (\S+)\n.* oos:(\d+))?", re.M)
+_DISKS = {
+    "Inconsistent": Disk.INCONSISTENT, "Negotiating": Disk.INCONSISTENT, "Attaching": Disk.INCONSISTENT,
+    "Outdated": Disk.OUTDATED, "Consistent": Disk.CONSISTENT, "UpToDate": Disk.UP_TO_DATE,
+}  # fmt: skip
+_CONNECTING = frozenset({
+    "Disconnecting", "Unconnected", "Timeout", "BrokenPipe", "NetworkFailure", "ProtocolError", "TearDown",
+    "WFConnection", "WFReportParams",
+})  # fmt: skip
+# A peer is lost after 4 s of silence and 2 more for a ping, or when it has not written a block for 12 s.
+_NETWORK = (
+    "--protocol=C", "--cram-hmac-alg=sha256", "--verify-alg=sha256", "--timeout=30", "--ko-count=4", "--ping-int=4",
+    "--ping-timeout=20", "--connect-int=4",
+    # After a crash, all that was written lately counts as changed. Most of it is equal.
+    "--csums-alg=sha256", "--csums-after-crash-only=yes",
+)  # fmt: skip
+_DISK = ("--fencing=resource-and-stonith", "--on-io-error=detach", "--disk-flushes=no", "--c-fill-target=2048")
+_BLKID_NOTHING_FOUND, _FSCK_UNCORRECTED = 2, 4
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """A device's line in /proc/drbd."""
+
+    copy: Copy = field(default_factory=Copy)
+    # DRBD's word for the connection, such as Connected, SyncSource or VerifyS.
+    activity: str = "Unconfigured"
+    # Bytes in which the copies are known to differ.
+    differing: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoints:
+    """The addresses between which two copies talk, and what they prove themselves with."""
+
+    local: str
+    remote: str
+    secret: str = field(repr=False)
+
+
+def parse_status(text: str) -> dict[int, Status]:
+    """The devices in /proc/drbd, by minor. Pure."""
+    devices = {}
+    for minor, activity, role, disk, peer_disk, flags, differing in _DEVICE.findall(text):
+        link = Link.CONNECTING if activity in _CONNECTING else Link.CONNECTED
+        copy = Copy(
+            primary=role == "Primary",
+            disk=_DISKS.get(disk, Disk.NONE),
+            link=Link.STANDALONE if activity in ("StandAlone", "Unconfigured") else link,
+            peer_disk=_DISKS.get(peer_disk, Disk.NONE),
+            frozen=flags.startswith("s"),
+        )
+        devices[int(minor)] = Status(copy, activity, int(differing or 0) << 10)
+    return devices
+
+
+async def load_module(host: Host) -> None:
+    """Load DRBD, and keep it from calling drbdadm, which knows nothing of these devices."""
+    if not await host.read("/proc/drbd") and (await host.run("modprobe", "drbd", check=False)).returncode:
+        # The agent's unit may not load modules, but systemd does it on request.
+        await host.run("systemctl", "start", "modprobe@drbd.service", check=False)
+    if not (text := await host.read("/proc/drbd")):
+        raise OSError(errno.ENODEV, f"the kernel's module drbd cannot be loaded: {INSTALL}")
+    if not text.startswith("version: 8.4."):
+        raise OSError(errno.ENODEV, f"the kernel's DRBD is not 8.4, but {text.partition('(')[0].strip()[:40]}")
+    if (await host.read(_HELPER)).strip() != _NO_HELPER:
+        if parse_status(text):
+            raise OSError(errno.EBUSY, "another program uses DRBD on this node, and would lose its handlers")
+        await host.write(_HELPER, _NO_HELPER)
+
+
+class Device:
+    """Its resource has the name of the volume."""
+
+    def __init__(self, host: Host, name: str, minor: int, files: CopyFiles) -> None:
+        self._host = host
+        self._name = name
+        self._minor = minor
+        self._files = files
+        self._path = f"/dev/drbd{minor}"
+
+    async def _setup(self, verb: str, *words: str) -> None:
+        await self._host.run("drbdsetup", verb, str(self._minor), *words)
+
+    async def status(self) -> Status | None:
+        """None if there is no such device. It does not say whether the file system is mounted."""
+        return parse_status(await self._host.read("/proc/drbd")).get(self._minor)
+
+    async def is_ours(self) -> bool:
+        """Whether the device with this minor is the volume's."""
+        return re.search(rf"\bminor {self._minor};", await self._settings()) is not None
+
+    async def _settings(self) -> str:
+        return (await self._host.run("drbdsetup", "show", self._name, check=False)).stdout
+
+    async def _mount_points(self) -> list[str]:
+        mounts = mounts_in((await self._host.read("/proc/self/mountinfo")).encode(errors="surrogateescape"))
+        return [str(point) for device, point in mounts if device == f"{_MAJOR}:{self._minor}"]
+
+    async def is_mounted(self) -> bool:
+        """Whether the file system is in its place. Pods' mounts of it do not count."""
+        place = "/".join(self._files.mount_point.split("/")[-2:])
+        return any(point.endswith(place) for point in await self._mount_points())
+
+    async def start(self, record: Replication) -> None:
+        """Create the device, and attach the copy's files."""
+        run, loops = self._host.run, []
+        # Fencing is an option of the disk, and ends with it: DRBD would then acknowledge the writes that it had frozen.
+        await run("drbdsetup", "new-resource", self._name, "--on-no-data-accessible=suspend-io")
+        await run("drbdsetup", "new-minor", self._name, str(self._minor), "0")
+        # No flush may reach DRBD: one that is under way when the device freezes never ends, and only a reboot frees the
+        # device. So it must have no cache, and every write to the file is synchronous, on both nodes.
+        await run("chattr", "+S", self._files.data)
+        await self._host.write(f"/sys/block/drbd{self._minor}/queue/write_cache", "write through")
+        # Before Linux 6.0, a loop device's direct writes ignore that attribute.
+        direct = int((await self._host.read("/proc/sys/kernel/osrelease")).partition(".")[0]) >= _DIRECT_SINCE
+        try:
+            for file in (self._files.data, self._files.metadata):
+                said = await run("losetup", "--find", "--show", "--nooverlap", *["--direct-io=on"] * direct, file)
+                loops.append(said.stdout.strip())
+            # Or fstrim would give the file's blocks back.
+            await self._host.write(f"/sys/block/{loops[0].rpartition('/')[2]}/queue/discard_max_bytes", "0")
+            await run("drbdmeta", str(self._minor), "v08", loops[1], "flex-external", "apply-al")
+            rate = record.policy.rebuild_rate >> 10
+            await self._setup("attach", *loops, "flexible", *_DISK, f"--c-max-rate={rate}", f"--c-min-rate={rate // 4}")
+        finally:
+            # One that is in use goes when DRBD closes it.
+            for loop in loops:
+                await run("losetup", "--detach", loop, check=False)
+
+    async def connect(self, ends: Endpoints, *, stale: bool) -> None:
+        """Begin to connect. A `stale` copy loses if both have written."""
+        addresses = (f"ipv4:{address}:{FIRST_PORT + self._minor}" for address in (ends.local, ends.remote))
+        options = (*_NETWORK, *["--discard-my-data"] * stale, f"--shared-secret={ends.secret}")
+        # Not checked here: that error would quote the secret.
+        done = await self._host.run("drbdsetup", "connect", self._name, *addresses, *options, check=False)
+        if done.returncode:
+            raise OSError(errno.EIO, f"DRBD cannot connect: {done.stderr.replace(ends.secret, '...')}")
+
+    async def disconnect(self) -> None:
+        """Break the connection as a failure would: an orderly end lets a primary go on without freezing."""
+        found = dict(re.findall(r"_(this|remote)_host \{\s*address\s+ipv4 ([\d.:]+);", await self._settings()))
+        if len(found) == 2:
+            await self._host.run("drbdsetup", "disconnect", found["this"], found["remote"], "--force")
+
+    async def outdate(self) -> None:
+        """Mark the disk as older than the other."""
+        await self._setup("outdate")
+
+    async def initialize(self) -> None:
+        """Declare two new disks equal. Both read as zeros."""
+        await self._setup("new-current-uuid", "--clear-bitmap")
+
+    async def promote(self, *, alone: bool) -> None:
+        """Become primary. Unless `alone`, DRBD refuses that if it has just lost a peer that was up to date."""
+        await self._setup("primary", *["--force"] * alone)
+
+    async def thaw(self) -> None:
+        """Acknowledge the frozen writes, and go on without the peer."""
+        await self._setup("resume-io")
+
+    async def mount(self, *, blank: bool) -> None:
+        """Mount the file system; if the volume is `blank`, make one. It hangs while the device is frozen."""
+        run, point = self._host.run, self._files.mount_point
+        if blank and (await run("blkid", "-p", self._path, check=False)).returncode == _BLKID_NOTHING_FOUND:
+            await run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "nodiscard", self._path)
+        # Containers of a pod that is ending may still have it mounted, and then it needs no check.
+        elif not await self._host.read(f"/sys/fs/ext4/drbd{self._minor}/errors_count"):
+            checked = await run("e2fsck", "-p", self._path, check=False)
+            if checked.returncode >= _FSCK_UNCORRECTED:
+                raise OSError(errno.EIO, f"run e2fsck {self._path} by hand: {checked.stdout} {checked.stderr}")
+        await run("mount", "-t", "ext4", "-o", "errors=remount-ro", self._path, point)
+        if blank:
+            await run("mkdir", "-p", "-m", "700", f"{point}/{FILES}")
+            await run("sync", "--file-system", point)
+
+    async def demote(self) -> None:
+        """Unmount everywhere, and become secondary. It fails while a process has the file system."""
+        for point in reversed(await self._mount_points()):
+            # One may have gone with another.
+            await self._host.run("umount", "--lazy", "--no-canonicalize", point, check=False)
+        await self._setup("secondary")
+
+    async def fail_writes(self, kill: Callable[[], Awaitable[None]]) -> None:
+        """Disconnect, and end whoever writes."""
+        await self.disconnect()
+        if (status := await self.status()) is None or not status.copy.primary:
+            return
+        # First: a frozen write that has reached this disk is reported as done, even after the disk is detached.
+        await kill()
+        if status.copy.frozen:
+            await self._setup("detach", "--force")
+            await self._setup("resume-io")
+
+    async def remove(self) -> None:
+        """Remove a device that is disconnected."""
+        await self.demote()
+        # The kernel crashes if the thread that calls the helper outlives the device.
+        while not (await self._host.run("pgrep", "-x", "drbd_async_h", check=False)).returncode:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        await self._host.run("drbdsetup", "down", self._name)
+
+    async def size(self) -> int:
+        """The device's bytes."""
+        return 512 * int(await self._host.read(f"/sys/block/drbd{self._minor}/size") or 0)
+
+    async def grow(self, size: int) -> bool:
+        """Grow the device and its file system; False while the peer has no room yet."""
+        if await self.size() < size:
+            await self._setup("resize", "--assume-clean")
+        if await self.size() < size:
+            return False
+        await self._host.run("resize2fs", self._path)
+        return True
+
+    async def verify(self) -> None:
+        """Begin to compare the copies."""
+        await self._setup("verify", "--start=0")
+
+
+async def remove_all(host: Host) -> None:
+    """Remove the devices of all volumes, whose pods are gone. Their files stay."""
+    if (await host.read(_HELPER)).strip() != _NO_HELPER:
+        return
+
+    async def nobody() -> None:
+        pass
+
+    settings = (await host.run("drbdsetup", "show", "all")).stdout
+    for name, minor in re.findall(r"^resource (pvc-\S+) \{.*?\bminor (\d+);", settings, re.M | re.S):
+        device = Device(host, name, int(minor), CopyFiles(host, ""))
+        await device.fail_writes(nobody)
+        await device.remove()

@@ -1,0 +1,93 @@
+"""A copy's files: its data, DRBD's metadata, and what the node remembers of it. Methods raise OSError."""
+
+from __future__ import annotations
+
+import errno
+import secrets
+
+import msgspec
+
+from kybern.api.helpers.replication import FILES
+from node.volumes.replicated.host import Host
+
+# Of a disk, this share stays free. A node evicts pods below it.
+_RESERVE = 0.1
+_MIB = 1 << 20
+
+
+class Memory(msgspec.Struct, frozen=True):
+    """Written last, so a copy without it was never complete."""
+
+    identity: str
+    # The latest term that the node has seen, and its primary.
+    term: int = 0
+    primary: str = ""
+
+
+def metadata_size(size: int) -> int:
+    """Bytes that DRBD needs: a bit for each 4 KiB, and its activity log."""
+    return (size // (8 * 4096) // _MIB + 2) * _MIB
+
+
+class CopyFiles:
+    """Those in one folder."""
+
+    def __init__(self, host: Host, folder: str) -> None:
+        self._host = host
+        self.folder = folder
+        self.data, self.metadata, self.mount_point = (f"{folder}/{name}" for name in ("data", "metadata", "mount"))
+        self._memory = f"{folder}/copy.json"
+
+    async def memory(self) -> Memory | None:
+        """None if there is no copy."""
+        if not (text := await self._host.read(self._memory)):
+            return None
+        try:
+            return msgspec.json.decode(text, type=Memory)
+        except msgspec.DecodeError as error:
+            raise OSError(errno.EINVAL, f"{self._memory} is damaged: {error}") from error
+
+    async def remember(self, memory: Memory) -> None:
+        """Replace what is remembered."""
+        await self._host.write(self._memory, msgspec.json.encode(memory).decode())
+
+    async def create(self, minor: int, size: int) -> Memory:
+        """Make an empty copy, in place of what an interrupted attempt has left."""
+        run = self._host.run
+        # The parent keeps the host's users out, as it does for other volumes.
+        await run("mkdir", "-p", "-m", "700", self.folder.rpartition("/")[0], self.folder, self.mount_point)
+        await run("ln", "-sfn", f"mount/{FILES}", f"{self.folder}/{FILES}")
+        await run("rm", "-f", self.data, self.metadata)
+        await self._allocate(size, size)
+        await run("drbdmeta", "--force", str(minor), "v08", self.metadata, "flex-external", "create-md")
+        await run("sync", "--file-system", self.folder)
+        memory = Memory(secrets.token_hex(8))
+        await self.remember(memory)
+        return memory
+
+    async def grow(self, size: int) -> None:
+        """Make room for a larger volume, also in the loop devices."""
+        if (present := int((await self._host.run("stat", "--format=%s", self.data)).stdout)) < size:
+            await self._allocate(size, size - present)
+        for file in (self.metadata, self.data):
+            for device in await self.loops_of(file):
+                await self._host.run("losetup", "--set-capacity", device)
+
+    async def _allocate(self, size: int, more: int) -> None:
+        """All blocks are taken at once, so a disk that fills up later does not fail the copy."""
+        said = await self._host.run("stat", "--file-system", "--format=%S %b %a", self.folder)
+        unit, total, free = map(int, said.stdout.split())
+        if more > (room := max(0, int(unit * (free - total * _RESERVE)))):
+            text = f"its disk has room for {room >> 20} MiB, with a tenth kept free, and {more >> 20} MiB are needed"
+            raise OSError(errno.ENOSPC, text)
+        await self._host.run("fallocate", "--length", str(metadata_size(size)), self.metadata)
+        await self._host.run("fallocate", "--length", str(size), self.data)
+
+    async def loops_of(self, file: str) -> list[str]:
+        """The loop devices of a file."""
+        return (await self._host.run("losetup", "--noheadings", "--output=NAME", "--associated", file)).stdout.split()
+
+    async def remove(self) -> None:
+        """Delete the copy, whose device is stopped."""
+        await self._host.run("rm", "-f", self._memory)
+        await self._host.run("rm", "-rf", "--one-file-system", self.folder)

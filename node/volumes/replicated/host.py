@@ -1,0 +1,65 @@
+"""The machine on which DRBD is driven. Tests drive a virtual one."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Protocol
+
+from typing_extensions import override
+
+from kybern import atomic_file, command
+from kybern.command import CommandResult
+from node.volumes.interface import run_in_thread
+
+_TIMEOUT = 600.0
+
+
+class Host(Protocol):
+    """Methods raise OSError."""
+
+    async def run(self, *words: str, check: bool = True) -> CommandResult:
+        """Run a program to its end."""
+        ...
+
+    async def read(self, path: str) -> str:
+        """A file's text; empty if there is no such file."""
+        ...
+
+    async def write(self, path: str, text: str) -> None:
+        """Replace a file's text, durably."""
+        ...
+
+
+class ThisHost(Host):
+    """The agent's own."""
+
+    @override
+    async def run(self, *words: str, check: bool = True) -> CommandResult:
+        # In a thread: a program that waits for a frozen device cannot be killed, and must not hold up a cancellation.
+        return await run_in_thread(lambda: command.run(words, timeout=_TIMEOUT, check=check))
+
+    @override
+    async def read(self, path: str) -> str:
+        def read() -> str:
+            try:
+                return Path(path).read_text(errors="surrogateescape")
+            except FileNotFoundError:
+                return ""
+
+        return read() if path == "/proc/drbd" else await run_in_thread(read)
+
+    @override
+    async def write(self, path: str, text: str) -> None:
+        if path.startswith("/sys/"):
+            await run_in_thread(lambda: Path(path).write_text(text))
+        else:
+            await run_in_thread(lambda: atomic_file.write(Path(path), text.encode()))
+
+
+def has_drbd() -> bool:
+    """Whether this machine has DRBD's tools, and the module for its running kernel. Loads nothing."""
+    if shutil.which("drbdsetup") is None:
+        return False
+    modules = Path("/lib/modules") / Path("/proc/sys/kernel/osrelease").read_text().strip()
+    return Path("/proc/drbd").exists() or any(modules.glob("kernel/drivers/block/drbd/drbd.ko*"))

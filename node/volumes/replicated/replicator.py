@@ -1,0 +1,107 @@
+"""Follows the replicated volumes that this node has a copy of, and says when pods can have them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+
+from kybern.api.helpers import replication
+from kybern.api.helpers.replication import Replication
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.client.informer import Informer
+from kybern.client.kinds import Kind
+from kybern.tasks import supervise
+from node.volumes.interface import VolumeError
+from node.volumes.replicated.replica import NodeParts, Replica
+
+log = logging.getLogger(__name__)
+
+# Seconds that a pod waits before it is told why. A handover takes a few.
+_MOUNT_TIMEOUT = 20.0
+_MOUNT_INTERVAL = 0.2
+_SHUTDOWN_TIMEOUT = 8.0
+
+
+class Replicator:
+    """A volume that leaves the API keeps its device and its files: an older backup may bring it back."""
+
+    def __init__(self, node: NodeParts) -> None:
+        self._node = node
+        kind = Kind(PERSISTENT_VOLUMES, StorageObject)
+        self.volumes = Informer(node.client, kind, labels=replication.label_of(node.name))
+        self._changed = asyncio.Event()
+        self.volumes.on_change(lambda *_: self._changed.set())
+        # By uid and minor: a volume whose conversion has failed gets another record with the next.
+        self._replicas: dict[tuple[str, int], tuple[Replica, asyncio.Task[None]]] = {}
+        self._closing = False
+
+    def records(self) -> list[tuple[StorageObject, Replication]]:
+        """The volumes with files here."""
+        found = ((volume, replication.record_of(volume.metadata.annotations)) for volume in self.volumes.all())
+        return [(v, record) for v, record in found if record and record.minor >= 0 and self._node.name in record.nodes]
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self.volumes.run(), name="replicated-volumes")
+                while not self._closing:
+                    self._changed.clear()
+                    self._follow(tasks)
+                    await self._changed.wait()
+        finally:
+            self._replicas.clear()
+
+    def _follow(self, tasks: asyncio.TaskGroup) -> None:
+        present = {(volume.uid, record.minor): (volume, record) for volume, record in self.records()}
+        for key in self._replicas.keys() - present.keys():
+            self._replicas.pop(key)[1].cancel()
+        for key, (volume, record) in present.items():
+            if key not in self._replicas:
+                replica, name = Replica(self._node, volume, record), f"the copy of volume {volume.name}"
+                self._replicas[key] = replica, tasks.create_task(supervise(name, replica.run), name=name)
+            elif self._replicas[key][0].volume.metadata.resource_version != volume.metadata.resource_version:
+                self._replicas[key][0].changed(volume, record)
+
+    def is_usable(self, volume: StorageObject) -> bool:
+        """Whether a volume is mounted here, and takes writes. Any thread may ask."""
+        replicas = list(self._replicas.values())
+        return any(replica.volume.uid == volume.uid and replica.usable for replica, _ in replicas)
+
+    async def wait_until_usable(self, volume: StorageObject, record: Replication) -> None:
+        """Return once a pod can start with a volume.
+
+        Raises:
+            VolumeError: when it cannot yet, with the reason.
+        """
+        name = self._node.name
+        if name in (record.primary, record.peer):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_MOUNT_TIMEOUT):
+                    while not self.is_usable(volume):  # noqa: ASYNC110 - the kernel's state is polled too
+                        await asyncio.sleep(_MOUNT_INTERVAL)
+                    return
+        record = next((latest for known, latest in self.records() if known.uid == volume.uid), record)
+        if name not in (record.primary, record.peer):
+            why = "this node has no copy of it"
+        elif (fault := record.faults.get(name)) is not None:
+            why = fault.message
+        else:
+            why = "it waits for its second copy" if record.primary == name else f"node {record.primary} has it"
+        raise VolumeError(f"the replicated volume {volume.name} is not mounted on node {name}: {why}")
+
+    async def shut_down(self) -> None:
+        """The machine goes down: stop every device."""
+        self._closing = True
+
+        async def stop(replica: Replica, task: asyncio.Task[None]) -> None:
+            task.cancel()
+            try:
+                async with asyncio.timeout(_SHUTDOWN_TIMEOUT):
+                    await replica.shut_down()
+            except OSError as error:
+                log.warning("volume %s is not stopped: %s", replica.volume.name, str(error) or "it takes too long")
+
+        await asyncio.gather(*(stop(*one) for one in self._replicas.values()))

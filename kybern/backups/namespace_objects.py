@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import msgspec
 
 from kybern.api import metadata, wellknown
-from kybern.api.helpers import default_classes
+from kybern.api.helpers import default_classes, replication
 from kybern.api.helpers.backups import recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
@@ -191,6 +191,8 @@ def hold_claim(document: Document, volume: Stored | None, awaited: Awaited | Non
     values: dict[str, str | None] = {recovery.RESTORED_FROM: restored_from, recovery.AWAITED: None}
     if volume is None or PROVISIONED_BY in volume.annotations:
         spec.pop("volumeName", None)
+    if record := volume and replication.in_force(volume.annotations, volume.spec):
+        spec["storageClassName"] = record.storage_class
     if awaited is not None:
         values |= {VOLUME_HOLD: recovery.AWAITS_DATA, recovery.AWAITED: encode(awaited)}
     elif volume is not None and not is_local(volume):

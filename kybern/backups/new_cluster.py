@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from kybern.api import metadata, resources, wellknown
-from kybern.api.helpers import reboots
+from kybern.api.helpers import reboots, replication
 from kybern.api.helpers.backups import backup_state, recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
@@ -134,6 +134,9 @@ class NewCluster:
                 values[VOLUME_HOLD] = recovery.ON_LOST_MACHINE if is_on_machine(volume) else recovery.SHARED
             elif had_data:
                 values[VOLUME_HOLD] = recovery.NO_BACKUP
+            if record := volume and replication.in_force(volume.annotations, volume.spec):
+                # Its copies are on the original's machines. The claim gets new ones, also if it was converted.
+                claim.spec["storageClassName"], volume = record.storage_class, None
             if volume is not None and (backup is not None or not local):
                 kept.add(volume.name)
             elif had_data:

@@ -22,7 +22,7 @@ from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.formatting import ref
-from kybern.explain.kinds import extensions
+from kybern.explain.kinds import extensions, replication
 from kybern.explain.kinds.finalizers import explain_blocked, explain_terminating
 from kybern.explain.kinds.generic import explain_any, explain_autoscaler, explain_budget, explain_namespace
 from kybern.explain.kinds.ignored import not_carried_out
@@ -150,6 +150,10 @@ def with_reported(explanation: Explanation, found: Sequence[Finding]) -> Explana
     own = tuple(f for f in own if f.reason != "ConditionFails" or f.object not in reported)
     known = {finding.key for finding in own}
     verdict = also(Diagnosis(explanation.state, chain, own), [f for f in found if f.key not in known])
+    # A pod without its volume is pending or on a lost node, but neither room nor fencing would help it.
+    verdict = replace(
+        verdict, findings=tuple(sorted(verdict.findings, key=lambda f: f.reason not in replication.UNUSABLE))
+    )
     if verdict.state is State.FINE and any(finding.severity is Severity.UNKNOWN for finding in found):
         verdict = replace(verdict, state=State.UNKNOWN)
     return _concluded(replace(explanation, chain=owners), verdict)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from kybern.bootstrap.cluster_status import ClusterStatus
 from kybern.errors import UserError
+from kybern.explain.kinds import replication
 from kybern.findings import Severity
 from kybern.fleet.package import Wheel
 from kybern.fleet.shell import PYTHON, HostError, Report, Shell
@@ -30,7 +31,10 @@ def obstacles(status: ClusterStatus, interrupted: Collection[str] = ()) -> list[
     excused = {row.problem for row in status.daemons if row.name in interrupted}
     fatal = (f for f in status.findings if f.reason in _FATAL_AT_RESTART and f.severity is Severity.CRITICAL)
     problems = (problem for problem in status.problems if problem not in excused)
-    return [*problems, *(f.cause.removesuffix(".") for f in fatal if f.object and not f.object.namespace)]
+    of_cluster = (f for f in fatal if f.object and not f.object.namespace)
+    # Only an agent lets a volume go on after a failure. No tenant can cause one.
+    of_volumes = (f for f in status.findings if f.reason in replication.NOT_WHOLE and not interrupted)
+    return [*problems, *(f.cause.removesuffix(".") for f in (*of_cluster, *of_volumes))]
 
 
 def require_no_reboots(status: ClusterStatus) -> None:

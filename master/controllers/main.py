@@ -60,6 +60,7 @@ from master.controllers.storage.protection import (
     ClaimProtectionController,
     VolumeProtectionController,
 )
+from master.controllers.storage.replicated.controller import ReplicatedVolumeController
 from master.controllers.workloads.cronjobs import CronJobController
 from master.controllers.workloads.daemonsets import DaemonSetController
 from master.controllers.workloads.deployments.controller import DeploymentController
@@ -134,6 +135,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         PolicyStatusController,
         DisruptionController,
         PersistentVolumeController,
+        ReplicatedVolumeController,
         EphemeralVolumeController,
         ClaimProtectionController,
         VolumeProtectionController,

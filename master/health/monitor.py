@@ -29,7 +29,7 @@ from kybern.findings import CLUSTER, Finding, HealthReport, Next, Ref, Severity,
 from kybern.struct import replace
 from master import control_plane_status
 from master.apiserver.server import ApiServer
-from master.health import nodes
+from master.health import nodes, volumes
 from master.health.agents import Agents, Answers
 from master.health.digest import Digest
 from master.health.drains import DrainCheck
@@ -84,6 +84,7 @@ class HealthMonitor:
         self._nodes = Digest(lambda entry: nodes.facts_of(entry.raw, clock.now()))
         self._claims = Digest(lambda entry: decode(entry.raw, AnyObject))
         self._volumes = Digest(lambda entry: decode(entry.raw, AnyObject))
+        self._replicated = Digest(volumes.replicated)
         self._backups = _Recent(self._backup_findings, clock)
         self._reading = asyncio.Lock()
         self._objects = ObjectChecks(server.cacher, server.registry, clock)
@@ -167,12 +168,15 @@ class HealthMonitor:
     async def _reported(self, plane: ControlPlane) -> list[Finding]:
         """What the daemons say themselves."""
         now = self._clock.now()
-        return [*control_plane.findings(plane, now), *nodes.findings(await self._node_facts(), now)]
+        facts = await self._node_facts()
+        of_volumes = volumes.findings(self._replicated.kept.values(), {node.name for node in facts if node.ready})
+        return [*control_plane.findings(plane, now), *nodes.findings(facts, now), *of_volumes]
 
     async def _node_facts(self) -> list[NodeFacts]:
         async with self._reading:
             if self._server.cacher.ready:
                 await self._nodes.refresh(self._server.cacher.of(resources.NODES).entries)
+                await self._replicated.refresh(self._server.cacher.of(PERSISTENT_VOLUMES).entries)
             return list(self._nodes.kept.values())
 
     def _lifted(self, finding: Finding) -> Finding:
@@ -221,9 +225,9 @@ class HealthMonitor:
             await self._volumes.refresh(server.cacher.of(PERSISTENT_VOLUMES).entries)
         entry = server.lookup.cached(resources.CONFIG_MAPS, "kube-system", backup_state.NAME)
         state = decode(entry.raw, ConfigMap).data if entry is not None else {}
-        claims, volumes = list(self._claims.kept.values()), list(self._volumes.kept.values())
-        work = partial(backups.findings, state, claims, volumes, configured, self._clock.now())
-        return await offload.run(work, objects=len(claims) + len(volumes))
+        claims, all_volumes = list(self._claims.kept.values()), list(self._volumes.kept.values())
+        work = partial(backups.findings, state, claims, all_volumes, configured, self._clock.now())
+        return await offload.run(work, objects=len(claims) + len(all_volumes))
 
 
 def _failed(about: Ref) -> Finding:

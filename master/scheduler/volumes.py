@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kybern.api import selectors, wellknown
-from kybern.api.helpers import volume_binding
+from kybern.api.helpers import replication, volume_binding
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PROVISIONER, SELECTED_NODE, VOLUME_HOLD
 from kybern.api.types import Node, Object
@@ -70,9 +70,13 @@ class Need:
     selected: str = ""
     # The nodes on which the driver has room for it.
     room: NodeChoice = field(default_factory=NodeChoice)
+    # What a node must declare to get one.
+    feature: str = ""
 
     def can_provision(self, node: Node) -> bool:
         """Whether a new volume for the claim can be on that node."""
+        if self.feature and self.feature not in node.status.declared_features:
+            return False
         allowed = self.made_at is not None and self.made_at.matches(node.metadata.labels, node.name)
         return allowed and self.selected in ("", node.name) and self.room.matches(node.metadata.labels, node.name)
 
@@ -99,6 +103,8 @@ class Needs:
     alone: tuple[ClaimKey, ...] = ()
     # By driver, the names that `Volumes.disk` gives to its volumes.
     drivers: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    # Claims that either of two nodes can mount, but only one at a time.
+    together: tuple[ClaimKey, ...] = ()
 
 
 NOTHING = Needs()
@@ -186,7 +192,15 @@ class Volumes:
             if driver:
                 drivers.setdefault(driver, set()).add(disk)
         sets = {driver: frozenset(names) for driver, names in drivers.items()}
-        return Needs("", tuple(bound), tuple(waiting), tuple(alone), sets)
+        together = tuple(key for name in info.claims if self._is_replicated(key := (info.namespace, name)))
+        return Needs("", tuple(bound), tuple(waiting), tuple(alone), sets, together)
+
+    def _volume_of(self, key: ClaimKey) -> JsonObject | None:
+        claim = self.claims.get(key)
+        return self.volumes.get(claim.spec.get("volumeName") or "") if claim is not None else None
+
+    def _is_replicated(self, key: ClaimKey) -> bool:
+        return (volume := self._volume_of(key)) is not None and replication.of_volume(volume) is not None
 
     def _unavailable(self, claim: JsonObject, volume: JsonObject) -> str:
         """Why no pod can have the volume that a claim names; empty if one can."""
@@ -219,7 +233,9 @@ class Volumes:
         free = [v for v in by_claim.get("", ()) if self.promised.get(v.name, key) == key]
         assumed = self._assumed.get(key)
         if assumed is None or assumed.claim_uid != claim.uid:
-            return Need(claim, tuple(volume_binding.candidates(claim, free)), made_at, room=self._room(claim, kind))
+            feature = replication.FEATURE if kind.provisioner == replication.PROVISIONER else ""
+            matching = tuple(volume_binding.candidates(claim, free))
+            return Need(claim, matching, made_at, room=self._room(claim, kind), feature=feature)
         if assumed.volume:
             return Need(claim, tuple(v for v in free if v.name == assumed.volume), None)
         return Need(claim, (), made_at, assumed.node)
@@ -241,9 +257,7 @@ class Volumes:
 
     def on_host(self, key: ClaimKey) -> bool:
         """Whether a claim's volume is a path of a node."""
-        claim = self.claims.get(key)
-        volume = self.volumes.get(claim.spec.get("volumeName") or "") if claim is not None else None
-        return volume is not None and bool(volume_binding.host_path_of(volume))
+        return (volume := self._volume_of(key)) is not None and bool(volume_binding.host_path_of(volume))
 
     def attachable(self, node: str, driver: str) -> int | None:
         """How many volumes of a driver a node can have; None for no limit."""
@@ -292,7 +306,11 @@ def assign(
 
 
 def reachable(volume: JsonObject) -> NodeChoice:
-    """The nodes that a volume can be used from: by its node affinity, and by zone labels of older volumes."""
+    """The nodes that a volume can be used from: by its current copies, or its node affinity and older zone labels."""
+    if (record := replication.of_volume(volume)) is not None:
+        names = frozenset((record.primary, record.peer) if record.whole else (record.primary,))
+        by_name = selectors.Selector((selectors.Requirement("metadata.name", selectors.Operator.IN, names),))
+        return NodeChoice(terms=(NodeTerm(selectors.EVERYTHING, by_name),))
     choice = node_choice({}, (volume.spec.get("nodeAffinity") or {}).get("required"))
     in_zone = tuple(
         selectors.Requirement(label, selectors.Operator.IN, frozenset(volume.metadata.labels[name].split("__")))

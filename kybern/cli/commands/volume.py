@@ -1,4 +1,4 @@
-"""`kybern volume`: backs up, lists, restores, moves and imports the data of claims."""
+"""`kybern volume`: backs up, lists, restores, moves, imports and replicates the data of claims."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Result
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.syntax import names
-from kybern.cli.util import archives
+from kybern.cli.util import archives, promotion
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption, load_access, printable
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
@@ -30,7 +30,7 @@ from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.host.paths import CONFIG_DIR
 
-volume = typer.Typer(help="Back up, restore, move and import the data of claims.", no_args_is_help=True)
+volume = typer.Typer(help="Back up, restore, move, import and replicate the data of claims.", no_args_is_help=True)
 
 ClaimsArgument = Annotated[list[str], typer.Argument(metavar="CLAIM...", help="Names of PersistentVolumeClaims.")]
 
@@ -147,6 +147,53 @@ def move(
         await requests.check_node(_node_name("--to", to))
         fields = {name: {"action": "move", "node": to} for name in await _existing(requests, claims)}
         _report("move", await requests.run_together(fields))
+
+    _call(run, namespace, kubeconfig, context, folder)
+
+
+@volume.command("convert")
+def convert(
+    claims: ClaimsArgument,
+    storage_class: Annotated[str, typer.Option("--class", help="The class with the parameters.")] = "replicated",
+    namespace: NamespaceOption = "",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Make claims of the class local replicated, through a backup. The pods that use them are stopped meanwhile.
+
+    Their sizes are enforced from then on. A conversion that fails or is interrupted leaves all the claims as they were.
+    """
+
+    async def run(requests: VolumeRequests) -> None:
+        if names.subdomain(storage_class):
+            raise UserError(f"--class: {storage_class!r} is not the name of a storage class")
+        fields = {n: {"action": "convert", "storage_class": storage_class} for n in await _existing(requests, claims)}
+        _report("conversion", await requests.run_together(fields))
+
+    _call(run, namespace, kubeconfig, context, folder)
+
+
+@volume.command("promote")
+def promote(
+    claim: Annotated[str, typer.Argument(metavar="CLAIM", help="A claim with a replicated volume.")],
+    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The node whose copy counts from now on.")],
+    accept: Annotated[bool, typer.Option("--accept-data-loss", help="Give up what only the other copy has.")] = False,
+    namespace: NamespaceOption = "",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Go on with one copy of a replicated volume, although it may lack writes. The other is overwritten if it returns.
+
+    Make sure that the other machine is off: if it is only cut off, it may go on acknowledging writes.
+    """
+
+    async def run(requests: VolumeRequests) -> None:
+        await promotion.promote(
+            requests.api, await requests.claim(_claim_name(claim)), _node_name("--to", to), accept=accept
+        )
+        typer.echo(printable(f"{claim}: the copy on node {to} is the primary"))
 
     _call(run, namespace, kubeconfig, context, folder)
 

@@ -47,14 +47,14 @@ class VolumeRequests:
     """The claims of one namespace. Methods raise UserError, and StatusError when the API refuses."""
 
     def __init__(self, api: ObjectsClient, namespace: str, tell: Callable[[str], None]) -> None:
-        self._api = api
+        self.api = api
         self.namespace = namespace
         self._tell = tell
 
     async def backups(self) -> list[Backup]:
         """The namespace's backups, oldest first."""
         try:
-            listed = await self._api.get(volume_backups.LIST_PATH, {"namespace": self.namespace}, _LIST_TIMEOUT)
+            listed = await self.api.get(volume_backups.LIST_PATH, {"namespace": self.namespace}, _LIST_TIMEOUT)
         except StatusError as error:
             if error.code == 404:
                 raise UserError("this master does not back volumes up", "upgrade the cluster") from error
@@ -63,13 +63,13 @@ class VolumeRequests:
 
     async def claims(self) -> list[StorageObject]:
         """All claims."""
-        listing = await self._api.list(PERSISTENT_VOLUME_CLAIMS, self.namespace)
+        listing = await self.api.list(PERSISTENT_VOLUME_CLAIMS, self.namespace)
         return [decode(item, StorageObject) for item in listing.items]
 
     async def find(self, name: str) -> StorageObject | None:
         """A claim, if it exists."""
         try:
-            return decode(await self._api.read(PERSISTENT_VOLUME_CLAIMS, name, self.namespace), StorageObject)
+            return decode(await self.api.read(PERSISTENT_VOLUME_CLAIMS, name, self.namespace), StorageObject)
         except StatusError as error:
             if error.reason != Reason.NOT_FOUND:
                 raise
@@ -85,7 +85,7 @@ class VolumeRequests:
     async def check_node(self, name: str) -> None:
         """Refuse a node that cannot take a volume. The cluster checks again, also for users who may not read nodes."""
         try:
-            if not decode(await self._api.read(resources.NODES, name), Node).ready:
+            if not decode(await self.api.read(resources.NODES, name), Node).ready:
                 raise UserError(f"--to: node {name} is not ready")
         except StatusError as error:
             if error.reason == Reason.NOT_FOUND:
@@ -97,7 +97,7 @@ class VolumeRequests:
         """Mark the lost node of these claims out of service, with the user's own rights."""
         for claim in claims:
             volume = (await self.claim(claim)).spec.get("volumeName")
-            document = msgspec.json.decode(await self._api.read(PERSISTENT_VOLUMES, volume)) if volume else None
+            document = msgspec.json.decode(await self.api.read(PERSISTENT_VOLUMES, volume)) if volume else None
             if document is None or _NODE_OF(document) != name:
                 raise UserError(f"--fence: the volume of claim {claim} is not on node {name}")
         while True:
@@ -113,7 +113,7 @@ class VolumeRequests:
 
     async def _mark_out_of_service(self, name: str) -> None:
         try:
-            document = msgspec.json.decode(await self._api.read(resources.NODES, name))
+            document = msgspec.json.decode(await self.api.read(resources.NODES, name))
         except StatusError as error:
             if error.reason != Reason.NOT_FOUND:
                 raise
@@ -124,7 +124,7 @@ class VolumeRequests:
         if all(taint.get("key") != wellknown.TAINT_OUT_OF_SERVICE for taint in taints):
             taint = {"key": wellknown.TAINT_OUT_OF_SERVICE, "value": "nodeshutdown", "effect": "NoExecute"}
             meta = {"resourceVersion": document["metadata"]["resourceVersion"]}
-            await self._api.patch(resources.NODES, name, {"metadata": meta, "spec": {"taints": [*taints, taint]}})
+            await self.api.patch(resources.NODES, name, {"metadata": meta, "spec": {"taints": [*taints, taint]}})
             self._tell(
                 f"node {name} is out of service. If it comes back: "
                 f"kubectl taint node {name} {wellknown.TAINT_OUT_OF_SERVICE}-"
@@ -195,12 +195,12 @@ class VolumeRequests:
         hold = f"it waits for its {request.action}"
         values = {REQUEST: volume_backups.encode(request), PROVISIONAL: "true", VOLUME_HOLD: hold}
         body = {**document, "metadata": {**meta, "annotations": {**meta.get("annotations", {}), **values}}}
-        await self._api.ask("POST", path(PERSISTENT_VOLUME_CLAIMS, self.namespace), {}, msgspec.json.encode(body))
+        await self.api.ask("POST", path(PERSISTENT_VOLUME_CLAIMS, self.namespace), {}, msgspec.json.encode(body))
         self._tell(f"{meta['name']}: created the claim")
 
     async def _annotate(self, claim: StorageObject, value: str | None) -> None:
         meta = {"uid": claim.uid, "resourceVersion": claim.metadata.resource_version, "annotations": {REQUEST: value}}
-        await self._api.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, {"metadata": meta}, self.namespace)
+        await self.api.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, {"metadata": meta}, self.namespace)
 
     async def _withdraw(self, made: Mapping[str, Request]) -> None:
         """Cancel requests, and say whether that came in time."""
@@ -236,7 +236,7 @@ class VolumeRequests:
                 continue
             options = {"preconditions": {"uid": claim.uid, "resourceVersion": claim.metadata.resource_version}}
             where = path(PERSISTENT_VOLUME_CLAIMS, self.namespace, name)
-            await self._api.ask("DELETE", where, {}, msgspec.json.encode(options))
+            await self.api.ask("DELETE", where, {}, msgspec.json.encode(options))
             self._tell(f"{name}: removed the claim again")
 
     async def _follow(self, made: Mapping[str, Request], archive: Iterator[bytes] | None) -> dict[str, Result]:
@@ -288,7 +288,7 @@ class VolumeRequests:
                 last, reading = not data, _in_background(archive) if data else reading
             query = {"namespace": self.namespace, "claim": name, "request": request.id, "offset": str(offset)}
             send = functools.partial(
-                self._api.ask, "PUT", volume_transfers.IMPORT_PATH, query | {"last": str(last).lower()}, data,
+                self.api.ask, "PUT", volume_transfers.IMPORT_PATH, query | {"last": str(last).lower()}, data,
                 "application/octet-stream",
             )  # fmt: skip
             try:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 
 from kybern.api import wellknown
+from kybern.api.helpers import replication
 from kybern.api.helpers.backups import backup_state, volume_backups, volume_transfers
 from kybern.api.helpers.backups.backup_state import Status, Tended
 from kybern.api.helpers.backups.volume_backups import LastBackup
@@ -40,6 +41,14 @@ def _node_of(world: ClusterState, claim: AnyObject) -> str:
     return PERSISTENT_VOLUMES.definition.fields["spec.nodeName"](document)
 
 
+def _is_replicated(world: ClusterState, claim: AnyObject) -> bool:
+    """Its other copy is newer than any backup. For users who may not read volumes, the class must do."""
+    volume = world.get(PERSISTENT_VOLUMES, AnyObject, claim.wanted.get("volumeName") or "-")
+    if volume is None:
+        return claim.wanted.get("storageClassName") == "replicated"
+    return replication.in_force(volume.metadata.annotations, volume.wanted) is not None
+
+
 def _ages(claims: Sequence[tuple[AnyObject, str]]) -> str:
     return "; ".join(f"the last backup of {claim.name} is {age} old" for claim, age in claims[:3])
 
@@ -47,7 +56,7 @@ def _ages(claims: Sequence[tuple[AnyObject, str]]) -> str:
 def lost_with_node(world: ClusterState, claims: Iterable[AnyObject], pod_node: str = "") -> Finding | None:
     """How to restore those of the claims whose node is lost. `pod_node` serves users who may not read volumes."""
     by_node: dict[str, list[tuple[AnyObject, str]]] = {}
-    for claim, age in _backed_up(world, claims):
+    for claim, age in _backed_up(world, (claim for claim in claims if not _is_replicated(world, claim))):
         by_node.setdefault(_node_of(world, claim) or pod_node, []).append((claim, age))
     for name, lost in by_node.items():
         node = world.get(NODES, Node, name) if name else None

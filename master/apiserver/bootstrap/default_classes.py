@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kybern.api import wellknown
+from kybern.api.helpers import replication
 from kybern.api.kinds.scheduling import PRIORITY_CLASSES
 from kybern.api.kinds.storage import IS_DEFAULT, STORAGE_CLASSES
 from kybern.api.resources import Resource
@@ -23,8 +24,15 @@ def classes() -> list[tuple[Resource, dict[str, Any]]]:
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",
     }
+    replicated = {
+        **local,
+        "metadata": {"name": "replicated"},
+        "provisioner": replication.PROVISIONER,
+        "parameters": {"failover": "true"},
+        "allowVolumeExpansion": True,
+    }
     priorities = [
         (PRIORITY_CLASSES, {"metadata": {"name": name}, "value": value, "description": text})
         for name, (value, text) in _PRIORITIES.items()
     ]
-    return [(STORAGE_CLASSES, local), *priorities]
+    return [(STORAGE_CLASSES, local), (STORAGE_CLASSES, replicated), *priorities]

@@ -13,6 +13,7 @@ import msgspec
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
 from kybern.api.helpers.backups.volume_transfers import Directory, kept_annotations
+from kybern.api.helpers.replication import Replication, of_volume
 from kybern.api.helpers.volume_binding import class_of
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.types import Node
@@ -126,6 +127,11 @@ class Backups:
             raise BackupError(f"volume {volume.name} is not of the provisioner kybern.io/local, the only one supported")
         return directory
 
+    def replication(self, claim: Item) -> Replication | None:
+        """The record of a claim's volume, if that is replicated."""
+        volume = self.caches.volume_of(claim)
+        return of_volume(volume) if volume is not None else None
+
     def source(self, claim: Item) -> tuple[Directory, Node]:
         """A claim's directory and its node, if it can be read."""
         directory = self.directory(claim)
@@ -190,7 +196,7 @@ class Backups:
         tags = [
             f"uid={claim.uid}",
             f"storage={((claim.spec.get('resources') or {}).get('requests') or {}).get('storage', '')}",
-            f"class={class_of(claim)}",
+            f"class={record.storage_class if (record := self.replication(claim)) else class_of(claim)}",
             f"modes={'+'.join(claim.spec.get('accessModes') or ())}",
             PARTIAL,
         ]

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
 from kybern.api import selectors
+from kybern.api.helpers import replication
 from kybern.api.helpers.pods import node_affinity
 from kybern.api.helpers.pods.pod_requests import amount_of, total_requests
 from kybern.api.types import Node, Pod
 from kybern.backups.errors import BackupError
-from master.controllers.storage.persistent_volumes import allows
-from master.controllers.util.volumes import Item
+from master.controllers.util.volumes import Item, allows
 
 _HINDERING = ("NoSchedule", "NoExecute")
 
@@ -23,7 +23,8 @@ def unsuitable(node: Node, kind: Item | None, users: Sequence[Pod], others: Coll
     if node.spec.unschedulable:
         return "is cordoned"
     if kind is not None and not allows(kind, node):
-        return f"is not among the allowedTopologies of the storage class {kind.name}"
+        lacks = "has no DRBD, or " * (kind.provisioner == replication.PROVISIONER)
+        return f"{lacks}is not among the allowedTopologies of the storage class {kind.name}"
     for pod in users:
         if not node_affinity.matches_node_affinity(pod, node):
             return f"does not match the nodeSelector or node affinity of pod {pod.name}"

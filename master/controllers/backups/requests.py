@@ -168,7 +168,8 @@ class Requests:
         if request.action == "backup":
             last = await self._backups.run(first, init=request.init)
             return [Outcome(f"backup {last.id[:8]} is in {last.destination}", last.warnings)]
-        acts = {"restore": self._transfers.restore, "move": self._transfers.move, "import": self._transfers.import_}
+        t = self._transfers
+        acts = {"restore": t.restore, "move": t.move, "import": t.import_, "convert": t.convert}
         return await acts[request.action](asked, progress)
 
     async def _annotate(self, claim: Item, values: Document, version: str = "") -> None:

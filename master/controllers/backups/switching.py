@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import (
     LEFTOVER_EVENT,
@@ -46,6 +47,7 @@ from master.controllers.backups import planning
 from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
 from master.controllers.storage.persistent_volumes import NO_SOURCE, node_affinity_of, source_on
+from master.controllers.storage.replicated.volumes import ANYWHERE
 from master.controllers.util.volumes import Item, claims_of
 
 _REMOVE_TIMEOUT = 600.0
@@ -106,15 +108,15 @@ class Switching:
             else:
                 return
 
-    async def begin(self, name: str, old_path: str, transfer: Transfer, hold: str) -> None:
-        """Note the new directory before it exists, so that it is never forgotten, and keep new pods away."""
+    async def begin(self, name: str, old_path: str, transfer: Transfer, notes: Mapping[str, str]) -> None:
+        """Note the new directory before it exists, so that it is never forgotten. `notes` keep new pods away."""
 
         def change(volume: Item) -> Document:
             if volume.deleting or host_path_of(volume) != old_path:
                 raise BackupError(f"volume {name} is being deleted, or has just changed")
             if (earlier := transfer_in(volume)) is not None and earlier != transfer:
                 self._give_up(volume, _leftover(volume, earlier))
-            return {"metadata": {"annotations": {TRANSFER: encode(transfer), VOLUME_HOLD: hold}}}
+            return {"metadata": {"annotations": {TRANSFER: encode(transfer), **notes}}}
 
         await self._update(name, change)
 
@@ -137,6 +139,8 @@ class Switching:
         target = transfer.target
         node = self._nodes.get(Key("", target.node)) or msgspec.convert({"metadata": {"name": target.node}}, Node)
         affinity, named = node_affinity_of(node)
+        if replication.in_force(volume.metadata.annotations, {"local": {"path": target.path}}):
+            affinity, named = ANYWHERE, False
         values = {
             TRANSFER: encode(transfer),
             VOLUME_IDENTITY: target.identity,
@@ -222,13 +226,22 @@ class Switching:
         owner, directory = volume.spec.get("claimRef") or {}, planning.directory_of(volume)
         claim = Key(owner.get("namespace", ""), owner.get("name", ""))
         for pod in await self.bound_pods(claim.namespace, [claim]):
-            if directory and pod.spec.node_name != directory.node and pod.controller:
+            if (
+                directory
+                and not replication.of_volume(volume)
+                and pod.spec.node_name != directory.node
+                and pod.controller
+            ):
                 await self.delete_pod(pod)
 
     async def _remove(self, volume: Item, directory: Directory | None) -> bool:
         if directory is None:
             return True
-        node = self._nodes.get(Key("", directory.node))
+        # A replicated file system is wherever its primary is now. One that the volume has never had goes as a whole.
+        record = replication.in_force(volume.metadata.annotations, {"local": {"path": directory.path}})
+        if record is not None and replication.of_volume(volume) is None:
+            return True
+        node = self._nodes.get(Key("", record.primary if record is not None else directory.node))
         if node is None or planning.is_fenced(node):
             self._give_up(volume, directory)
             return True

@@ -7,16 +7,19 @@ node that returns neither uses nor removes them. Creates PersistentVolumes; dele
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
 from msgspec.structs import replace
 
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import RECEIVING, TRANSFER, Directory, Request, Transfer
+from kybern.api.helpers.replication import Replication
 from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound, path_in
+from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONER, VOLUME_HOLD
 from kybern.api.syntax.names import FILE_NAME_LENGTH
 from kybern.api.types import Node, decode
@@ -31,15 +34,16 @@ from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
 from master.controllers.backups.sources import Sources
 from master.controllers.backups.switching import Switching, is_switched, transfer_in
-from master.controllers.storage.persistent_volumes import new_volume, unsupported, volume_name
-from master.controllers.util.volumes import Item, claims_of
+from master.controllers.storage.persistent_volumes import BUILT_IN, new_volume, unsupported, volume_name
+from master.controllers.storage.replicated.volumes import new_record
+from master.controllers.util.volumes import Item, allows, claims_of
 
 # Tells the user what is being done with a claim.
 Progress = Callable[[Item, str], Awaitable[None]]
 Asked = Sequence[tuple[Item, Request]]
 
 _POLL_INTERVAL = 0.5
-_BIND_TIMEOUT = 30.0
+_BIND_TIMEOUT, _COPIES_TIMEOUT = 30.0, 120.0
 # Seconds that pods have to go, beyond their grace period.
 _STOP_TIMEOUT = 120.0
 _MAX_GRACE = 3600
@@ -61,6 +65,8 @@ class _Part:
     request: Request
     old: Directory | None
     node: Node
+    # The file system that a conversion gives the volume.
+    record: Replication | None = None
     # Set by `_begin`.
     transfer: Transfer = field(init=False)
     warnings: list[str] = field(default_factory=list)
@@ -117,17 +123,18 @@ class Transfers:
         # Whatever can fail beforehand should, while the pods still run.
         for claim, request in asked:
             old, homes[claim.name] = self._backups.source(claim)
+            if record := self._backups.replication(claim):
+                raise BackupError(
+                    f"claim {claim.name} is replicated on {record.primary} and {record.peer}, and follows its pods; "
+                    "drain a node to move them"
+                )
             if not request.node:
                 raise BackupError("a move needs the node that gets the volume")
             if request.node != old.node:
                 parts.append(_Part(claim, request, old, self._choose_node(claim, request.node, old, ())))
                 await self._check_movable(parts[-1], homes[claim.name], old)
         if parts:
-            await self._begin(parts, "moved")
-            await self._stop_pods(parts, progress)
-            for part in parts:
-                await self._copy(part, homes[part.claim.name], progress)
-            await self._commit(parts, [await self._state(part) for part in parts])
+            await self._copy_all(parts, homes, "moved", progress)
         moved = {
             p.claim.name: Outcome(
                 f"moved from node {homes[p.claim.name].name} to node {p.node.name}", tuple(p.warnings)
@@ -135,6 +142,43 @@ class Transfers:
             for p in parts
         }
         return [moved.get(claim.name) or Outcome(f"is on node {request.node} already") for claim, request in asked]
+
+    async def convert(self, asked: Asked, progress: Progress) -> list[Outcome]:
+        """Take claims' files into replicated file systems, as a move does."""
+        parts = []
+        for claim, request in asked:
+            old, home = self._backups.source(claim)
+            if self._backups.replication(claim) is None:
+                kind, root = self._class_for(claim, request.storage_class)
+                if kind.provisioner != replication.PROVISIONER:
+                    raise BackupError(f"storage class {kind.name} is not of the provisioner {replication.PROVISIONER}")
+                if not allows(kind, home):
+                    raise BackupError(f"the claim is on node {home.name}, which has no DRBD or is not for that class")
+                await self._check_quota(claim, kind)
+                record = new_record(_volume_name(claim), claim, kind, home.name, root)
+                parts.append(_Part(claim, request, old, home, record))
+                await self._check_movable(parts[-1], home, old)
+        if parts:
+            await self._copy_all(parts, {part.claim.name: part.node for part in parts}, "converted", progress)
+        done = {part.claim.name: Outcome("converted to a replicated volume", tuple(part.warnings)) for part in parts}
+        return [done.get(claim.name) or Outcome("is replicated already") for claim, _ in asked]
+
+    async def _check_quota(self, claim: Item, kind: Item) -> None:
+        """A converted claim keeps the name of its class, by which quotas count."""
+        for item in (await self._client.list(RESOURCE_QUOTAS, claim.namespace)).items:
+            quota = decode(item, Item)
+            if any(key.startswith(f"{kind.name}.storageclass.storage.k8s.io/") for key in quota.spec.get("hard") or ()):
+                raise BackupError(
+                    f"quota {quota.name} limits the class {kind.name}, and would not count a converted claim; "
+                    f"create a claim of that class, and restore into it with --from {claim.name}"
+                )
+
+    async def _copy_all(self, parts: Sequence[_Part], homes: Mapping[str, Node], verb: str, progress: Progress) -> None:
+        await self._begin(parts, verb)
+        await self._stop_pods(parts, progress)
+        for part in parts:
+            await self._copy(part, homes[part.claim.name], progress)
+        await self._commit(parts, [await self._state(part) for part in parts])
 
     async def end(self, claim: Item, request: Request) -> Outcome | None:
         """Complete or call off the transfer that a claim is part of. Returns an outcome if the request took effect."""
@@ -170,9 +214,24 @@ class Transfers:
         parts: list[_Part] = []
         for claim, request in asked:
             old = self._backups.directory(claim) if claim.spec.get("volumeName") else None
+            primary = self._primary_of(claim, request)
             await self._check_replaceable(claim, old, request)
-            parts.append(_Part(claim, request, old, self._choose_node(claim, request.node, old, parts)))
+            parts.append(_Part(claim, request, old, primary or self._choose_node(claim, request.node, old, parts)))
         return parts
+
+    def _primary_of(self, claim: Item, request: Request) -> Node | None:
+        """The node that has a replicated claim's file system mounted; None for other claims."""
+        if (record := self._backups.replication(claim)) is None:
+            return None
+        node = self._caches.nodes.get(Key("", record.primary))
+        if node is None or not node.ready or record.primary in record.faults:
+            raise BackupError(
+                f"the replicated volume of claim {claim.name} is not mounted; if both of its copies are lost, "
+                "delete the claim, and a restore creates it again"
+            )
+        if request.node not in ("", node.name):
+            raise BackupError(f"claim {claim.name} is replicated, and mounted on node {node.name}; leave out --to")
+        return node
 
     async def _replace(self, parts: Sequence[_Part], progress: Progress) -> None:
         await self._stop_pods(parts, progress)
@@ -280,27 +339,53 @@ class Transfers:
             claim, name = part.claim, _volume_name(part.claim)
             path = part.old.path if part.old is not None else path_in((document or {})["spec"])
             folder = f"{name}_{claim.namespace}_{claim.name}"[: FILE_NAME_LENGTH - 9]
-            new_path = str(PurePosixPath(path).with_name(f"{folder}_{volumes[name][:8]}"))
+            parent = part.record.mount_point if part.record is not None else PurePosixPath(path).parent
+            new_path = str(parent / f"{folder}_{volumes[name][:8]}")
             target = Directory(part.node.name, new_path, volumes[name])
             part.transfer = Transfer(part.request.id, target, volumes=volumes, new_for=claim.uid if document else "")
             hold = f"it is being {verb} {'to' if verb == 'moved' else 'on'} node {part.node.name}"
             if document is not None:
                 document["metadata"]["annotations"] |= {TRANSFER: encode(part.transfer), VOLUME_HOLD: hold}
                 await self._create(part, document)
-            await self._switching.begin(name, path, part.transfer, hold)
+            notes = {VOLUME_HOLD: hold}
+            if part.record is not None:
+                await self._until(name, lambda record: record is None)
+                notes[replication.RECORD] = encode(part.record)
+            await self._switching.begin(name, path, part.transfer, notes)
+        for part in parts:
+            await self._until(_volume_name(part.claim), lambda record: record is None or not record.blank)
+
+    async def _until(self, name: str, holds: Callable[[Replication | None], bool]) -> None:
+        """Wait while nodes make or give up the copies of a volume."""
+        deadline = self._controller.clock.monotonic() + _COPIES_TIMEOUT
+        while (volume := await self._switching.find(name)) is not None:
+            record = replication.record_of(volume.metadata.annotations)
+            if holds(record):
+                return
+            if self._controller.clock.monotonic() > deadline:
+                said = [
+                    f"node {node} says: {fault.message}" for node, fault in (record.faults if record else {}).items()
+                ]
+                raise BackupError(
+                    f"the copies of volume {name} are not ready: {'; '.join(said) or 'a node is missing'}"
+                )
+            await asyncio.sleep(_POLL_INTERVAL)
+
+    def _class_for(self, claim: Item, name: str) -> tuple[Item, str]:
+        """A built-in class that can serve a claim, and the folder of its volumes."""
+        kind = self._caches.classes.get(Key("", name))
+        if kind is None:
+            raise BackupError(f"claim {claim.name} asks for the storage class {name!r}, which does not exist")
+        if kind.provisioner not in BUILT_IN:
+            raise BackupError(f"claim {claim.name} does not get a directory of the provisioner {PROVISIONER}")
+        if problem := unsupported(claim, kind, self._caches.nodes.all()):
+            raise BackupError(f"claim {claim.name} does not get a directory: storage class {name} {problem}")
+        return kind, kind.parameters.get("path") or self._controller.context.cluster.volumes_dir
 
     def _new_volume(self, part: _Part) -> Document:
         """A volume that is reserved for a claim, and not bound to it before it has the data."""
-        claim = part.claim
-        kind = self._caches.classes.get(Key("", class_of(claim)))
-        if kind is None:
-            raise BackupError(
-                f"claim {claim.name} asks for the storage class {class_of(claim)!r}, which does not exist"
-            )
-        if kind.provisioner != PROVISIONER or unsupported(claim):
-            raise BackupError(f"claim {claim.name} does not get a directory of the provisioner {PROVISIONER}")
-        root = kind.parameters.get("path") or self._controller.context.cluster.volumes_dir
-        document = new_volume(claim, kind, part.node, root)
+        kind, root = self._class_for(part.claim, class_of(part.claim))
+        document = new_volume(part.claim, kind, part.node, root)
         # With these it could not be deleted after a failure.
         del document["spec"]["claimRef"]["uid"], document["metadata"]["finalizers"]
         return document

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from kybern.api import wellknown
+from kybern.api.helpers import replication
 from kybern.api.helpers.pods import node_affinity
 from kybern.api.helpers.pods.tolerations import DEFAULT_SECONDS, EXPLICIT_ANNOTATION, LEGACY_SECONDS, tolerates
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -177,7 +178,12 @@ class FailoverPolicy:
                 return volume.name
             claim = self._claim(pod, volume)
             bound = self._volumes.get(Key("", claim.spec.get("volumeName") or "")) if claim is not None else None
-            if bound is not None and ("local" in bound.spec or "hostPath" in bound.spec):
+            record = replication.of_volume(bound) if bound is not None else None
+            if (
+                bound is not None
+                and ("local" in bound.spec or "hostPath" in bound.spec)
+                and not (record and record.whole)
+            ):
                 return volume.name
         return ""
 

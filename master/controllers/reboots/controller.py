@@ -16,11 +16,12 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.helpers import reboots
+from kybern.api.helpers import reboots, replication
 from kybern.api.helpers.backups import recovery
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import transfer_of
 from kybern.api.helpers.reboots import CHANGES, NAME, NAMESPACE, REQUEST, STATE, Answer, Phase, Request, Run, State
+from kybern.api.helpers.volume_binding import claim_key
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import ConfigMap, Node
 from kybern.client import kinds
@@ -231,7 +232,8 @@ class RebootController(Controller):
         upgrading = [name for name, one in described.items() if not isinstance(one, str) and one.upgrading]
         description = described.get(target.name, "it is not in the cluster")
         restores = [*self._transfers(), *await self._recovery()]
-        now = Situation(run, target, masters, self._nodes_by_name(), description, revision, restores, upgrading)
+        nodes, degraded = self._nodes_by_name(), self._degraded(target.node)
+        now = Situation(run, target, masters, nodes, description, revision, restores, upgrading, degraded)
         pods = tuple(pod.uid for pod in self._drains.pods_on(target.node))
         workloads = self._drains.workloads_on(target.node)
         note = await self._tend_pods(now)
@@ -240,6 +242,16 @@ class RebootController(Controller):
         progress = turns.Progress(self._elapsed, self._timeout, exists, pods, workloads, note, needs_order, reply)
         after = turns.step(now, progress)
         return after, (machine, target.boot_id) if machine is not None and after.turn.orders > run.turn.orders else None
+
+    def _degraded(self, node: str) -> list[str]:
+        """A machine whose own copy has failed may go: a reboot may cure that."""
+        records = ((volume, replication.of_volume(volume)) for volume in self._volumes.all())
+        return sorted(
+            claim_key(volume)
+            for volume, record in records
+            if record and node in (record.primary, record.peer) and not (record.whole or record.blank)
+            if node not in record.faults
+        )
 
     def _transfers(self) -> Iterator[str]:
         for volume in self._volumes.all():

@@ -36,6 +36,8 @@ class Situation:
     restores: Sequence[str] = ()
     # Those among this machine and the masters on which an upgrade has begun and has not ended.
     upgrading: Sequence[str] = ()
+    # The claims of the replicated volumes that have a copy on this machine, and are not whole.
+    degraded: Sequence[str] = ()
 
     @property
     def node(self) -> Node | None:
@@ -92,13 +94,18 @@ def _no_restore(now: Situation) -> str:
     return f"{several(now.restores)} must end first" if now.restores and not now.run.force else ""
 
 
+def _volumes_are_whole(now: Situation) -> str:
+    waits = now.degraded and not now.run.force
+    return f"the replicated volume of {several(now.degraded)} needs its second copy first" if waits else ""
+
+
 def _machine_is_able(now: Situation) -> str:
     return why_unable(now.target.name, now.description)
 
 
 # Each says what is in the way, or nothing.
 CONDITIONS: Sequence[Callable[[Situation], str]] = (
-    _machine_is_able, _quorum, _masters_are_healthy, _nodes_are_healthy, _no_upgrade, _no_restore,
+    _machine_is_able, _quorum, _masters_are_healthy, _nodes_are_healthy, _no_upgrade, _no_restore, _volumes_are_whole,
 )  # fmt: skip
 
 

@@ -12,7 +12,8 @@ from typing import Any
 
 from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers import default_classes, volume_binding
+from kybern.api.helpers import default_classes, replication, volume_binding
+from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.volume_binding import BIND_COMPLETED, BOUND_BY_CONTROLLER, reference, size
 from kybern.api.kinds.core.objects import NODES
 from kybern.api.kinds.core.volumes import (
@@ -34,7 +35,8 @@ from kybern.client.kinds import Kind
 from kybern.clock import rfc3339
 from kybern.document import Document
 from kybern.key import Key
-from master.controllers.util.volumes import Item, claims_of
+from master.controllers.storage.replicated import volumes as replicated
+from master.controllers.util.volumes import Item, allows, claims_of
 
 __all__ = ["SELECTED_NODE", "Item", "PersistentVolumeController", "find_best_match"]
 
@@ -51,6 +53,7 @@ _MAX_NAMED_PODS = 10
 _ALL_UNBOUND = Key("", "/unbound")
 # Seconds until a volume whose directory another volume names is looked at again.
 _SHARED_RETRY = 60.0
+BUILT_IN = frozenset({PROVISIONER, replication.PROVISIONER})
 # In a patch, it makes room for the result of `source_on`.
 NO_SOURCE: Mapping[str, None] = {"hostPath": None, "local": None}
 
@@ -62,29 +65,22 @@ def find_best_match(claim: Item, volumes: Iterable[Item], *, waits: bool) -> Ite
     return best if best is not None and (best.spec.get("claimRef") or not waits) else None
 
 
-def allows(kind: Item, node: Node) -> bool:
-    """Whether a class's allowedTopologies let it provision on a node."""
-    labels = node.metadata.labels
-    return not kind.allowed_topologies or any(
-        all(labels.get(e["key"]) in (e.get("values") or ()) for e in term.get("matchLabelExpressions") or ())
-        for term in kind.allowed_topologies
-    )
-
-
 def node_of(volume: Item) -> str:
     """The node that has a provisioned volume's directory; empty for other volumes."""
     document = {"metadata": {"annotations": volume.metadata.annotations}, "spec": volume.spec}
     return PERSISTENT_VOLUMES.definition.fields["spec.nodeName"](document)
 
 
-def unsupported(claim: Item) -> str:
-    """Why a new directory cannot satisfy a claim; empty if it can."""
+def unsupported(claim: Item, kind: Item, nodes: Iterable[Node]) -> str:
+    """Why a new directory of a built-in class cannot satisfy a claim; empty if it can."""
     if claim.spec.get("volumeMode") == "Block":
         return "provides directories, so spec.volumeMode must be Filesystem"
     if claim.spec.get("dataSource") or claim.spec.get("dataSourceRef"):
         return "provides empty directories and cannot copy from spec.dataSource"
     if any((claim.spec.get("selector") or {}).values()):
         return "provides new directories, which no spec.selector matches"
+    if kind.provisioner == replication.PROVISIONER:
+        return replicated.unsupported(claim, kind, (node for node in nodes if allows(kind, node)))
     return ""
 
 
@@ -116,6 +112,12 @@ def new_volume(claim: Item, kind: Item, node: Node, root: str) -> Document:
     name = volume_name(claim)
     folder = f"{name}_{claim.namespace}_{claim.name}"[:FILE_NAME_LENGTH]
     affinity, named = node_affinity_of(node)
+    annotations = {PROVISIONED_BY: PROVISIONER}
+    if kind.provisioner == replication.PROVISIONER:
+        record = replicated.new_record(name, claim, kind, node.name, root)
+        annotations[replication.RECORD], root, affinity = encode(record), str(record.mount_point), replicated.ANYWHERE
+    elif named:
+        annotations[VOLUME_NODE] = node.name
     spec: Document = {
         "accessModes": claim.spec.get("accessModes") or ["ReadWriteOnce"],
         "capacity": {"storage": ((claim.spec.get("resources") or {}).get("requests") or {}).get("storage", "0")},
@@ -128,9 +130,6 @@ def new_volume(claim: Item, kind: Item, node: Node, root: str) -> Document:
     }
     if attributes := claim.spec.get("volumeAttributesClassName"):
         spec["volumeAttributesClassName"] = attributes
-    annotations = {PROVISIONED_BY: PROVISIONER}
-    if named:
-        annotations[VOLUME_NODE] = node.name
     metadata = {"name": name, "annotations": annotations, "finalizers": [LOCAL_FINALIZER]}
     return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec}
 
@@ -298,6 +297,8 @@ class PersistentVolumeController(Controller):
 
     async def _expand(self, claim: Item, volume: Item) -> None:
         """A directory has no size of its own, so it has whatever its claim is allowed to ask for."""
+        if replication.of_volume(volume) is not None:
+            return
         requested = (claim.spec.get("resources") or {}).get("requests") or {}
         provisioned_here = volume.metadata.annotations.get(PROVISIONED_BY) == PROVISIONER
         if provisioned_here and size(requested) > size(volume.spec.get("capacity")):
@@ -321,7 +322,7 @@ class PersistentVolumeController(Controller):
 
     async def _provision(self, claim: Item, kind: Item, *, waits: bool) -> None:
         annotations = claim.metadata.annotations
-        if kind.provisioner == PROVISIONER and (problem := unsupported(claim)):
+        if kind.provisioner in BUILT_IN and (problem := unsupported(claim, kind, self._nodes.all())):
             self.events.record(claim, "ProvisioningFailed", f'storage class "{kind.name}" {problem}', type="Warning")
             return
         selected = annotations.get(SELECTED_NODE)
@@ -335,7 +336,7 @@ class PersistentVolumeController(Controller):
                 text = "waiting for first consumer to be created before binding"
                 self.events.record(claim, "WaitForFirstConsumer", text)
             return
-        if kind.provisioner != PROVISIONER:
+        if kind.provisioner not in BUILT_IN:
             await self._hand_over(claim, kind.provisioner)
             return
         node = self._nodes.get(Key("", selected)) if selected else self._any_node(kind)
@@ -418,7 +419,8 @@ class PersistentVolumeController(Controller):
     async def _reclaim(self, volume: Item, *, released: bool) -> float | None:
         """For a provisioned volume. `released`: its claim is gone and its policy is Delete."""
         finalizers, name = volume.metadata.finalizers, node_of(volume)
-        if VOLUME_NODE not in volume.metadata.annotations and name and self._nodes.get(Key("", name)) is None:
+        by_label = VOLUME_NODE not in volume.metadata.annotations and replication.of_volume(volume) is None
+        if by_label and name and self._nodes.get(Key("", name)) is None:
             labelled = [n.name for n in self._nodes.all() if n.metadata.labels.get(wellknown.LABEL_HOSTNAME) == name]
             if labelled:
                 # Nodes find their volumes by their names, not by their hostname labels.

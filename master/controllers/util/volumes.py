@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from kybern.api.helpers import replication
 from kybern.api.helpers.volume_binding import StorageObject
-from kybern.api.types import Pod
+from kybern.api.types import Node, Pod
 from kybern.key import Key
 
 
@@ -19,6 +20,22 @@ class Item(StorageObject):
     parameters: dict[str, str] = {}
     mount_options: tuple[str, ...] = ()
     allowed_topologies: tuple[dict[str, Any], ...] = ()
+
+
+def has_drbd(node: Node) -> bool:
+    """Whether a node has DRBD."""
+    return replication.FEATURE in node.status.declared_features
+
+
+def allows(kind: Item, node: Node) -> bool:
+    """Whether a class can provision on a node, by its allowedTopologies and by what the node has."""
+    labels = node.metadata.labels
+    if kind.provisioner == replication.PROVISIONER and not has_drbd(node):
+        return False
+    return not kind.allowed_topologies or any(
+        all(labels.get(e["key"]) in (e.get("values") or ()) for e in term.get("matchLabelExpressions") or ())
+        for term in kind.allowed_topologies
+    )
 
 
 def claims_of(pod: Pod) -> Iterator[Key]:

@@ -90,10 +90,15 @@ class VolumeBinding(PreFilterPlugin, FilterPlugin, HintPlugin, ReservePlugin, Pr
             if not choice.any:
                 mask = _where(choice, snapshot)
                 result = mask if result is None else result & mask
+        for key in needs.together:
+            if result is not None and (rows := [row for row, used in snapshot.claims.items() if key in used]):
+                # A pod on a node that has lost the volume holds nobody up.
+                held = result & np.isin(np.arange(len(result)), rows)
+                result = held if held.any() else result
         return result
 
     def _waiting(self, needs: Needs, snapshot: Snapshot) -> Mask | None:
-        if all(n.made_at is not None and n.made_at.any and n.room.any and not n.selected for n in needs.waiting):
+        if all(n.made_at and n.made_at.any and n.room.any and not (n.selected or n.feature) for n in needs.waiting):
             return None
         # Only the last answer is kept, until the nodes change.
         last: list[tuple[Needs, Mask]] = snapshot.static("waiting claims", list)

@@ -9,6 +9,7 @@ from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
+from kybern.api.helpers.replication import RECORD, Policy, Replication
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.backups import drill_settings
 from kybern.backups.cluster_state import backup_for, objects_in
@@ -87,6 +88,17 @@ def test_no_claim_that_had_data_starts_without_it():
     assert recovery.awaited_of(claims["saved"].annotations) == Awaited("abc", "saved")
     policies = {v.name: v.spec["persistentVolumeReclaimPolicy"] for v in restored(cluster).values() if not v.namespace}
     assert policies == {"pv-saved": "Delete", "pv-disk": "Delete", "pv-share": "Retain"}
+
+
+def test_a_replicated_volume_is_made_anew_in_its_class_even_if_it_was_converted():
+    claim, volume = claim_and_volume("saved")
+    record = Replication("/volumes/pv_replicated", 1, "fast", Policy(), "n1", "n2")
+    claim.spec["storageClassName"], volume.spec["hostPath"]["path"] = "local", f"{record.mount_point}/saved"
+    volume.annotations[RECORD] = volume_backups.encode(record)
+    cluster = NewCluster(keys_of(claim, volume), PLAIN, NOW)
+    cluster.hold_claims({Key("shop", "saved"): Awaited("abc", "saved")})
+    (left,) = restored(cluster).values()
+    assert (left.spec, left.annotations[VOLUME_HOLD]) == ({"storageClassName": "fast"}, recovery.AWAITS_DATA)
 
 
 def test_a_changed_secret_stays_encrypted():

@@ -9,6 +9,7 @@ import pytest
 
 from kybern.bootstrap.cluster_status import ClusterStatus, DaemonRow
 from kybern.errors import UserError
+from kybern.findings import Finding, Next, Ref
 from kybern.fleet import maintenance, plan, up, upgrading
 from kybern.fleet.facts import Facts, Membership
 from kybern.fleet.inventory import Host, Inventory, with_hosts
@@ -230,6 +231,12 @@ def stores(*down: str) -> ClusterStatus:
 def test_the_machine_whose_upgrade_was_cut_off_does_not_block_its_end() -> None:
     assert upgrading.obstacles(stores("m2"), ["m2"]) == []
     assert len(upgrading.obstacles(stores("m2", "m3"), ["m2"])) == 1
+
+
+def test_a_replicated_volume_that_is_not_whole_stops_an_upgrade() -> None:
+    claim = Ref("PersistentVolumeClaim", "data", "shop")
+    found = [Finding(reason, f"{reason}.", Next(""), claim) for reason in ("VolumeDegraded", "VolumeStepFailed")]
+    assert upgrading.obstacles(ClusterStatus("c", [], [], findings=found)) == ["VolumeDegraded"]
 
 
 def test_a_master_is_not_drained_if_the_store_cannot_spare_it() -> None:

@@ -69,6 +69,7 @@ def situation(**changes: Any) -> safety.Situation:
         ({"upgrading": ["m2"]}, "an upgrade has begun on m2"),
         ({"description": MachineDescription()}, "kybern-reboot.socket is not active"),
         ({"restores": ["the restore of volume a"]}, "the restore of volume a must end first"),
+        ({"degraded": ["shop/data"]}, "the replicated volume of shop/data needs its second copy first"),
     ],
 )
 def test_what_keeps_a_machine_from_rebooting(changes: dict[str, Any], says: str) -> None:

@@ -1,0 +1,68 @@
+"""`kybern volume promote`: the one change of a replicated volume's record that can lose writes."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from msgspec.structs import replace
+
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import replication
+from kybern.api.helpers.replication import Move, Replication, Standing
+from kybern.api.helpers.volume_binding import StorageObject, is_reserved_for
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.api.types import Node, decode
+from kybern.client.objects import ObjectsClient
+from kybern.errors import UserError
+from kybern.explain.kinds.replication import findings
+from kybern.findings import Ref
+
+
+def promoted(record: Replication, claim: Ref, node: str, ready: Container[str]) -> Replication:
+    """The record in which only this node's copy counts. Pure.
+
+    Raises:
+        UserError: when the volume needs no such choice, or the node has no copy to go on with.
+    """
+    if node not in (record.primary, record.peer, record.disputed):
+        raise UserError(f"--to: the copies of {claim.name} are on {record.primary} and {record.peer}, not on {node}")
+    if not any(f.reason in ("VolumeUnavailable", "VolumeDisputed") for f in findings(record, claim, ready)):
+        raise UserError(
+            f"{claim.name} has a current copy, and needs no promotion", "to move its pods, drain their node"
+        )
+    if node not in ready:
+        raise UserError(f"--to: node {node} is not ready")
+    peer = record.peer if node == record.primary else record.primary
+    # Whatever files the node has are meant.
+    copies = {name: identity for name, identity in record.copies.items() if name == peer}
+    return replace(
+        record, primary=node, peer=peer, standing=Standing.STALE, waiting=False, move=Move.NONE, term=record.term + 1,
+        disputed="", faults={}, copies=copies, retired=tuple({*record.nodes} - {node, peer}),
+    )  # fmt: skip
+
+
+async def promote(api: ObjectsClient, claim: StorageObject, node: str, *, accept: bool) -> None:
+    """Write that record, with the user's own rights.
+
+    Raises:
+        UserError: as `promoted`, or when the loss is not accepted.
+        StatusError: when the API refuses.
+    """
+    name, about = claim.spec.get("volumeName"), Ref("PersistentVolumeClaim", claim.name, claim.namespace)
+    while True:
+        volume = decode(await api.read(PERSISTENT_VOLUMES, name), StorageObject) if name else StorageObject()
+        if (record := replication.of_volume(volume)) is None or not is_reserved_for(volume, claim):
+            raise UserError(f"claim {claim.name} has no replicated volume")
+        nodes = (decode(item, Node) for item in (await api.list(resources.NODES)).items)
+        record = promoted(record, about, node, {one.name for one in nodes if one.ready})
+        if not accept:
+            hint = "make sure that it is off, and add --accept-data-loss"
+            raise UserError(f"writes that only node {record.peer} has would be lost", hint)
+        try:
+            await api.patch(PERSISTENT_VOLUMES, volume.name, replication.patch_for(volume, record))
+        except StatusError as error:
+            if error.reason != Reason.CONFLICT:
+                raise
+        else:
+            return

@@ -1,0 +1,1 @@
+"""The masters' part in replicated volumes: where the copies are, and which of them the pods use."""

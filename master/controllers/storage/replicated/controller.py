@@ -1,0 +1,205 @@
+"""Gives replicated volumes their second copy, and moves their primary to where their pods can run.
+
+Writes the records, labels, finalizer and capacity of PersistentVolumes. Deletes pods whose volume has left them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+from msgspec.structs import replace
+
+from kybern.api.helpers import replication, volume_binding
+from kybern.api.helpers.backups.volume_transfers import TRANSFER
+from kybern.api.helpers.replication import FINALIZER, MAX_SIZE, RECORD, Move, Replication, Standing
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.kinds.storage import STORAGE_CLASSES
+from kybern.api.types import Node, Pod
+from kybern.client import kinds
+from kybern.client.controller import Controller, ControllerContext
+from kybern.client.events import WARNING
+from kybern.client.kinds import Kind
+from kybern.key import Key
+from master.controllers.storage.replicated import planning
+from master.controllers.storage.replicated.planning import Situation
+from master.controllers.util import indices
+from master.controllers.util.pod_removal import disrupt, remove_now
+from master.controllers.util.volumes import Item, allows, claims_of
+
+_REPLICATED = "replicated"
+# Seconds until a node that cannot make the first copy of an empty volume is replaced.
+_BLANK_TIMEOUT = 20.0
+# Seconds for which a pod stays that has never started: its successor may be pinned to the same node.
+_MIN_STAY = 10.0
+
+
+class ReplicatedVolumeController(Controller):
+    """One key is one volume. They take turns, so that each sees the minors and peers that the others got."""
+
+    name = "replicated-volume-controller"
+    workers = 1
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._volumes = self.watch(
+            Kind(PERSISTENT_VOLUMES, Item), lambda v: [v.key] * (RECORD in v.metadata.annotations)
+        )
+        self._volumes.index(_REPLICATED, lambda volume: [""] * (RECORD in volume.metadata.annotations))
+        self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._of_claim)
+        self._classes = self.read(Kind(STORAGE_CLASSES, Item))
+        self._pods = self.watch(kinds.PODS, self._of_pod)
+        indices.by_claim(self._pods)
+        self._nodes = self.watch(
+            kinds.NODES,
+            lambda _: [volume.key for volume in self._volumes.indexed(_REPLICATED, "")],
+            facts=lambda n: (n.ready, n.spec.unschedulable, n.spec.taints, n.status.declared_features),
+        )
+        # By volume: its peer, and since when that has been of no use.
+        self._away: dict[Key, tuple[str, float]] = {}
+
+    def _volume_of(self, claim: Item | None) -> Item | None:
+        volume = self._volumes.get(Key("", claim.spec.get("volumeName") or "")) if claim is not None else None
+        return volume if claim and volume and volume_binding.is_reserved_for(volume, claim) else None
+
+    def _of_claim(self, claim: Item | None) -> list[Key]:
+        volume = self._volume_of(claim)
+        return [volume.key] if volume is not None and RECORD in volume.metadata.annotations else []
+
+    def _of_pod(self, pod: Pod) -> Iterable[Key]:
+        return [key for claim in claims_of(pod) for key in self._of_claim(self._claims.get(claim))]
+
+    def _records(self) -> Iterator[Replication]:
+        return filter(
+            None, (replication.record_of(v.metadata.annotations) for v in self._volumes.indexed(_REPLICATED, ""))
+        )
+
+    def _node(self, name: str) -> Node | None:
+        return self._nodes.get(Key("", name))
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Bring a volume's record up to date, and remove the pods that it has left."""
+        volume = self._volumes.get(key)
+        stored = replication.record_of(volume.metadata.annotations) if volume is not None else None
+        if volume is None or stored is None:
+            self._away.pop(key, None)
+            return None
+        owner = volume.spec.get("claimRef") or {}
+        claim_key = Key(owner.get("namespace", ""), owner.get("name", ""))
+        claim, pods = self._claims.get(claim_key), []
+        if (bound := self._volume_of(claim)) is not None and bound.uid == volume.uid:
+            pods = [pod for pod in indices.with_claim(self._pods, claim_key) if not pod.finished]
+        else:
+            claim = None
+        in_force = replication.of_volume(volume) is not None
+        record, wait = replace(stored, retired=tuple(filter(self._node, stored.retired))), None
+        if (volume.deleting and claim is None) or not (in_force or TRANSFER in volume.metadata.annotations):
+            keep = in_force and volume.spec.get("persistentVolumeReclaimPolicy") != "Delete" and not record.blank
+            nodes = tuple(filter(self._node, record.nodes if record.minor >= 0 else ()))
+            record = replace(record, primary="", peer="", retired=nodes, keep_files=keep, disputed="")
+        elif record.primary and not record.disputed:
+            record, wait = self._with_peer(key, self._with_size(record, claim), pods)
+            record = replace(record, move=self._move(record, pods if in_force else []))
+        await self._store(volume, stored, record, claim)
+        waits = [wait, *[await self._remove(record, pod) for pod in pods if in_force]]
+        return min(filter(None, waits), default=None)
+
+    def _with_size(self, record: Replication, claim: Item | None) -> Replication:
+        wanted = volume_binding.requested(claim) if claim is not None and not record.blank else 0
+        if claim is not None and wanted > MAX_SIZE:
+            self.events.record(claim, "VolumeResizeFailed", "a replicated volume has less than 16Ti", type=WARNING)
+            return record
+        return replace(record, size=max(record.size, replication.size_for(wanted)))
+
+    def _with_peer(self, key: Key, record: Replication, pods: Sequence[Pod]) -> tuple[Replication, float | None]:
+        """With a minor, and a new peer if one is due; and the seconds until one may be."""
+        if record.minor < 0:
+            record = replace(record, minor=planning.choose_minor(key.name, {r.minor for r in self._records()}))
+        peer, primary, now = self._node(record.peer), self._node(record.primary), self.clock.monotonic()
+        if peer is not None:
+            if record.whole or (peer.ready and not planning.has_failed(record, record.peer)):
+                self._away.pop(key, None)
+                return record, None
+            if self._away.get(key, ("", 0.0))[0] != record.peer:
+                self._away[key] = record.peer, now
+            patience = _BLANK_TIMEOUT if record.blank else record.policy.rebuild_after
+            if (wait := self._away[key][1] + patience - now) > 0:
+                return record, wait
+        # Unless it is stale, the old copy may have the only record of a write.
+        sound = primary is not None and primary.ready and not planning.has_failed(record, record.primary)
+        if not (record.blank or (record.standing is Standing.STALE and sound)):
+            return record, None
+        kind, load = self._classes.get(Key("", record.storage_class)), Counter[str]()
+        for other in self._records():
+            load.update(dict.fromkeys(other.nodes, other.size))
+        nodes = {node.name: node for node in self._nodes.all()}
+        candidates = (node for node in nodes.values() if kind is None or allows(kind, node))
+        siblings = filter(None, (sibling for pod in pods for _, sibling in self._volumes_of(pod)))
+        if not (chosen := planning.choose_peer(record, nodes, candidates, pods, siblings, load)):
+            return record, None
+        retired = (*record.retired, *([record.peer] if peer is not None else []))
+        faults = {node: fault for node, fault in record.faults.items() if node == record.primary}
+        copies = {node: identity for node, identity in record.copies.items() if node == record.primary}
+        new = replace(record, peer=chosen, standing=Standing.STALE, waiting=False)
+        return replace(new, retired=retired, faults=faults, copies=copies), None
+
+    def _volumes_of(self, pod: Pod) -> Iterator[tuple[Item | None, Replication | None]]:
+        for claim in map(self._claims.get, claims_of(pod)):
+            volume = self._volume_of(claim)
+            yield claim, replication.of_volume(volume) if volume is not None else None
+
+    def _can_run_on(self, pod: Pod, node: str) -> bool:
+        """As far as its claims go."""
+        for claim, record in self._volumes_of(pod):
+            modes = set(claim.spec.get("accessModes") or ()) if claim is not None else set()
+            volume = self._volume_of(claim)
+            if record is not None:
+                if record.primary != node and not (record.peer == node and record.whole):
+                    return False
+            elif volume is None or volume_binding.host_path_of(volume) or not modes & {"ReadWriteMany", "ReadOnlyMany"}:
+                return False
+        return True
+
+    def _move(self, record: Replication, pods: Sequence[Pod]) -> Move:
+        tied = {pod.uid for pod in pods if not self._can_run_on(pod, record.peer)}
+        return planning.move_for(record, Situation(self._node(record.primary), self._node(record.peer), pods, tied))
+
+    async def _store(self, volume: Item, stored: Replication, record: Replication, claim: Item | None) -> None:
+        patch = replication.patch_for(volume, record)
+        meta, finalizers = patch["metadata"], [f for f in volume.metadata.finalizers if f != FINALIZER]
+        meta["labels"] = replication.label_changes(volume, record.nodes if record.minor >= 0 else ())
+        if not record.nodes:
+            # The record of a volume that is going stays with it: without one, it would count as a plain directory.
+            meta["annotations"] = {} if replication.of_volume(volume) else {RECORD: None}
+        elif FINALIZER in volume.metadata.finalizers or not volume.deleting:
+            finalizers.append(FINALIZER)
+        if set(finalizers) != set(volume.metadata.finalizers):
+            meta["finalizers"] = finalizers
+        requested = volume_binding.requested(claim) if claim is not None else 0
+        if claim is not None and volume_binding.size(volume.spec.get("capacity")) < requested <= record.grown:
+            patch["spec"] = {"capacity": {"storage": claim.spec["resources"]["requests"]["storage"]}}
+        changed = record != stored if record.nodes else bool(meta["annotations"])
+        if changed or meta["labels"] or "finalizers" in meta or "spec" in patch:
+            await self.client.patch(PERSISTENT_VOLUMES, volume.name, patch)
+        if claim is not None and record.peer != stored.peer and record.peer:
+            self.events.record(claim, "ReplicaPlaced", f"The volume's second copy is made on node {record.peer}")
+        if claim is not None and record.move is Move.TAKEOVER and stored.move is not Move.TAKEOVER:
+            text = f"Node {record.peer} takes the volume over from node {record.primary}"
+            self.events.record(claim, "VolumeFailover", text, type=WARNING)
+
+    async def _remove(self, record: Replication, pod: Pod) -> float | None:
+        """Delete a pod that waits on the wrong node; returns the seconds until that is due."""
+        if not planning.is_stranded(record, pod):
+            return None
+        text = f"Its replicated volume is on node {record.primary}"
+        if planning.is_lost(self._node(record.peer)) and planning.may_fail_over(record, pod):
+            # It may still run, but it can no longer write.
+            self.events.record(pod, "VolumeFailover", text, type=WARNING)
+            await remove_now(self.client, self.clock, pod, "VolumeFailover", text)
+        elif not pod.deleting:
+            age = (self.clock.now() - (pod.metadata.creation_timestamp or self.clock.now())).total_seconds()
+            if 0 <= age < _MIN_STAY:
+                return _MIN_STAY - age
+            self.events.record(pod, "VolumeFailover", text, type=WARNING)
+            await disrupt(self.client, self.clock, pod, "VolumeFailover", text)
+        return None

@@ -1,0 +1,109 @@
+"""Where a volume's second copy goes, when its primary moves, and which pods must make way. Pure.
+
+The controller only asks for a move. The nodes carry it out, and only they say which copy is current.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from kybern.api import wellknown
+from kybern.api.helpers import replication
+from kybern.api.helpers.pods import node_affinity
+from kybern.api.helpers.replication import MAX_VOLUMES, Move, Replication
+from kybern.api.types import Node, Pod
+from master.controllers.nodes import taints
+from master.controllers.util.volumes import has_drbd
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """What surrounds a volume. `pods` have its claim, and have not ended."""
+
+    primary: Node | None
+    peer: Node | None
+    pods: Sequence[Pod]
+    # The uids of those that could not run on the peer's node, because another of their volumes cannot.
+    tied: Container[str] = ()
+
+
+def is_lost(node: Node | None) -> bool:
+    """Whether a node is deleted, or silent while the masters hear from others."""
+    lost = (taints.UNREACHABLE, taints.OUT_OF_SERVICE)
+    return node is None or (
+        not node.ready and any(t.key in lost and t.effect == taints.NO_EXECUTE for t in node.spec.taints)
+    )
+
+
+def may_fail_over(record: Replication, pod: Pod) -> bool:
+    """Whether a pod may be replaced while it still runs on a node that is cut off."""
+    asked = pod.metadata.annotations.get(replication.FAILOVER)
+    return pod.controller is not None and (record.policy.failover if asked is None else asked == "true")
+
+
+def has_failed(record: Replication, name: str) -> bool:
+    """Whether a node says that its copy is of no use."""
+    return (fault := record.faults.get(name)) is not None and fault.of_copy
+
+
+def move_for(record: Replication, now: Situation) -> Move:
+    """How the primary is to move."""
+    primary, peer = now.primary, now.peer
+    if not record.whole or peer is None or not peer.ready or has_failed(record, record.peer):
+        return Move.NONE
+    if has_failed(record, record.primary):
+        return Move.TAKEOVER
+    users = [pod for pod in now.pods if pod.spec.node_name == record.primary]
+    if primary is None or is_lost(primary):
+        free = all(may_fail_over(record, pod) and pod.uid not in now.tied for pod in users)
+        return Move.TAKEOVER if free else Move.NONE
+    drained = primary.spec.unschedulable and not peer.spec.unschedulable
+    if users or not (drained or any(pod.spec.node_name == record.peer for pod in now.pods)):
+        return Move.NONE
+    return Move.HANDOVER if primary.ready else Move.TAKEOVER
+
+
+def is_stranded(record: Replication, pod: Pod) -> bool:
+    """Whether a pod is on the peer's node in vain, and something would replace it."""
+    if pod.spec.node_name != record.peer or pod.controller is None or record.disputed or record.blank:
+        return False
+    statuses = (*pod.status.init_container_statuses, *pod.status.container_statuses)
+    return not record.whole or any(status.container_id for status in statuses)
+
+
+def choose_peer(
+    record: Replication,
+    nodes: Mapping[str, Node],
+    candidates: Iterable[Node],
+    pods: Collection[Pod],
+    siblings: Iterable[Replication],
+    load: Mapping[str, int],
+) -> str:
+    """The node for a new copy; empty if there is none. `siblings` are the pods' other volumes, `load` bytes by node."""
+    near = {node for sibling in siblings for node in (sibling.primary, sibling.peer)}
+    primary = nodes.get(record.primary)
+    zone = primary.metadata.labels.get(wellknown.LABEL_ZONE) if primary is not None else None
+
+    def suits(node: Node) -> bool:
+        return node.ready and not node.spec.unschedulable and has_drbd(node) and node.name not in record.nodes
+
+    def rank(node: Node) -> tuple[bool, bool, bool, int, str]:
+        hindering = (taints.NO_SCHEDULE, taints.NO_EXECUTE)
+        takes_pods = all(
+            node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *hindering)
+            for pod in pods
+        ) and (bool(pods) or all(taint.effect not in hindering for taint in node.spec.taints))
+        same_zone = zone is not None and node.metadata.labels.get(wellknown.LABEL_ZONE) in (zone, None)
+        # A pod fails over only if all of its volumes can.
+        return not takes_pods, node.name not in near, same_zone, load.get(node.name, 0), node.name
+
+    best = min(filter(suits, candidates), key=rank, default=None)
+    return best.name if best is not None else ""
+
+
+def choose_minor(name: str, taken: Container[int]) -> int:
+    """A free one, or -1. Not the lowest: after a restore of the store, nodes may have devices that it does not know."""
+    first = int.from_bytes(hashlib.sha256(name.encode()).digest()[:4])
+    return next((minor for n in range(MAX_VOLUMES) if (minor := (first + n) % MAX_VOLUMES) not in taken), -1)

@@ -1,0 +1,42 @@
+"""The parts of a new replicated volume, for its provisioner, a restore or a conversion. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from kybern.api import wellknown
+from kybern.api.helpers import replication, volume_binding
+from kybern.api.helpers.replication import MAX_SIZE, Replication
+from kybern.api.types import Node
+from kybern.document import Document
+from master.controllers.util.volumes import Item
+
+# The record says where pods can run; a volume's own affinity cannot change.
+ANYWHERE: Document = {
+    "required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": wellknown.LABEL_HOSTNAME, "operator": "Exists"}]}]}
+}
+
+
+def unsupported(claim: Item, kind: Item, nodes: Iterable[Node]) -> str:
+    """Why a class cannot replicate a claim's volume; empty if it can. `nodes` are those that the class allows."""
+    if {"ReadWriteMany", "ReadOnlyMany"} & set(claim.spec.get("accessModes") or ()):
+        return "mounts a volume on one node at a time, so spec.accessModes must be ReadWriteOnce or ReadWriteOncePod"
+    if volume_binding.requested(claim) > MAX_SIZE:
+        return "provides volumes of less than 16Ti"
+    if kind.mount_options:
+        return "has mountOptions, which are not supported"
+    try:
+        replication.policy_of(kind.parameters)
+    except ValueError as error:
+        return f"has a wrong parameter: {error}"
+    if len(able := [node.name for node in nodes]) < 2:
+        found = f"only {able[0]} has" if able else "none has"
+        return f"needs two nodes with DRBD, and {found} it. On the nodes: {replication.INSTALL}"
+    return ""
+
+
+def new_record(name: str, claim: Item, kind: Item, node: str, root: str) -> Replication:
+    """The record of a volume without copies. The controller chooses its peer and its minor."""
+    size = replication.size_for(volume_binding.requested(claim))
+    folder = f"{root.rstrip('/')}/{name}{replication.FOLDER_SUFFIX}"
+    return Replication(folder, size, kind.name, replication.policy_of(kind.parameters), node, blank=True)

@@ -4,7 +4,7 @@
 KERNEL_OPTIONS='root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 norandmaps mitigations=off init_on_alloc=0 audit=0'
 KERNEL_OPTIONS+=' nowatchdog cryptomgr.notests no_timer_check tsc=reliable'
 NODE_PACKAGES=systemd,systemd-sysv,dbus,udev,kmod,procps,python3-venv
-NODE_PACKAGES+=,docker.io,apparmor,iptables,nftables,conntrack,haproxy,wireguard-tools,iproute2,busybox-static
+NODE_PACKAGES+=,docker.io,apparmor,iptables,nftables,conntrack,haproxy,wireguard-tools,drbd-utils,iproute2,busybox-static
 
 # Prints a hook for mmdebstrap that adds the kernel for architecture $1.
 # It is only unpacked: installing it would build an initramfs for the disks of this machine.

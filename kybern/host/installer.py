@@ -52,6 +52,8 @@ _NODE_PROGRAMS = {
     "haproxy": "haproxy",
     "wg": "wireguard-tools",
 }
+# A node works without them, so they are asked for only where they can be installed.
+_OPTIONAL_PROGRAMS = {"drbdsetup": "drbd-utils"}
 # Copied from kybern.config.validation, which needs more than the standard library.
 MAX_NODE_NAME_LENGTH, MAX_MASTER_NAME_LENGTH = 52, 43
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
@@ -131,7 +133,8 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
     """Inspect this host without changing it. `runtime` defaults to the configured one, or Docker."""
     ports = MASTER_PORTS | (NODE_PORTS if node else {})
     path = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
-    programs = (*_NODE_PROGRAMS, *_ENGINES[DOCKER], *_ENGINES[CONTAINERD], "apparmor_parser", "wireguard-go")
+    engines = (*_ENGINES[DOCKER], *_ENGINES[CONTAINERD])
+    programs = (*_NODE_PROGRAMS, *_OPTIONAL_PROGRAMS, *engines, "apparmor_parser", "wireguard-go")
     memory = next(int(x.split()[1]) for x in _read("/proc/meminfo").splitlines() if x.startswith("MemTotal")) * 1024
     systemd = SYSTEMD_RUN_DIR.is_dir()
     return HostFacts(
@@ -240,6 +243,7 @@ def missing_packages(host: HostFacts, *, node: bool) -> list[str]:
     if not node:
         return []
     programs = _ENGINES[host.runtime] | _NODE_PROGRAMS | ({} if host.wireguard else {"wireguard-go": "wireguard-go"})
+    programs |= _OPTIONAL_PROGRAMS if host.apt else {}
     packages = [package for program, package in programs.items() if program not in host.programs]
     # With AppArmor in the kernel, engines need its parser, but their packages only recommend it.
     return packages + (["apparmor"] if host.apparmor and "apparmor_parser" not in host.programs else [])

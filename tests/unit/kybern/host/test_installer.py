@@ -15,7 +15,9 @@ from kybern.host import installer, package_data
 from kybern.host.installer import HostFacts, InstallPaths, missing_packages, plan, preflight_checks
 
 READY = HostFacts(
-    programs=frozenset({"dockerd", "iptables-restore", "conntrack", "busybox", "ip", "nft", "haproxy", "wg"})
+    programs=frozenset(
+        {"dockerd", "iptables-restore", "conntrack", "busybox", "ip", "nft", "haproxy", "wg", "drbdsetup"}
+    )
 )
 
 
@@ -45,6 +47,7 @@ def test_a_node_gets_what_its_pods_need() -> None:
         "nftables",
         "haproxy",
         "wireguard-tools",
+        "drbd-utils",
         "apparmor",
     ]
     assert missing_packages(bare, node=True) == packages

@@ -1,0 +1,206 @@
+"""Two DRBD 8.4 devices and the connection between them, as far as safety depends on them. Pure.
+
+It follows Linux 6.1's drbd_state.c and drbd_receiver.c, with `fencing resource-and-stonith`, `on-io-error detach`,
+`on-no-data-accessible suspend-io` and a helper that fences nobody.
+Each side notices the end of a connection or of a resynchronization by itself.
+It leaves out the two windows that docs/design/replication.md names: it takes a change of the metadata to be on the disk
+at once, and a source that has missed the end of a resynchronization to have a generation of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from node.volumes.replicated.protocol import Action, Copy, Disk, Link
+
+
+class Side(NamedTuple):
+    # In the kernel's memory.
+    up: bool = False
+    primary: bool = False
+    disk: Disk = Disk.NONE
+    link: Link = Link.STANDALONE
+    peer_disk: Disk = Disk.NONE
+    frozen: bool = False
+    mounted: bool = False
+    discards: bool = False
+    # In the metadata: the disk's state, whether the peer is known to be worse, whether there is a generation that the
+    # peer lacks, and whether it has gone down as a primary.
+    stored: Disk = Disk.INCONSISTENT
+    peer_outdated: bool = False
+    ahead: bool = False
+    crashed: bool = False
+    # Whether its data has every write that was acknowledged.
+    complete: bool = True
+
+    @property
+    def copy(self) -> Copy | None:
+        return Copy(self.primary, self.disk, self.link, self.peer_disk, self.frozen, self.mounted) if self.up else None
+
+    def with_disk(self, disk: Disk) -> Side:
+        return self._replace(disk=disk, stored=min(disk, Disk.CONSISTENT))
+
+    def seeing(self, peer_disk: Disk) -> Side:
+        known = self.peer_outdated if self.disk is Disk.NONE else peer_disk in (Disk.INCONSISTENT, Disk.OUTDATED)
+        return self._replace(peer_disk=peer_disk, peer_outdated=known)
+
+
+class Pair(NamedTuple):
+    a: Side = Side()
+    b: Side = Side()
+    # Whether the TCP connection stands.
+    wire: bool = False
+
+    def mirrored(self) -> Pair:
+        return Pair(self.b, self.a, self.wire)
+
+
+def _rotated(side: Side) -> Side:
+    return side._replace(ahead=side.ahead or side.disk is Disk.UP_TO_DATE)
+
+
+def _disconnected(side: Side, link: Link, *, fencing: bool) -> Side:
+    if side.link is not Link.CONNECTED:
+        return side._replace(link=link)
+    worse = side.peer_disk in (Disk.INCONSISTENT, Disk.OUTDATED)
+    freezes = side.primary and (side.disk is Disk.NONE or (fencing and not worse))
+    side = side._replace(link=link, peer_disk=side.peer_disk if worse else Disk.NONE, frozen=side.frozen or freezes)
+    return _rotated(side) if side.primary and not side.frozen else side
+
+
+def perform(pair: Pair, action: Action, *, fencing: bool = True) -> Pair | None:
+    """After an action on side a; None if the kernel refuses it."""
+    a, b, wire = pair
+    if action is Action.START:
+        disk = Disk.UP_TO_DATE if a.stored is Disk.CONSISTENT and (a.peer_outdated or not fencing) else a.stored
+        peer_disk = Disk.OUTDATED if a.peer_outdated else Disk.NONE
+        return None if a.up else Pair(a._replace(up=True, disk=disk, peer_disk=peer_disk), b, wire)
+    if action is Action.THAW:
+        # The writes that were waiting are acknowledged.
+        return acknowledge(Pair(_rotated(a)._replace(frozen=False), b, wire))
+    if action is Action.STOP:
+        return power_cut(pair)
+    return _change(pair, action, fencing=fencing) if a.up else None
+
+
+def _change(pair: Pair, action: Action, *, fencing: bool) -> Pair | None:
+    (a, b, wire), new = pair, None
+    match action:
+        case Action.DISCONNECT:
+            new, wire = _disconnected(a, Link.STANDALONE, fencing=fencing), False
+        case Action.CONNECT | Action.CONNECT_AS_STALE if a.link is Link.STANDALONE:
+            new = a._replace(link=Link.CONNECTING, discards=action is Action.CONNECT_AS_STALE)
+        case Action.OUTDATE if a.disk > Disk.OUTDATED:
+            new = a.with_disk(Disk.OUTDATED)
+        case Action.INITIALIZE if wire and a.disk is b.disk is Disk.INCONSISTENT:
+            new, b = (side.with_disk(Disk.UP_TO_DATE).seeing(Disk.UP_TO_DATE) for side in (a, b))
+        case Action.PROMOTE if a.disk is Disk.UP_TO_DATE and not (a.link is Link.CONNECTED and b.primary):
+            alone = a.link is not Link.CONNECTED or not wire
+            if not (alone and fencing and a.peer_disk not in (Disk.INCONSISTENT, Disk.OUTDATED)):
+                new = a._replace(primary=True, discards=False, ahead=a.ahead or alone or a.peer_disk is Disk.NONE)
+        case Action.PROMOTE_ALONE if a.disk is not Disk.NONE:
+            new = a.with_disk(Disk.UP_TO_DATE).seeing(Disk.OUTDATED)._replace(primary=True, ahead=True, discards=False)
+        case Action.MOUNT if a.primary and not a.frozen:
+            new = a._replace(mounted=True)
+        case Action.DEMOTE if not a.frozen:
+            new = a._replace(primary=False, mounted=False)
+    return Pair(new, b, wire) if new is not None else None
+
+
+def power_cut(pair: Pair) -> Pair:
+    """Of side a."""
+    a = pair.a
+    kept = {name: getattr(a, name) for name in ("stored", "peer_outdated", "ahead", "complete")}
+    return Pair(Side(**kept, crashed=a.crashed or a.primary), pair.b, False)
+
+
+def disk_failure(pair: Pair) -> Pair:
+    """Of side a. Its metadata stays as it is, and says nothing of it later."""
+    a, b, wire = pair
+    if wire:
+        b = (_rotated(b) if a.primary or b.primary else b).seeing(Disk.NONE)
+    frozen = a.frozen or (a.primary and a.peer_disk is not Disk.UP_TO_DATE)
+    return Pair(a._replace(disk=Disk.NONE, crashed=a.crashed or a.primary, frozen=frozen), b, wire)
+
+
+def acknowledge(pair: Pair) -> Pair:
+    """After side a has been asked to write."""
+    a, b, wire = pair
+    waits_for_peer = a.link is Link.CONNECTED and a.peer_disk is not Disk.NONE
+    if not a.mounted or a.frozen or (waits_for_peer and not wire):
+        return pair
+    here, there = a.disk is not Disk.NONE, wire and b.disk is not Disk.NONE
+    if not (here or (there and a.peer_disk is Disk.UP_TO_DATE)):
+        return pair
+    return Pair(a._replace(complete=a.complete and here), b._replace(complete=b.complete and there), wire)
+
+
+def serves_stale_data(pair: Pair) -> bool:
+    """Whether an application on side a could read a state without an acknowledged write."""
+    a, b, wire = pair
+    if not a.mounted or a.frozen or (a.link is Link.CONNECTED and not wire):
+        return False
+    return not (a.complete if a.disk is not Disk.NONE else b.complete or not wire or b.disk is not Disk.UP_TO_DATE)
+
+
+def by_itself(pair: Pair, *, fencing: bool = True) -> Iterator[Pair]:
+    """What the kernel of side a may do next."""
+    a, b, wire = pair
+    if a.link is Link.CONNECTED and not wire:
+        yield Pair(_disconnected(a, Link.CONNECTING, fencing=fencing), b, wire)
+    if a.link is b.link is Link.CONNECTING:
+        yield _handshake(pair)
+    if wire and a.disk is Disk.INCONSISTENT and b.disk is Disk.UP_TO_DATE:
+        yield Pair(a.with_disk(Disk.UP_TO_DATE)._replace(complete=b.complete, ahead=False, crashed=False), b, wire)
+    if wire and a.peer_disk is Disk.INCONSISTENT and b.disk is Disk.UP_TO_DATE is a.disk:
+        yield Pair(a.seeing(Disk.UP_TO_DATE)._replace(ahead=False, crashed=False), b, wire)
+
+
+def _handshake(pair: Pair) -> Pair:
+    a, b, _ = pair
+    refused = Pair(a._replace(link=Link.STANDALONE), b._replace(link=Link.STANDALONE), False)
+    if Disk.NONE in (a.disk, b.disk):
+        # A primary without a disk connects only to the generation that it had.
+        other_generation = (a.ahead or b.ahead) and any(side.primary and side.disk is Disk.NONE for side in (a, b))
+        if other_generation or (a.primary and b.primary):
+            return refused
+        return _connected(a, b)
+    if a.disk is b.disk is Disk.INCONSISTENT:
+        return _connected(a, b)
+    source = _source(a, b)
+    if (a.primary and b.primary) or source == "split":
+        return refused
+    if source == "b":
+        return _handshake(pair.mirrored()).mirrored()
+    if source == "a":
+        # Until the source has seen the end, it is the source again.
+        a = a.with_disk(Disk.UP_TO_DATE)._replace(ahead=True)
+        return refused if b.primary else _connected(a, b.with_disk(Disk.INCONSISTENT))
+    if b.frozen and a.disk is Disk.CONSISTENT:
+        return _handshake(pair.mirrored()).mirrored()
+    if a.frozen and b.disk is Disk.CONSISTENT:
+        # "Can not thaw IO with an only Consistent peer": it completes its pending writes, and hangs up. The peer may
+        # have found itself up to date by then.
+        return Pair(_rotated(a), b.with_disk(Disk.UP_TO_DATE)._replace(complete=b.complete and not a.mounted), False)
+    return _connected(a.with_disk(Disk.UP_TO_DATE), b.with_disk(Disk.UP_TO_DATE))
+
+
+def _source(a: Side, b: Side) -> str:
+    if Disk.INCONSISTENT in (a.disk, b.disk):
+        return "b" if a.disk is Disk.INCONSISTENT else "a"
+    if a.ahead and b.ahead:
+        return "split" if a.discards == b.discards else "b" if a.discards else "a"
+    if a.ahead or b.ahead:
+        return "a" if a.ahead else "b"
+    if a.crashed or b.crashed:
+        return "a" if a.primary or (a.crashed and not b.primary) else "b"
+    return ""
+
+
+def _connected(a: Side, b: Side) -> Pair:
+    def join(side: Side, other: Side) -> Side:
+        side = _rotated(side) if other.disk is Disk.NONE and (side.primary or other.primary) else side
+        return side._replace(link=Link.CONNECTED, frozen=False).seeing(other.disk)
+
+    return Pair(join(a, b), join(b, a), True)

@@ -1,0 +1,42 @@
+"""The protocol under every order of steps and faults; and that the checker notices a rule that is missing."""
+
+import pytest
+from msgspec.structs import replace
+
+from kybern.api.helpers.replication import Move, Standing
+from node.volumes.replicated import protocol
+from node.volumes.replicated.protocol import Action, Disk, Link, Step
+from tests.property.node.replication.checker import Checker
+
+
+@pytest.mark.parametrize("min_copies", [1, 2])
+def test_no_acknowledged_write_is_lost_and_the_volume_recovers(min_copies):
+    assert Checker(min_copies=min_copies).run(faults=2) > 10_000
+
+
+def thaws_without_the_record(record, node, copy, facts):
+    return Step(action=Action.THAW) if copy and copy.frozen else protocol.decide(record, node, copy, facts)
+
+
+def takes_over_while_connected(record, node, copy, facts):
+    step = protocol.decide(record, node, copy, facts)
+    asked = node == record.peer and record.move is Move.TAKEOVER and step == Step(action=Action.DISCONNECT)
+    return Step(record.swapped(Standing.STALE)) if asked and copy.disk is Disk.UP_TO_DATE else step
+
+
+def trusts_a_restarted_disk(record, node, copy, facts):
+    restarted = copy and copy.disk is Disk.CONSISTENT and copy.link is Link.STANDALONE
+    if restarted and node == record.primary and record.standing is Standing.CURRENT:
+        return Step(replace(record, standing=Standing.STALE))
+    return protocol.decide(record, node, copy, facts)
+
+
+@pytest.mark.parametrize("decide", [thaws_without_the_record, takes_over_while_connected, trusts_a_restarted_disk])
+def test_the_checker_finds_the_loss_in_a_careless_protocol(decide):
+    with pytest.raises(AssertionError, match=r"^(stale data is served|an acknowledged write is lost)"):
+        Checker(decide=decide).run(faults=3)
+
+
+def test_the_checker_finds_the_loss_without_fencing():
+    with pytest.raises(AssertionError, match=r"^(stale data is served|an acknowledged write is lost)"):
+        Checker(fencing=False).run(faults=1)

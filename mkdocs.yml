@@ -53,6 +53,7 @@ nav:
       - Secrets and ConfigMaps: secrets.md
       - Health checks: probes.md
       - Volumes: storage.md
+      - Replicated volumes: replicated-volumes.md
       - CronJobs: jobs.md
       - Memory and CPU: resources.md
       - Usage and autoscaling: usage.md
@@ -106,6 +107,7 @@ nav:
       - Applications:
           - reference/workloads.md
           - reference/storage.md
+          - reference/replication.md
           - reference/images.md
           - reference/compose.md
           - reference/usage.md
@@ -156,6 +158,7 @@ nav:
       - design/node.md
       - design/reboots.md
       - design/recovery.md
+      - design/replication.md
       - design/rest.md
       - design/restores.md
       - design/runtime.md

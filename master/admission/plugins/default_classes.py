@@ -8,8 +8,8 @@ from typing import Any
 
 from kybern.api import errors, quantity, resources, wellknown
 from kybern.api.defaults.storage import mirror_data_source
-from kybern.api.helpers import default_classes
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.helpers import default_classes, replication
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.networking import INGRESS_CLASSES, INGRESSES
 from kybern.api.kinds.scheduling import PRIORITY_CLASSES, RUNTIME_CLASSES
 from kybern.api.kinds.storage import STORAGE_CLASSES
@@ -184,7 +184,11 @@ class DefaultClasses:
         # Validation refuses any change of a claim that is not bound.
         if sizes[0] <= sizes[1] or (old.get("status") or {}).get("phase") != "Bound":
             return
-        name = (new.get("spec") or {}).get("storageClassName") or ""
+        spec = new.get("spec") or {}
+        volume = self._lookup.cached(PERSISTENT_VOLUMES, "", spec.get("volumeName") or "")
+        record = replication.record_of(decode(volume.raw, Object).metadata.annotations) if volume is not None else None
+        # A claim that was converted keeps the name of its old class.
+        name = record.storage_class if record is not None else spec.get("storageClassName") or ""
         entry = self._lookup.cached(STORAGE_CLASSES, "", name)
         if entry is None or not entry.document().get("allowVolumeExpansion"):
             text = (

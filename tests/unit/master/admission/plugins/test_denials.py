@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from kybern.api.helpers.backups.volume_backups import encode
+from kybern.api.helpers.replication import RECORD, Policy, Replication
 from kybern.document import Document
 from master.admission.attributes import AdmissionRequest, Operation
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
@@ -57,10 +59,14 @@ async def test_limit_ranger_checks_whole_pods_and_claims() -> None:
 
 
 async def test_priority_runtime_and_storage_classes() -> None:
+    record = encode(Replication("/v", 1, "elastic", Policy(), "n1"))
     async with lookup_of(
         stored(KINDS["runtimeclasses"], "vm", scheduling={"nodeSelector": {"vm": "yes"}}),
         stored(KINDS["storageclasses"], "elastic", allowVolumeExpansion=True),
         stored(KINDS["storageclasses"], "fixed"),
+        stored(
+            KINDS["persistentvolumes"], "converted", metadata={"name": "converted", "annotations": {RECORD: record}}
+        ),
     ) as (lookup, _):
         priority, runtime, storage = PriorityAdmission(lookup), RuntimeClassAdmission(lookup), DefaultClasses(lookup)
         check(await denial(priority, "pods", {"spec": {"priorityClassName": "system-node-critical"}}), "")
@@ -74,6 +80,9 @@ async def test_priority_runtime_and_storage_classes() -> None:
             bound = {**claim("1Gi", name), "status": {"phase": "Bound"}}
             check(await denial(storage, "persistentvolumeclaims", claim("2Gi", name), bound), expected)
             check(await denial(storage, "persistentvolumeclaims", claim("1Gi", name), claim("1Gi", name)), "")
+        small, large = claim("1Gi", "fixed") | {"status": {"phase": "Bound"}}, claim("2Gi", "fixed")
+        small["spec"]["volumeName"] = large["spec"]["volumeName"] = "converted"
+        check(await denial(storage, "persistentvolumeclaims", large, small), "")
 
 
 def mirror_pod(owner: Document | None = None, **spec: object) -> Document:

@@ -207,7 +207,8 @@ def _terms(record: replication.Replication, node: str) -> object:
     fixed = (record.folder, record.size, record.minor, record.storage_class, record.policy, record.keep_files)
     holders = (record.primary, record.peer)
     # One that is retired has no say in which copy counts.
-    roles = set(holders) if node in holders else (*holders, record.standing, record.waiting, record.move)
+    said = [(name, record.copies.get(name), record.faults.get(name)) for name in holders]
+    roles = set(holders) if node in holders else (said, record.standing, record.waiting, record.move)
     return fixed, roles, set(record.retired) - {node}
 
 

@@ -105,6 +105,7 @@ WRITES: dict[str, list[Write]] = {
         (replicated(primary="n3"), replicated(primary="n3", retired=("n1",)), ""),
         (replicated(primary="n3", waiting=True), replicated(primary="n3", retired=("n1",)), ONLY_IDENTITY),
         (replicated(primary="n3", waiting=True), replicated(primary="n3"), ONLY_IDENTITY),
+        (replicated(primary="n3", copies={"n3": "a"}), replicated(primary="n3", retired=("n1",)), ONLY_IDENTITY),
         *(
             (replicated(**change), replicated(), ONLY_IDENTITY)
             for change in ({"peer": "n3"}, {"folder": "/etc"}, {"blank": True}, {"retired": ("n3",)}, {"size": 2})

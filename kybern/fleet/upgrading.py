@@ -32,7 +32,7 @@ def obstacles(status: ClusterStatus, interrupted: Collection[str] = ()) -> list[
     fatal = (f for f in status.findings if f.reason in _FATAL_AT_RESTART and f.severity is Severity.CRITICAL)
     problems = (problem for problem in status.problems if problem not in excused)
     of_cluster = (f for f in fatal if f.object and not f.object.namespace)
-    # Only an agent lets a volume go on after a failure. No tenant can cause one.
+    # Only an agent lets a volume go on after a failure.
     of_volumes = (f for f in status.findings if f.reason in replication.NOT_WHOLE and not interrupted)
     return [*problems, *(f.cause.removesuffix(".") for f in (*of_cluster, *of_volumes))]
 

@@ -68,6 +68,10 @@ class Fault(Record, frozen=True):
 
     message: Annotated[str, msgspec.Meta(max_length=MAX_FAULT_LENGTH)]
     of_copy: bool = False
+    no_room: bool = False
+
+
+INCOMPLETE = Fault("its copy is incomplete, and cannot catch up without the other", of_copy=True)
 
 
 class Policy(Record, frozen=True):
@@ -110,7 +114,7 @@ class Replication(Record, frozen=True):
     # When the copies were last compared, and the bytes that differed.
     verified: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
     differed: int = 0
-    # Nodes that are to give their copies up, and whether they keep the files.
+    # Nodes that are to give their copies up, and whether they keep the files. Beside a primary, that means wait.
     retired: tuple[str, ...] = ()
     keep_files: bool = False
     # The primary of a later term than the record had, as after a restore of the store. Nobody acts meanwhile.

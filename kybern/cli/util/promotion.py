@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
-from kybern.api.helpers.replication import Move, Replication, Standing
+from kybern.api.helpers.replication import INCOMPLETE, Move, Replication, Standing
 from kybern.api.helpers.volume_binding import StorageObject, is_reserved_for
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import Node, decode
@@ -25,7 +25,7 @@ def promoted(record: Replication, claim: Ref, node: str, ready: Container[str]) 
     Raises:
         UserError: when the volume needs no such choice, or the node has no copy to go on with.
     """
-    if node not in (record.primary, record.peer, record.disputed):
+    if node not in (*record.nodes, record.disputed):
         raise UserError(f"--to: the copies of {claim.name} are on {record.primary} and {record.peer}, not on {node}")
     if not any(f.reason in ("VolumeUnavailable", "VolumeDisputed") for f in findings(record, claim, ready)):
         raise UserError(
@@ -33,6 +33,8 @@ def promoted(record: Replication, claim: Ref, node: str, ready: Container[str]) 
         )
     if node not in ready:
         raise UserError(f"--to: node {node} is not ready")
+    if record.faults.get(node) == INCOMPLETE:
+        raise UserError(f"--to: the copy on node {node} is incomplete", "bring the other back, or restore a backup")
     peer = record.peer if node == record.primary else record.primary
     # Whatever files the node has are meant.
     copies = {name: identity for name, identity in record.copies.items() if name == peer}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Container, Iterator
 
-from kybern.api.helpers.replication import INSTALL, Replication, Standing
+from kybern.api.helpers.replication import INCOMPLETE, INSTALL, Replication, Standing
 from kybern.explain.formatting import sentence
 from kybern.findings import Finding, Next, Ref, Severity
 
@@ -84,8 +84,9 @@ def _unusable(record: Replication, claim: Ref, ready: Container[str]) -> Finding
     restarted = primary in ready and record.standing is not Standing.STALE and peer not in ready
     if restarted:
         cause += " After a restart, neither copy can know alone whether it has the last writes."
-    missing, left = (peer, primary) if restarted else (primary, peer)
-    if left in ready:
+    missing, other = (peer, primary) if restarted else (primary, peer)
+    choices = (other, *record.retired)
+    if left := next((node for node in choices if node in ready and record.faults.get(node) != INCOMPLETE), ""):
         text = f"Bring node {missing} and its disk back. Only if they are gone for good, go on with the other copy"
         step = Next(text, _promote(claim, left))
     return Finding("VolumeUnavailable", cause, step, claim)

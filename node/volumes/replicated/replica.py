@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import errno
 import logging
 import math
 from collections.abc import Awaitable, Callable, Coroutine
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
-from kybern.api.helpers.replication import MAX_FAULT_LENGTH, Fault, Replication, Standing
+from kybern.api.helpers.replication import INCOMPLETE, MAX_FAULT_LENGTH, Fault, Replication, Standing
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import decode
@@ -162,7 +163,8 @@ class Replica:
         if (memory := self._memory) is not None and memory.term > record.term:
             return lambda: self._write(volume, replace(record, term=memory.term, disputed=memory.primary))
         if name in record.retired:
-            return (lambda: self._retire(volume, record)) if self._is_due(Action.START) else None
+            waits = record.keep_files and record.primary and status is None
+            return (lambda: self._retire(volume, record)) if self._is_due(Action.START) and not waits else None
         if memory is not None and memory.term < record.term and self._is_expected(record):
             self._memory = replace(memory, term=record.term, primary=record.primary)
             # A disk that has failed must not keep its node from stepping down.
@@ -220,7 +222,9 @@ class Replica:
     def _judge(self, record: Replication, facts: Facts) -> None:
         if (copy := self._copy) is None:
             return
-        if copy.disk is Disk.NONE and self._fault is None:
+        if self._fault == INCOMPLETE and (copy.disk is not Disk.INCONSISTENT or copy.link is Link.CONNECTED):
+            self._fault = None
+        if copy.disk is Disk.NONE and not (self._fault and self._fault.of_copy):
             self._fault, self._fault_due = Fault(f"the disk of {record.folder} has failed", of_copy=True), -math.inf
         elif copy.disk is Disk.UP_TO_DATE:
             self._restarts.reset()
@@ -229,9 +233,14 @@ class Replica:
         elif facts.overdue and self._node.name == record.primary:
             text = f"it cannot connect to node {record.peer}"
             self._fault, self._fault_due = Fault(text, of_copy=True), -math.inf
+        elif copy.disk is Disk.INCONSISTENT and copy.link is not Link.CONNECTED and not (record.blank or self._fault):
+            self._fault, self._fault_due = INCOMPLETE, self._node.clock.monotonic() + CONNECT_TIMEOUT
 
     def _failed(self, error: OSError, *, of_copy: bool) -> None:
-        fault = Fault(" ".join(str(error.strerror or error).split())[:MAX_FAULT_LENGTH], of_copy)
+        if not of_copy and self._fault is not None and self._fault.of_copy:
+            return
+        text = " ".join(str(error.strerror or error).split())[:MAX_FAULT_LENGTH]
+        fault = Fault(text, of_copy, no_room=error.errno == errno.ENOSPC)
         if fault != self._fault:
             log.warning("volume %s: %s", self.volume.name, fault.message)
         if self._fault is None:
@@ -244,7 +253,9 @@ class Replica:
             return record.faults.get(self._node.name)
         if self._fault is not None and self._node.clock.monotonic() >= self._fault_due:
             return self._fault
-        return None if self._copy and self._copy.disk is Disk.UP_TO_DATE else record.faults.get(self._node.name)
+        said, copy = record.faults.get(self._node.name), self._copy
+        over = copy and (copy.disk is Disk.UP_TO_DATE or (said == INCOMPLETE and copy.link is Link.CONNECTED))
+        return None if over else said
 
     # --- the record
 
@@ -353,6 +364,8 @@ class Replica:
     async def _retire(self, volume: StorageObject, record: Replication) -> bool:
         self._start_at = self._node.clock.monotonic() + self._restarts.next()
         await self.shut_down()
+        if record.keep_files and record.primary:
+            return False
         if not record.keep_files:
             await self._files.remove()
             log.info("removed %s: this node no longer has a copy of volume %s", record.folder, volume.name)

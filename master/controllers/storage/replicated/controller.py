@@ -28,7 +28,7 @@ from master.controllers.util.pod_removal import disrupt, remove_now
 from master.controllers.util.volumes import Item, allows, claims_of
 
 _REPLICATED = "replicated"
-# Seconds until a node that cannot make the first copy of an empty volume is replaced.
+# Seconds until a node that cannot make the second copy of an empty volume is replaced.
 _BLANK_TIMEOUT = 20.0
 # Seconds for which a pod stays that has never started: its successor may be pinned to the same node.
 _MIN_STAY = 10.0
@@ -57,6 +57,8 @@ class ReplicatedVolumeController(Controller):
         )
         # By volume: its peer, and since when that has been of no use.
         self._away: dict[Key, tuple[str, float]] = {}
+        # By volume: the peers that were replaced since it was last whole, the latest last.
+        self._tried: dict[Key, list[str]] = {}
 
     def _volume_of(self, claim: Item | None) -> Item | None:
         volume = self._volumes.get(Key("", claim.spec.get("volumeName") or "")) if claim is not None else None
@@ -83,6 +85,7 @@ class ReplicatedVolumeController(Controller):
         stored = replication.record_of(volume.metadata.annotations) if volume is not None else None
         if volume is None or stored is None:
             self._away.pop(key, None)
+            self._tried.pop(key, None)
             return None
         owner = volume.spec.get("claimRef") or {}
         claim_key = Key(owner.get("namespace", ""), owner.get("name", ""))
@@ -99,7 +102,9 @@ class ReplicatedVolumeController(Controller):
             record = replace(record, primary="", peer="", retired=nodes, keep_files=keep, disputed="")
         elif record.primary and not record.disputed:
             record, wait = self._with_peer(key, self._with_size(record, claim), pods)
-            record = replace(record, move=self._move(record, pods if in_force else []))
+            # Without a primary that works, a retired copy may be the best that is left.
+            keep = bool(record.retired) and not (record.whole or record.blank or self._has_sound_primary(record))
+            record = replace(record, move=self._move(record, pods if in_force else []), keep_files=keep)
         await self._store(volume, stored, record, claim)
         waits = [wait, *[await self._remove(record, pod) for pod in pods if in_force]]
         return min(filter(None, waits), default=None)
@@ -109,13 +114,21 @@ class ReplicatedVolumeController(Controller):
         if claim is not None and wanted > MAX_SIZE:
             self.events.record(claim, "VolumeResizeFailed", "a replicated volume has less than 16Ti", type=WARNING)
             return record
-        return replace(record, size=max(record.size, replication.size_for(wanted)))
+        # While a node has no room the device has not grown, so the request can be taken back.
+        ungrown = wanted and any(fault.no_room and not fault.of_copy for fault in record.faults.values())
+        return replace(record, size=max(0 if ungrown else record.size, record.grown, replication.size_for(wanted)))
+
+    def _has_sound_primary(self, record: Replication) -> bool:
+        primary = self._node(record.primary)
+        return primary is not None and primary.ready and not planning.has_failed(record, record.primary)
 
     def _with_peer(self, key: Key, record: Replication, pods: Sequence[Pod]) -> tuple[Replication, float | None]:
         """With a minor, and a new peer if one is due; and the seconds until one may be."""
         if record.minor < 0:
             record = replace(record, minor=planning.choose_minor(key.name, {r.minor for r in self._records()}))
-        peer, primary, now = self._node(record.peer), self._node(record.primary), self.clock.monotonic()
+        peer, now = self._node(record.peer), self.clock.monotonic()
+        if record.whole:
+            self._tried.pop(key, None)
         if peer is not None:
             if record.whole or (peer.ready and not planning.has_failed(record, record.peer)):
                 self._away.pop(key, None)
@@ -126,8 +139,7 @@ class ReplicatedVolumeController(Controller):
             if (wait := self._away[key][1] + patience - now) > 0:
                 return record, wait
         # Unless it is stale, the old copy may have the only record of a write.
-        sound = primary is not None and primary.ready and not planning.has_failed(record, record.primary)
-        if not (record.blank or (record.standing is Standing.STALE and sound)):
+        if not (record.blank or (record.standing is Standing.STALE and self._has_sound_primary(record))):
             return record, None
         kind, load = self._classes.get(Key("", record.storage_class)), Counter[str]()
         for other in self._records():
@@ -135,8 +147,10 @@ class ReplicatedVolumeController(Controller):
         nodes = {node.name: node for node in self._nodes.all()}
         candidates = (node for node in nodes.values() if kind is None or allows(kind, node))
         siblings = filter(None, (sibling for pod in pods for _, sibling in self._volumes_of(pod)))
-        if not (chosen := planning.choose_peer(record, nodes, candidates, pods, siblings, load)):
+        tried = [name for name in self._tried.get(key, ()) if name != record.peer]
+        if not (chosen := planning.choose_peer(record, nodes, candidates, pods, siblings, load, tried)):
             return record, None
+        self._tried[key] = [*tried, record.peer]
         retired = (*record.retired, *([record.peer] if peer is not None else []))
         faults = {node: fault for node, fault in record.faults.items() if node == record.primary}
         copies = {node: identity for node, identity in record.copies.items() if node == record.primary}

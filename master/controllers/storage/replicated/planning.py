@@ -80,8 +80,12 @@ def choose_peer(
     pods: Collection[Pod],
     siblings: Iterable[Replication],
     load: Mapping[str, int],
+    tried: Sequence[str],
 ) -> str:
-    """The node for a new copy; empty if there is none. `siblings` are the pods' other volumes, `load` bytes by node."""
+    """The node for a new copy; empty if there is none.
+
+    `siblings` are the pods' other volumes, and `load` the bytes by node. Those that were `tried` come last, in turn.
+    """
     near = {node for sibling in siblings for node in (sibling.primary, sibling.peer)}
     primary = nodes.get(record.primary)
     zone = primary.metadata.labels.get(wellknown.LABEL_ZONE) if primary is not None else None
@@ -89,15 +93,16 @@ def choose_peer(
     def suits(node: Node) -> bool:
         return node.ready and not node.spec.unschedulable and has_drbd(node) and node.name not in record.nodes
 
-    def rank(node: Node) -> tuple[bool, bool, bool, int, str]:
+    def rank(node: Node) -> tuple[int, bool, bool, bool, int, str]:
         hindering = (taints.NO_SCHEDULE, taints.NO_EXECUTE)
         takes_pods = all(
             node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *hindering)
             for pod in pods
         ) and (bool(pods) or all(taint.effect not in hindering for taint in node.spec.taints))
         same_zone = zone is not None and node.metadata.labels.get(wellknown.LABEL_ZONE) in (zone, None)
+        turn = tried.index(node.name) if node.name in tried else -1
         # A pod fails over only if all of its volumes can.
-        return not takes_pods, node.name not in near, same_zone, load.get(node.name, 0), node.name
+        return turn, not takes_pods, node.name not in near, same_zone, load.get(node.name, 0), node.name
 
     best = min(filter(suits, candidates), key=rank, default=None)
     return best.name if best is not None else ""

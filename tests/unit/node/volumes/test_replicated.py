@@ -296,8 +296,7 @@ async def test_a_volume_grows_once_both_nodes_have_room():
     async with Site().working() as site:
         peer = site.machines[site.record.peer]
         peer.free = 2 * GIB
-        patch = {"spec": {"resources": {"requests": {"storage": "3Gi"}}}}
-        await site.client.patch(PERSISTENT_VOLUME_CLAIMS, CLAIM.name, patch, NAMESPACE)
+        await request(site, "3Gi")
 
         def capacity():
             return site.client.read(PERSISTENT_VOLUME_CLAIMS, CLAIM.name, NAMESPACE)["status"]["capacity"]["storage"]
@@ -372,3 +371,73 @@ async def test_a_claim_that_cannot_be_replicated_gets_no_volume(without, mode, t
         await asyncio.sleep(20)
         assert not site.records
         assert text in site.events("ProvisioningFailed")[0]
+
+
+async def request(site, size):
+    patch = {"spec": {"resources": {"requests": {"storage": size}}}}
+    await site.client.patch(PERSISTENT_VOLUME_CLAIMS, CLAIM.name, patch, NAMESPACE)
+
+
+@virtual
+async def test_an_old_copy_is_kept_and_offered_when_the_primary_dies_during_the_rebuild():
+    async with Site(rebuildAfter="1m").working() as site:
+        first, old = site.record.primary, site.record.peer
+        site.power_off(old)
+        await site.until(lambda: site.record.peer != old, within=120)
+        new = site.record.peer
+        site.power_off(first)
+        await asyncio.sleep(60)
+        site.power_on(old)
+        await asyncio.sleep(60)
+        assert site.machines[old].sizes
+        assert f"--to {old} " in site.findings()["VolumeUnavailable"].next.command
+        with pytest.raises(UserError, match="incomplete"):
+            await site.promote(new)
+        site.power_on(first)
+        await site.until(lambda: site.is_whole() and not site.record.retired and not site.findings())
+        assert not site.machines[old].sizes
+
+
+@virtual
+async def test_a_retired_copy_can_be_promoted():
+    async with Site(rebuildAfter="1m").working() as site:
+        first, old = site.record.primary, site.record.peer
+        site.power_off(old)
+        await site.until(lambda: site.record.peer != old, within=120)
+        site.power_off(first)
+        await asyncio.sleep(60)
+        site.power_on(old)
+        await asyncio.sleep(5)
+        sides = site.machines[old].sides
+        sides[site.record.folder] = sides[site.record.folder]._replace(complete=True)
+        await site.promote(old)
+        await site.until(lambda: site.runs_on(old) and site.is_whole(), within=300)
+
+
+@virtual
+async def test_a_failed_growth_does_not_hide_a_failed_disk():
+    async with Site().working() as site:
+        old, new = site.record.primary, site.record.peer
+        await request(site, "10Ti")
+        await site.until(lambda: old in site.record.faults)
+        site.machines[old].fail_disk()
+        await site.until(lambda: site.record.primary == new)
+
+
+@virtual
+async def test_a_request_that_does_not_fit_can_be_taken_back():
+    async with Site().working() as site:
+        await request(site, "10Ti")
+        await site.until(site.findings)
+        await request(site, "2Gi")
+        await site.until(lambda: site.record.grown == 2 * GIB and not site.findings())
+
+
+@virtual
+async def test_every_node_is_tried_before_one_that_had_no_room():
+    async with Site(nodes=5, rebuildAfter="2m").working() as site:
+        *full, roomy = sorted(site.machines.keys() - set(site.record.nodes))
+        for name in full:
+            site.machines[name].free = GIB
+        site.power_off(site.record.peer)
+        await site.until(lambda: site.is_whole() and site.record.peer == roomy, within=450)

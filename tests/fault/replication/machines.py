@@ -24,6 +24,8 @@ from lab.paths import kybern_home
 VOLUMES = "/var/lib/kybern/volumes"
 _SHELL_PORT = 7000
 _EARLY_MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtiofs", "overlay", "dm-mod", "loop")
+# With random addresses, the emulator would translate every program anew at each start.
+_KERNEL_OPTIONS = "console=ttyS0 loglevel=5 panic=-1 mitigations=off cryptomgr.notests no_timer_check norandmaps"
 _INIT = """#!/bin/busybox sh
 /bin/busybox --install -s /bin
 mkdir -p /proc /share /memory /root
@@ -49,7 +51,12 @@ ip link set lo up; ip address add $address dev eth0; ip link set eth0 up; ip rou
 mount -t ext4 /dev/vda /var/lib
 dmsetup create volumes --noudevsync --table "0 $(cat /sys/block/vdb/size) linear /dev/vdb 0"
 mkdir -p {VOLUMES}; mount -t ext4 /dev/dm-0 {VOLUMES}
+[ -z "$exchange" ] || {{ mkdir -p $exchange; mount -t virtiofs exchange $exchange; }}
 busybox nc -ll -p {_SHELL_PORT} -e busybox sh &
+if [ -e /etc/systemd/system/default.target ]; then
+    mkdir -p /var/lib/log/journal; mount --bind /var/lib/log /var/log; touch /etc/resolv.conf /etc/hosts
+    SYSTEMD_GENERATOR_PATH=/none exec /usr/lib/systemd/systemd --show-status=error
+fi
 while :; do wait; done
 """
 _PASSWD = "root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n"
@@ -109,7 +116,7 @@ class Machine:
         self.name, self.address = name, lab.subnet.host(name)
         self._lab, self._memory = lab, memory
         self.folder = lab.folder / "machines"
-        # By path in the machine, what it can read; and a folder that it can mount for writing, as `exchange`.
+        # By path in the machine, what it can read; and a folder that it can write.
         self.programs = {"/usr": "/usr", "/etc/alternatives": "/etc/alternatives", "/modules": kernel() / "modules"}
         self.exchange: Path | None = None
         self.console = self.folder / f"{name}.console"
@@ -132,6 +139,11 @@ class Machine:
     def is_on(self) -> bool:
         return bool(self._processes)
 
+    @property
+    def has_halted(self) -> bool:
+        """Whether it has shut down or crashed, with its power on."""
+        return any(process.poll() is not None for process in self._processes)
+
     async def power_on(self) -> None:
         """Return once it runs commands."""
         lab, root = self._lab, self.folder / "root"
@@ -143,6 +155,7 @@ class Machine:
         if self.exchange is not None:
             shares += await self._share("exchange", self.exchange, "none", [])
         words = f"name={self.name} address={self.address}/24 gateway={lab.subnet.gateway}"
+        words += f" exchange={self.exchange or ''}"
         disks = [f"file={self.folder}/{self.name}.{d},format=raw,if=virtio,cache=unsafe" for d in ("system", "volumes")]
         self._start(
             "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none",
@@ -153,11 +166,11 @@ class Machine:
             "-drive", disks[0], "-drive", disks[1], *shares,
             "-chardev", f"file,id=console,path={self.console},append=on", "-serial", "chardev:console",
             "-kernel", str(kernel() / "vmlinuz"), "-initrd", str(self.folder / "initrd"),
-            "-append", f"console=ttyS0 loglevel=5 panic=-1 mitigations=off cryptomgr.notests no_timer_check {words}",
+            "-append", f"{_KERNEL_OPTIONS} {words}",
         )  # fmt: skip
         async with asyncio.timeout(300):
-            while True:
-                assert all(p.poll() is None for p in self._processes), f"{self.name} has crashed: see {self.console}"
+            while self.is_on:
+                assert not self.has_halted, f"{self.name} has crashed: see {self.console}"
                 with contextlib.suppress(OSError):
                     await self.shell("true")
                     return
@@ -229,6 +242,10 @@ class Machine:
         text, path = shlex.quote(text), shlex.quote(path)
         durably = f"printf %s {text} >{path}.new && sync {path}.new && mv {path}.new {path} && sync $(dirname {path})"
         await self.must(f"printf %s {text} >{path}" if path.startswith("/sys/") else durably)
+
+    async def hang_disk(self, *, hangs: bool = True) -> None:
+        """The volumes' disk stops answering, or goes on."""
+        await self.must(f"/usr/sbin/dmsetup {'suspend' if hangs else 'resume'} --noudevsync --nolockfs volumes")
 
     async def fail_disk(self) -> None:
         """Every access to the volumes' disk fails, until the machine has been off."""

@@ -1,4 +1,4 @@
-"""The guide on replicated volumes, with the real agent in emulated machines. It wants two quiet cores for ten minutes.
+"""The guide on replicated volumes, with the real agent in emulated machines. It wants two quiet cores for 15 minutes.
 
 sudo .venv/bin/pytest -s tests/fault/replication/whole_nodes.py
 """
@@ -13,15 +13,13 @@ import pytest
 import yaml
 
 from kybern.api.helpers import replication
-from kybern.formats.image_archive import config_of, image_archive
-from kybern.host.example_images import images
 from lab.cluster import lifecycle
 from lab.environment import environment
 from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
 from lab.progress import Progress
 from tests.fault.backups.trial import say
-from tests.fault.replication.agents import WholeNode
+from tests.fault.replication.agents import join_nodes, start_nodes
 from tests.fault.replication.trial import workload
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(3600)]
@@ -32,7 +30,7 @@ class Site:
     def __init__(self, lab, exchange):
         self._variables = {**os.environ, **environment(lab)}
         self._variables["PATH"] = f"{ensure_kubectl().parent}:{Path(sys.executable).parent}:{self._variables['PATH']}"
-        self.nodes = {name: WholeNode(lab, name, exchange, "wireguard") for name in ("n1", "n2")}
+        self.nodes = join_nodes(lab, 2, exchange)
 
     async def type(self, line, stdin=""):
         """The output of a command, once it succeeds."""
@@ -81,6 +79,7 @@ async def test_a_claim_is_converted_fails_over_grows_moves_and_is_restored(lab, 
         await site.type("kybern volume convert data-db-0")
         await site.type("kubectl wait --for=condition=Ready pod/db-0 --timeout=60s")
         await fail_over(site)
+        await heal(site)
         await use(site)
         await site.type(
             "kubectl delete statefulset/db pvc/data-db-0 && kubectl wait --for=delete pv --all --timeout=2m"
@@ -93,21 +92,13 @@ async def test_a_claim_is_converted_fails_over_grows_moves_and_is_restored(lab, 
 
 
 async def start(site, exchange):
-    image = images()[-1]
-    archive = image_archive([f"docker.io/{image.reference}"], image.layer, config_of(image.changes))
-    (exchange / "image.tar").write_bytes(archive)
-    (exchange / "backups").mkdir()
-    await asyncio.gather(*(node.boot() for node in site.nodes.values()))
-    await site.type(f"kybern config set volume_backup.destination={exchange}/backups volume_backup.schedule=never")
+    image = await start_nodes(list(site.nodes.values()), exchange)
     await site.type("kubectl wait --for=condition=Ready node/n1 node/n2 --timeout=2m")
-    for node in site.nodes.values():
-        await node.machine.must(f"/usr/bin/ctr -n k8s.io images import {exchange}/image.tar")
     document = {"apiVersion": "apps/v1", "kind": "StatefulSet", **workload("local")}
     pod = document["spec"]["template"]["spec"]
     pod["terminationGracePeriodSeconds"] = 1
-    pod["containers"][0] |= {"image": image.reference, "command": ["sh", "-c", _WRITER]}
+    pod["containers"][0] |= {"image": image, "command": ["sh", "-c", _WRITER]}
     await site.type("kubectl apply -f -", yaml.safe_dump(document))
-    await site.type("""kubectl patch storageclass local -p '{"allowVolumeExpansion": true}'""")
     assert await site.lines() > 0
 
 
@@ -129,7 +120,34 @@ async def fail_over(site):
     say(f"mounted on the other node after {time.monotonic() - began:.0f} s")
     await site.runs_on(old.name)
     assert await site.lines() >= written
-    await new.boot()
+    await new.machine.power_on()
+
+
+async def heal(site):
+    """What DRBD does not notice: a damaged file system, deleted files and a disk that hangs. Then an orderly reboot."""
+    record, written = await site.record(), await site.lines()
+    await site.nodes[record.primary].machine.must(f"echo on purpose >/sys/fs/ext4/drbd{record.minor}/trigger_fs_error")
+    await site.type("kubectl exec db-0 -- touch /data/writable")
+    await site.type("kubectl get events --field-selector reason=ReplicaFault | grep 'file system has errors'")
+
+    record = await site.record()
+    primary, peer = site.nodes[record.primary].machine, site.nodes[record.peer].machine
+    await peer.must(f"rm -r {record.folder}")
+    await site.record(lambda now: now.whole and now.copies[peer.name] != record.copies[peer.name])
+
+    await primary.hang_disk()
+    await site.runs_on(peer.name)
+    await primary.hang_disk(hangs=False)
+    await site.record()
+
+    await peer.must("systemctl --no-block start reboot.target")
+    await site.runs_on(primary.name)
+    async with asyncio.timeout(120):
+        while not peer.has_halted:  # noqa: ASYNC110
+            await asyncio.sleep(1)
+    peer.power_off()
+    await peer.power_on()
+    assert await site.lines() >= written
 
 
 async def use(site):
@@ -144,7 +162,10 @@ async def use(site):
     assert int((await site.type("kubectl exec db-0 -- df -m /data")).split()[-5]) > 250
     await site.type("kubectl exec db-0 -- touch /data/saved && kybern volume backup data-db-0")
     await site.type("kubectl exec db-0 -- rm /data/saved")
+    # As a pod with the host's root has them: copies of all mounts, which do not follow an unmount.
+    await machine.must("/usr/bin/unshare --mount sleep 3600 >/dev/null 2>&1 &")
     await site.type(f"kubectl drain {record.primary} --ignore-daemonsets")
     await site.runs_on(record.peer)
+    await site.record()
     await site.type("kybern volume restore data-db-0 --overwrite")
     await site.type("kubectl exec db-0 -- test -e /data/saved")

@@ -14,16 +14,18 @@ from master.storage.entry import Entry
 
 
 def replicated(entry: Entry) -> tuple[Replication, Ref] | None:
-    """A volume's record and its claim; None for other volumes, and for one that has no claim."""
+    """A volume's record, and its claim or else the volume itself; None for other volumes."""
     if replication.RECORD.encode() not in entry.raw:
         return None
     volume = decode(entry.raw, StorageObject)
     record, owner = replication.record_of(volume.metadata.annotations), volume.spec.get("claimRef") or {}
-    if record is None or volume.status.get("phase") in ("Released", "Failed") or not owner:
+    if record is None:
         return None
+    if volume.status.get("phase") in ("Released", "Failed") or not owner:
+        return record, Ref("PersistentVolume", volume.name)
     return record, Ref("PersistentVolumeClaim", owner.get("name", ""), owner.get("namespace", ""))
 
 
 def findings(volumes: Iterable[tuple[Replication, Ref]], ready: Container[str]) -> list[Finding]:
     """`ready` are the nodes that are."""
-    return [finding for record, claim in volumes for finding in explainer.findings(record, claim, ready)]
+    return [finding for record, about in volumes for finding in explainer.findings(record, about, ready)]

@@ -308,7 +308,7 @@ def assign(
 def reachable(volume: JsonObject) -> NodeChoice:
     """The nodes that a volume can be used from: by its current copies, or its node affinity and older zone labels."""
     if (record := replication.of_volume(volume)) is not None:
-        names = frozenset((record.primary, record.peer) if record.whole else (record.primary,))
+        names = frozenset(record.current)
         by_name = selectors.Selector((selectors.Requirement("metadata.name", selectors.Operator.IN, names),))
         return NodeChoice(terms=(NodeTerm(selectors.EVERYTHING, by_name),))
     choice = node_choice({}, (volume.spec.get("nodeAffinity") or {}).get("required"))

@@ -53,22 +53,23 @@ class AgentReplication(Surroundings):
     async def endpoints(self, record: Replication) -> Endpoints:
         return await self._network.endpoints(record)
 
-    def _users(self, record: Replication) -> Callable[[], set[str]]:
+    def _users(self, folder: str) -> Callable[[], set[str]]:
+        name = PurePosixPath(folder).name
         return lambda: {
-            use.pod for use in read_uses(self._folder) if PurePosixPath(use.path).parent == record.mount_point
+            use.pod for use in read_uses(self._folder) if PurePosixPath(use.path).parent.parent.name == name
         }
 
     @override
-    async def in_use(self, record: Replication) -> bool:
-        return bool(await run_in_thread(self._users(record)))
+    async def in_use(self, folder: str) -> bool:
+        return bool(await run_in_thread(self._users(folder)))
 
     @override
     def is_needed(self, volume: StorageObject) -> bool:
         return not self._pods.has_synced or any(not pod.deleting for pod in pods_using(volume, self._pods.all()))
 
     @override
-    async def kill(self, record: Replication) -> None:
-        if not (users := await run_in_thread(self._users(record))):
+    async def kill(self, folder: str) -> None:
+        if not (users := await run_in_thread(self._users(folder))):
             return
         try:
             async with asyncio.timeout(_RUNTIME_TIMEOUT):

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from kybern.client.informer import Informer
@@ -18,6 +19,7 @@ from node.agent.agent import Agent
 from node.connection.failover import Failover
 from node.health import certificate, devices, pods
 from node.health.claims import ClaimSizeCheck
+from node.health.copies import StrayCopyCheck
 from node.health.disks import DiskCheck
 from node.health.masters import MasterCheck
 from node.health.pod_network import PodNetworkCheck
@@ -63,6 +65,10 @@ def checks_of(
             Check("volumes", VolumeCheck(agent, lambda: disks.devices).look, 30),
             Check("claim sizes", ClaimSizeCheck(agent).look, 30),
         ]
+    if (replicator := agent.context.volumes.persistent.replicator) is not None:
+        strays = StrayCopyCheck(replicator, Path(config.cluster.volumes_dir), agent.context.blocking)
+        # By then their devices are gone.
+        checks.append(Check("copies of volumes", strays.look, 30, after=75))
     if stack is not None:
         network = PodNetworkCheck(stack, partial(pods.plain_namespaces, agent), lambda: masters.connected)
         checks += [

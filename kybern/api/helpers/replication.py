@@ -72,6 +72,8 @@ class Fault(Record, frozen=True):
 
 
 INCOMPLETE = Fault("its copy is incomplete, and cannot catch up without the other", of_copy=True)
+OTHER_FILES = Fault("its files are not the copy that held the data; is the right disk mounted?", of_copy=True)
+UNCONNECTED = Fault("its copy cannot connect to the other", of_copy=True)
 
 
 class Policy(Record, frozen=True):
@@ -114,16 +116,24 @@ class Replication(Record, frozen=True):
     # When the copies were last compared, and the bytes that differed.
     verified: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
     differed: int = 0
-    # Nodes that are to give their copies up, and whether they keep the files. Beside a primary, that means wait.
+    # Nodes that are to give their copies up.
     retired: tuple[str, ...] = ()
+    # No copy's files are removed or replaced: they are retained, or may be the best that is left.
     keep_files: bool = False
     # The primary of a later term than the record had, as after a restore of the store. Nobody acts meanwhile.
     disputed: str = ""
+    # Why pods that ask for a failover would not get one.
+    hindrance: str = ""
 
     @property
     def whole(self) -> bool:
         """Whether the peer can take over."""
         return self.standing is Standing.CURRENT and not self.waiting and not self.disputed
+
+    @property
+    def current(self) -> tuple[str, ...]:
+        """The nodes on which pods can have it."""
+        return (self.primary, self.peer) if self.whole else (self.primary,)
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -138,6 +148,18 @@ class Replication(Record, frozen=True):
     def other(self, node: str) -> str:
         """The node with the other copy."""
         return self.peer if node == self.primary else self.primary
+
+    def needs(self, node: str) -> bool:
+        """Whether a node may have writes that no other has."""
+        if self.blank or self.is_broken(node) or node not in (self.primary, self.peer):
+            return False
+        if self.disputed or self.is_broken(self.other(node)):
+            return True
+        return node == self.primary and not self.whole
+
+    def is_broken(self, node: str) -> bool:
+        """Whether a node says that its copy is of no use, for another reason than that it misses the other."""
+        return (fault := self.faults.get(node)) is not None and fault.of_copy and fault not in (INCOMPLETE, UNCONNECTED)
 
     def swapped(self, standing: Standing) -> Replication:
         """With the peer as the primary."""

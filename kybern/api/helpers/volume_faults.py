@@ -15,7 +15,7 @@ ANNOTATION = "kybern.io/volume-fault"
 class VolumeFault(View):
     """Each reason uses some of the fields."""
 
-    reason: Literal["VolumeDataMissing", "VolumeElsewhere", "VolumeHangs"]
+    reason: Literal["VolumeDataMissing", "VolumeElsewhere", "VolumeHangs", "VolumeNotMounted"]
     volume: str = ""
     node: str = ""
     path: str = ""
@@ -23,6 +23,8 @@ class VolumeFault(View):
     found: str = ""
     instead: str = ""
     identity: str = ""
+    # Of a replicated volume that is not mounted, as namespace/name. `found` says why.
+    claim: str = ""
 
 
 def annotations_of(fault: VolumeFault | None) -> dict[str, str]:

@@ -67,7 +67,11 @@ def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -
     """Reject changes to a PersistentVolume's source, mode and node affinity."""
     now, then = new.get("spec") or {}, old.get("spec") or {}
     before, after = ((document.get("metadata") or {}).get("annotations") or {} for document in (old, new))
-    if replication.in_force(before, then) and not replication.in_force(after, now):
+    was, record = replication.in_force(before, then), replication.in_force(after, now)
+    if was and record and record != was and record.epoch <= was.epoch:
+        detail = "the record of a replicated volume cannot be edited or set back; leave it as the cluster has it now"
+        out.append(forbidden(f"metadata.annotations[{replication.RECORD}]", detail))
+    elif was and not record:
         detail = "a replicated volume must keep a valid record, which alone says where its data is"
         out.append(forbidden(f"metadata.annotations[{replication.RECORD}]", detail))
     if _completes_transfer(new, old):

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
-from kybern.api.helpers.replication import INCOMPLETE, Move, Replication, Standing
+from kybern.api.helpers.replication import Move, Replication, Standing
 from kybern.api.helpers.volume_binding import StorageObject, is_reserved_for
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import Node, decode
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
-from kybern.explain.kinds.replication import findings
+from kybern.explain.kinds.replication import can_be_promoted, findings
 from kybern.findings import Ref
 
 
@@ -33,8 +33,9 @@ def promoted(record: Replication, claim: Ref, node: str, ready: Container[str]) 
         )
     if node not in ready:
         raise UserError(f"--to: node {node} is not ready")
-    if record.faults.get(node) == INCOMPLETE:
-        raise UserError(f"--to: the copy on node {node} is incomplete", "bring the other back, or restore a backup")
+    if not can_be_promoted(record, node):
+        hint = "bring the other back, or restore a backup"
+        raise UserError(f"--to: node {node} says: {record.faults[node].message}", hint)
     peer = record.peer if node == record.primary else record.primary
     # Whatever files the node has are meant.
     copies = {name: identity for name, identity in record.copies.items() if name == peer}

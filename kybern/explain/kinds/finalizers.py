@@ -6,6 +6,7 @@ import re
 import shlex
 
 from kybern.api import wellknown
+from kybern.api.helpers import replication
 from kybern.api.types.base import Object
 from kybern.explain.cluster_state import ClusterState
 from kybern.explain.formatting import ago, kubectl, ref, sentence, several
@@ -24,6 +25,7 @@ _KNOWN = {
     wellknown.FINALIZER_PV_PROTECTION: "a claim still uses it",
     wellknown.FINALIZER_VAC_PROTECTION: "a claim or volume still uses it",
     wellknown.FINALIZER_JOB_TRACKING: "its Job has not counted it yet",
+    replication.FINALIZER: "its nodes give up their copies first",
 }
 
 

@@ -1,12 +1,22 @@
-"""What is wrong with a replicated volume, from its record. The findings are about its claim. Pure."""
+"""What is wrong with a replicated volume, from its record. The findings are about its claim, if it has one. Pure."""
 
 from __future__ import annotations
 
 import shlex
 from collections.abc import Container, Iterator
 
-from kybern.api.helpers.replication import INCOMPLETE, INSTALL, Replication, Standing
-from kybern.explain.formatting import sentence
+from kybern.api.helpers.replication import (
+    FAILOVER,
+    FIRST_PORT,
+    INCOMPLETE,
+    INSTALL,
+    MAX_VOLUMES,
+    OTHER_FILES,
+    UNCONNECTED,
+    Replication,
+    Standing,
+)
+from kybern.explain.formatting import kubectl, sentence, size
 from kybern.findings import Finding, Next, Ref, Severity
 
 # No pod can start with the volume.
@@ -17,17 +27,18 @@ NOT_WHOLE = frozenset({"VolumeDegraded", "VolumeUnavailable", "VolumeDisputed"})
 
 def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator[Finding]:
     """`ready` are the nodes that are."""
+    yield from _left(record, claim, ready)
     if not record.primary:
         return
     if finding := _unusable(record, claim, ready) or _degraded(record, claim, ready):
         yield finding
-    for node, fault in record.faults.items():
-        if node in record.retired and node in ready:
-            cause = f"Node {node} cannot remove its old copy of {claim.name}: {sentence(fault.message, 500)}."
-            yield Finding("VolumeCopyLeft", cause, _look(node), claim, severity=Severity.WARNING)
-        elif not fault.of_copy and node in ready:
-            cause = f"Node {node} cannot mount or grow the volume of {claim.name}: {sentence(fault.message, 500)}."
-            yield Finding("VolumeStepFailed", cause, _look(node), claim)
+    for node in (record.primary, record.peer):
+        if (fault := record.faults.get(node)) is not None and not fault.of_copy and node in ready:
+            yield _step_failed(record, claim, node)
+    if record.hindrance and record.whole:
+        cause = f"The volume of {claim.name} cannot fail over from node {record.primary}: {record.hindrance}."
+        step = Next(f'Change that, or give its pods the annotation {FAILOVER}: "false"')
+        yield Finding("VolumeCannotFailOver", cause, step, claim, severity=Severity.WARNING)
     if record.differed:
         cause = (
             f"The last comparison of the copies of {claim.name} found {record.differed >> 10} KiB that differed. "
@@ -37,6 +48,33 @@ def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator
         yield Finding("VolumeCopiesDiffered", cause, step, claim, severity=Severity.WARNING)
 
 
+def _left(record: Replication, claim: Ref, ready: Container[str]) -> Iterator[Finding]:
+    for node in record.retired:
+        if node in ready and (fault := record.faults.get(node)) is not None:
+            cause = f"Node {node} cannot remove its old copy of {claim.name}: {sentence(fault.message, 500)}."
+            yield Finding("VolumeCopyLeft", cause, _look(node), claim, severity=Severity.WARNING)
+        elif node not in ready and not record.primary:
+            cause = f"A copy of {claim.name} waits to be removed from node {node}, which is not ready."
+            step = Next("Bring the node back; or, only if it is gone for good", kubectl("", "delete", "node", node))
+            yield Finding("VolumeCopyLeft", cause, step, claim, severity=Severity.WARNING)
+
+
+def _step_failed(record: Replication, claim: Ref, node: str) -> Finding:
+    fault = record.faults[node]
+    if not fault.no_room:
+        cause = f"Node {node} says of the volume of {claim.name}: {sentence(fault.message, 500)}."
+        return Finding("VolumeStepFailed", cause, _look(node), claim)
+    cause = f"Node {node} cannot grow the volume of {claim.name}: {sentence(fault.message, 500)}."
+    text = f"Make room there, or lower the claim's request to anything above {size(record.grown)}"
+    return Finding("VolumeStepFailed", cause, Next(text, kubectl(claim.namespace, "edit", "pvc", claim.name)), claim)
+
+
+def can_be_promoted(record: Replication, node: str) -> bool:
+    """Whether a node has files that it could mount, as far as the record says."""
+    fault = record.faults.get(node)
+    return fault is None or not fault.of_copy or fault in (UNCONNECTED, OTHER_FILES)
+
+
 def _look(node: str) -> Next:
     return Next(
         f"Put that right on node {node}; the volume recovers by itself", "sudo journalctl -u kybern-node -n 100"
@@ -44,16 +82,26 @@ def _look(node: str) -> Next:
 
 
 def _promote(claim: Ref, node: str) -> str:
+    if claim.kind == "PersistentVolume":
+        return f"kybern volume promote CLAIM --to {node} --accept-data-loss  # after binding a claim to it"
     namespace = ("-n", claim.namespace) if claim.namespace != "default" else ()
     return shlex.join(["kybern", "volume", "promote", claim.name, "--to", node, "--accept-data-loss", *namespace])
 
 
 def _trouble(record: Replication, node: str, ready: Container[str]) -> str:
-    """Why a node's copy is of no use, after the node's name."""
-    fault = record.faults.get(node)
+    """Why a node's copy is of no use, other than that it misses the other; empty if it is of use."""
     if node not in ready:
-        return "is not ready"
-    return f"says: {sentence(fault.message, 500)}" if fault is not None and fault.of_copy else ""
+        return f"node {node} is not ready"
+    return f"node {node} says: {sentence(record.faults[node].message, 500)}" if record.is_broken(node) else ""
+
+
+def _is_cut_off(record: Replication, node: str) -> bool:
+    return record.faults.get(node) in (INCOMPLETE, UNCONNECTED)
+
+
+def _no_connection(record: Replication) -> tuple[str, Next]:
+    text = f"Let pod traffic pass between them, and TCP port {FIRST_PORT + record.minor}. On either, see what DRBD says"
+    return f"nodes {record.primary} and {record.peer} cannot connect", Next(text, "sudo dmesg | grep drbd")
 
 
 def _unusable(record: Replication, claim: Ref, ready: Container[str]) -> Finding | None:
@@ -65,49 +113,58 @@ def _unusable(record: Replication, claim: Ref, ready: Container[str]) -> Finding
         )
         step = Next("Go on with the copy of that node", _promote(claim, record.disputed))
         return Finding("VolumeDisputed", cause, step, claim)
-    trouble = _trouble(record, primary, ready)
-    if not trouble or (record.whole and not _trouble(record, peer, ready)):
+    of_primary, of_peer = _trouble(record, primary, ready), _trouble(record, peer, ready) if peer else ""
+    if record.blank or not (of_primary or _is_cut_off(record, primary)) or (record.whole and not of_peer):
         return None
-    if record.blank:
-        cause = f"The volume of {claim.name} cannot be made: node {primary} {trouble}."
-        return Finding("VolumeNotCreated", cause, _look(primary), claim)
-    cause = f"The volume of {claim.name} has no usable copy: node {primary} {trouble}"
-    step = Next(f"Bring node {primary} and its disk back", "kubectl get nodes")
-    if not peer:
-        return Finding("VolumeUnavailable", f"{cause}.", step, claim)
-    if of_peer := _trouble(record, peer, ready):
-        cause += f", and node {peer} {of_peer}."
-    else:
-        cause += (
-            f", and the copy on node {peer} {'is older' if record.standing is Standing.STALE else 'may lack writes'}."
-        )
-    restarted = primary in ready and record.standing is not Standing.STALE and peer not in ready
-    if restarted:
-        cause += " After a restart, neither copy can know alone whether it has the last writes."
-    missing, other = (peer, primary) if restarted else (primary, peer)
-    choices = (other, *record.retired)
-    if left := next((node for node in choices if node in ready and record.faults.get(node) != INCOMPLETE), ""):
-        text = f"Bring node {missing} and its disk back. Only if they are gone for good, go on with the other copy"
-        step = Next(text, _promote(claim, left))
-    return Finding("VolumeUnavailable", cause, step, claim)
+    why, step = _choice(record, claim, ready) if of_primary or of_peer else _no_connection(record)
+    return Finding("VolumeUnavailable", f"The volume of {claim.name} has no usable copy: {why}.", step, claim)
+
+
+def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str, Next]:
+    """Which copies are missing, and which is left to go on with."""
+    holders = tuple(filter(None, (record.primary, record.peer)))
+    missing = {node: trouble for node in holders if (trouble := _trouble(record, node, ready))}
+    why = ", and ".join(missing.values())
+    for node in set(holders) - missing.keys():
+        if record.faults.get(node) == INCOMPLETE:
+            why += f", and the copy on node {node} is incomplete"
+        elif record.standing is Standing.STALE:
+            why += f", and the copy on node {node} is older"
+        else:
+            why += f", and the copy on node {node} cannot know alone whether it has the last writes"
+    needed = [record.primary] if record.standing is Standing.STALE else list(missing)
+    text = f"Bring back node {' and node '.join(needed)}, with the disk. Only if that is gone for good"
+    # One that has its own files comes first.
+    choices = sorted(record.nodes, key=record.is_broken)
+    if left := next((node for node in choices if node in ready and can_be_promoted(record, node)), ""):
+        return why, Next(f"{text}, go on with the copy on node {left}", _promote(claim, left))
+    if any(node not in ready for node in record.nodes if node != needed[0]):
+        return why, Next(f"{text}, an older copy can be chosen once its node is ready", "kubectl get nodes")
+    return why, Next(f"{text}, delete the claim and restore a backup", "kubectl get nodes")
 
 
 def _degraded(record: Replication, claim: Ref, ready: Container[str]) -> Finding | None:
-    failing = next((node for node in (record.primary, record.peer) if _trouble(record, node, ready)), None)
-    if failing is None and (record.whole or (record.blank and record.peer)):
+    failing = next((node for node in (record.primary, record.peer) if node and _trouble(record, node, ready)), "")
+    cut_off = any(_is_cut_off(record, node) for node in (record.primary, record.peer))
+    if not (failing or cut_off) and (record.whole or (record.blank and record.peer and record.minor >= 0)):
         return None
-    step = Next("Wait for it. On either node, see how far it is", "cat /proc/drbd")
-    if not record.peer:
-        why, step = "no other node can take a copy", Next("Add or uncordon a node, and give it DRBD", INSTALL)
-    elif failing is None:
-        why = f"the copy on node {record.peer} is catching up, or cannot connect"
-    else:
-        why = f"node {failing} {_trouble(record, failing, ready)}"
+    if failing:
+        why = _trouble(record, failing, ready)
         step = Next(f"Bring node {failing} back, or have a spare node for a new copy", "kubectl get nodes")
         step = _look(failing) if failing in ready else step
+    elif not record.peer:
+        why, step = "no other node can take a copy", Next("Add or uncordon a node, and give it DRBD", INSTALL)
+    elif cut_off:
+        why, step = _no_connection(record)
+    else:
+        why = f"the copy on node {record.peer} is catching up"
+        step = Next("Wait for it. On either node, see how far it is", "cat /proc/drbd")
     if record.blank:
+        if record.minor < 0 and record.peer:
+            why, step = f"the cluster has {MAX_VOLUMES} replicated volumes, which is the limit", Next("Delete one")
         return Finding("VolumeNotCreated", f"The volume of {claim.name} cannot be made: {why}.", step, claim)
     stopped = " It takes no writes meanwhile, because its class has minCopies 2." * (record.policy.min_copies > 1)
-    severity = Severity.CRITICAL if stopped or failing is not None or not record.peer else Severity.WARNING
+    severity = Severity.CRITICAL if stopped or failing or cut_off or not record.peer else Severity.WARNING
     cause = f"The volume of {claim.name} has only one current copy: {why}.{stopped}"
+    cause += f" It grows to {size(record.size)} once it has two." * (record.size > record.grown > 0)
     return Finding("VolumeDegraded", cause, step, claim, severity=severity)

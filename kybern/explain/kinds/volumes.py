@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from datetime import timedelta
 
@@ -46,6 +47,11 @@ def finding_of(fault: VolumeFault) -> Finding:
         cause = f"Volume {fault.volume} is not on node {fault.node}: the node does not match its node affinity."
         step = "Recreate the pod without nodeName, or on the node that the volume names"
         return Finding("VolumeElsewhere", cause, Next(step, kubectl("", "describe", "pv", fault.volume)))
+    if fault.reason == "VolumeNotMounted":
+        namespace, _, claim = fault.claim.partition("/")
+        cause = f"The replicated volume of {claim} is not mounted on node {fault.node}: {sentence(fault.found, 500)}."
+        line = shlex.join(["kybern", "why", f"pvc/{claim}", "-n", namespace])
+        return Finding("VolumeNotMounted", cause, Next("See what the volume needs", line))
     cause = f"The file system of {fault.path} does not answer on the pod's node."
     step = "Bring its server or disk back, and the pod starts by itself. On the node, see what is mounted"
     return Finding("VolumeHangs", cause, Next(step, "findmnt"))

@@ -208,8 +208,9 @@ def _terms(record: replication.Replication, node: str) -> object:
     holders = (record.primary, record.peer)
     # One that is retired has no say in which copy counts.
     said = [(name, record.copies.get(name), record.faults.get(name)) for name in holders]
-    roles = set(holders) if node in holders else (said, record.standing, record.waiting, record.move)
-    return fixed, roles, set(record.retired) - {node}
+    state = (record.standing, record.waiting, record.move, record.blank, record.grown, record.verified, record.differed)
+    roles = set(holders) if node in holders else (said, *state)
+    return fixed, record.hindrance, roles, set(record.retired) - {node}
 
 
 def _admit_mirror_pod(request: AdmissionRequest, node: str) -> None:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from kybern.api.helpers.replication import FILES, FIRST_PORT, INSTALL, Replication
+from kybern.api.helpers.replication import FILES, FIRST_PORT, FOLDER_SUFFIX, INSTALL, Replication
 from kybern.linux import mounts_in
 from node.volumes.replicated.files import CopyFiles
 from node.volumes.replicated.host import Host
@@ -21,7 +21,11 @@ _MAJOR = 147
 _DIRECT_SINCE = 6
 # DRBD calls one program for all events. Success lets a resynchronization begin, and leaves a frozen device frozen.
 _HELPER, _NO_HELPER = "/sys/module/drbd/parameters/usermode_helper", "/bin/true"
-_DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/\w+ ds:(\w+)/(\w+) . (\S+)\n.* oos:(\d+))?", re.M)
+_DEVICE = re.compile(
+    r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S+)\n"
+    r".* dw:(\d+) dr:(\d+) .* lo:(\d+) .* oos:(\d+))?",
+    re.M,
+)
 _DISKS = {
     "Inconsistent": Disk.INCONSISTENT, "Negotiating": Disk.INCONSISTENT, "Attaching": Disk.INCONSISTENT,
     "Outdated": Disk.OUTDATED, "Consistent": Disk.CONSISTENT, "UpToDate": Disk.UP_TO_DATE,
@@ -50,6 +54,10 @@ class Status:
     activity: str = "Unconfigured"
     # Bytes in which the copies are known to differ.
     differing: int = 0
+    peer_is_primary: bool = False
+    # The requests that this node's disk has yet to finish, and the KiB of those that it has.
+    pending: int = field(default=0, compare=False)
+    transferred: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +72,8 @@ class Endpoints:
 def parse_status(text: str) -> dict[int, Status]:
     """The devices in /proc/drbd, by minor. Pure."""
     devices = {}
-    for minor, activity, role, disk, peer_disk, flags, differing in _DEVICE.findall(text):
+    for minor, activity, role, peer_role, disk, peer_disk, flags, *numbers in _DEVICE.findall(text):
+        written, read, pending, differing = (int(number or 0) for number in numbers)
         link = Link.CONNECTING if activity in _CONNECTING else Link.CONNECTED
         copy = Copy(
             primary=role == "Primary",
@@ -73,7 +82,7 @@ def parse_status(text: str) -> dict[int, Status]:
             peer_disk=_DISKS.get(peer_disk, Disk.NONE),
             frozen=flags.startswith("s"),
         )
-        devices[int(minor)] = Status(copy, activity, int(differing or 0) << 10)
+        devices[int(minor)] = Status(copy, activity, differing << 10, peer_role == "Primary", pending, written + read)
     return devices
 
 
@@ -101,13 +110,17 @@ class Device:
         self._minor = minor
         self._files = files
         self._path = f"/dev/drbd{minor}"
+        self._loops: list[str] = []
+        # The errors that the file system had on record when it was mounted.
+        self._old_errors = 0
 
     async def _setup(self, verb: str, *words: str) -> None:
         await self._host.run("drbdsetup", verb, str(self._minor), *words)
 
     async def status(self) -> Status | None:
         """None if there is no such device. It does not say whether the file system is mounted."""
-        return parse_status(await self._host.read("/proc/drbd")).get(self._minor)
+        lines = re.search(rf"\n{self._minor:2}: .*\n?.*", await self._host.read("/proc/drbd"))
+        return parse_status(lines[0]).get(self._minor) if lines else None
 
     async def is_ours(self) -> bool:
         """Whether the device with this minor is the volume's."""
@@ -125,9 +138,24 @@ class Device:
         place = "/".join(self._files.mount_point.split("/")[-2:])
         return any(point.endswith(place) for point in await self._mount_points())
 
+    async def has_its_files(self) -> bool:
+        """False once they are deleted or renamed, which the device survives until it is stopped. Touches no disk."""
+        self._loops = self._loops or re.findall(r'"/dev/(loop\d+)"', await self._settings())
+        expected = tuple("/".join(file.split("/")[-2:]) for file in (self._files.data, self._files.metadata))
+        paths = [await self._host.read(f"/sys/block/{loop}/loop/backing_file") for loop in self._loops]
+        return all(path.rstrip("\n").endswith(expected) for path in paths if path)
+
+    async def _errors(self) -> int | None:
+        """None unless the file system is mounted, if only in a container."""
+        return int(text) if (text := await self._host.read(f"/sys/fs/ext4/drbd{self._minor}/errors_count")) else None
+
+    async def has_errors(self) -> bool:
+        """Whether the file system has found itself damaged, and so takes no writes."""
+        return (await self._errors() or 0) > self._old_errors
+
     async def start(self, record: Replication) -> None:
         """Create the device, and attach the copy's files."""
-        run, loops = self._host.run, []
+        run, loops, self._loops = self._host.run, [], []
         # Fencing is an option of the disk, and ends with it: DRBD would then acknowledge the writes that it had frozen.
         await run("drbdsetup", "new-resource", self._name, "--on-no-data-accessible=suspend-io")
         await run("drbdsetup", "new-minor", self._name, str(self._minor), "0")
@@ -188,21 +216,33 @@ class Device:
         if blank and (await run("blkid", "-p", self._path, check=False)).returncode == _BLKID_NOTHING_FOUND:
             await run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "nodiscard", self._path)
         # Containers of a pod that is ending may still have it mounted, and then it needs no check.
-        elif not await self._host.read(f"/sys/fs/ext4/drbd{self._minor}/errors_count"):
+        elif await self._errors() is None:
             checked = await run("e2fsck", "-p", self._path, check=False)
             if checked.returncode >= _FSCK_UNCORRECTED:
-                raise OSError(errno.EIO, f"run e2fsck {self._path} by hand: {checked.stdout} {checked.stderr}")
-        await run("mount", "-t", "ext4", "-o", "errors=remount-ro", self._path, point)
+                advice = f"its file system is damaged; run `e2fsck {self._path}` there, or restore a backup"
+                raise OSError(errno.EIO, f"{advice}: {checked.stdout} {checked.stderr}")
+        await run("mount", "-t", "ext4", "-o", "errors=remount-ro,X-mount.mkdir=0700", self._path, point)
+        self._old_errors = await self._errors() or 0
         if blank:
             await run("mkdir", "-p", "-m", "700", f"{point}/{FILES}")
             await run("sync", "--file-system", point)
 
     async def demote(self) -> None:
         """Unmount everywhere, and become secondary. It fails while a process has the file system."""
-        for point in reversed(await self._mount_points()):
+        for point in reversed(points := await self._mount_points()):
             # One may have gone with another.
             await self._host.run("umount", "--lazy", "--no-canonicalize", point, check=False)
-        await self._setup("secondary")
+        if await self._errors() is not None:
+            # A pod with a hostPath above them, such as a log collector, has copies of these mounts. Linux drops those
+            # when their directories are removed.
+            ours = [point for point in points if "/pods/" in point or point.endswith(f"{FOLDER_SUFFIX}/mount")]
+            await self._host.run("rmdir", "--", *ours, check=False)
+        try:
+            await self._setup("secondary")
+        except OSError as error:
+            if "held open" not in str(error):
+                raise
+            raise OSError(errno.EBUSY, f"a process keeps it open; `fuser -vm {self._path}` names it") from error
 
     async def fail_writes(self, kill: Callable[[], Awaitable[None]]) -> None:
         """Disconnect, and end whoever writes."""
@@ -241,16 +281,21 @@ class Device:
         await self._setup("verify", "--start=0")
 
 
+async def all_devices(host: Host) -> dict[int, tuple[str, Device]]:
+    """By minor, the volumes' names and devices as the kernel has them. These can only be looked at and removed."""
+    if (await host.read(_HELPER)).strip() != _NO_HELPER:
+        return {}
+    settings = (await host.run("drbdsetup", "show", "all")).stdout
+    pairs = re.findall(r"^resource (pvc-\S+) \{(?:(?!^resource ).)*?\bminor (\d+);", settings, re.M | re.S)
+    return {int(minor): (name, Device(host, name, int(minor), CopyFiles(host, ""))) for name, minor in pairs}
+
+
 async def remove_all(host: Host) -> None:
     """Remove the devices of all volumes, whose pods are gone. Their files stay."""
-    if (await host.read(_HELPER)).strip() != _NO_HELPER:
-        return
 
     async def nobody() -> None:
         pass
 
-    settings = (await host.run("drbdsetup", "show", "all")).stdout
-    for name, minor in re.findall(r"^resource (pvc-\S+) \{.*?\bminor (\d+);", settings, re.M | re.S):
-        device = Device(host, name, int(minor), CopyFiles(host, ""))
+    for _, device in (await all_devices(host)).values():
         await device.fail_writes(nobody)
         await device.remove()

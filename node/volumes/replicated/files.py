@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import secrets
 
@@ -30,10 +31,11 @@ def metadata_size(size: int) -> int:
 
 
 class CopyFiles:
-    """Those in one folder."""
+    """Those in one folder. Copies on one disk share `allocating`, or each would count on the same free room."""
 
-    def __init__(self, host: Host, folder: str) -> None:
+    def __init__(self, host: Host, folder: str, allocating: asyncio.Lock | None = None) -> None:
         self._host = host
+        self._allocating = allocating or asyncio.Lock()
         self.folder = folder
         self.data, self.metadata, self.mount_point = (f"{folder}/{name}" for name in ("data", "metadata", "mount"))
         self._memory = f"{folder}/copy.json"
@@ -47,6 +49,10 @@ class CopyFiles:
         except msgspec.DecodeError as error:
             raise OSError(errno.EINVAL, f"{self._memory} is damaged: {error}") from error
 
+    async def exist(self) -> bool:
+        """Whether the data and the metadata do."""
+        return not (await self._host.run("test", "-f", self.data, "-a", "-f", self.metadata, check=False)).returncode
+
     async def remember(self, memory: Memory) -> None:
         """Replace what is remembered."""
         await self._host.write(self._memory, msgspec.json.encode(memory).decode())
@@ -57,7 +63,7 @@ class CopyFiles:
         # The parent keeps the host's users out, as it does for other volumes.
         await run("mkdir", "-p", "-m", "700", self.folder.rpartition("/")[0], self.folder, self.mount_point)
         await run("ln", "-sfn", f"mount/{FILES}", f"{self.folder}/{FILES}")
-        await run("rm", "-f", self.data, self.metadata)
+        await run("rm", "-f", self._memory, self.data, self.metadata)
         await self._allocate(size, size)
         await run("drbdmeta", "--force", str(minor), "v08", self.metadata, "flex-external", "create-md")
         await run("sync", "--file-system", self.folder)
@@ -75,13 +81,16 @@ class CopyFiles:
 
     async def _allocate(self, size: int, more: int) -> None:
         """All blocks are taken at once, so a disk that fills up later does not fail the copy."""
-        said = await self._host.run("stat", "--file-system", "--format=%S %b %a", self.folder)
-        unit, total, free = map(int, said.stdout.split())
-        if more > (room := max(0, int(unit * (free - total * _RESERVE)))):
-            text = f"its disk has room for {room >> 20} MiB, with a tenth kept free, and {more >> 20} MiB are needed"
-            raise OSError(errno.ENOSPC, text)
-        await self._host.run("fallocate", "--length", str(metadata_size(size)), self.metadata)
-        await self._host.run("fallocate", "--length", str(size), self.data)
+        async with self._allocating:
+            said = await self._host.run("stat", "--file-system", "--format=%S %b %a", self.folder)
+            unit, total, free = map(int, said.stdout.split())
+            if more > (room := max(0, int(unit * (free - total * _RESERVE)))):
+                text = (
+                    f"its disk has room for {room >> 20} MiB, with a tenth kept free, and {more >> 20} MiB are needed"
+                )
+                raise OSError(errno.ENOSPC, text)
+            await self._host.run("fallocate", "--length", str(metadata_size(size)), self.metadata)
+            await self._host.run("fallocate", "--length", str(size), self.data)
 
     async def loops_of(self, file: str) -> list[str]:
         """The loop devices of a file."""

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
-from kybern.api.helpers.replication import INCOMPLETE, MAX_FAULT_LENGTH, Fault, Replication, Standing
+from kybern.api.helpers.replication import OTHER_FILES, Fault, Replication, Standing
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import decode
@@ -25,6 +25,7 @@ from kybern.clock import Clock
 from kybern.tasks import spawn
 from node.volumes.replicated import drbd, protocol
 from node.volumes.replicated.drbd import Device, Endpoints, Status
+from node.volumes.replicated.faults import CONNECT_TIMEOUT, HANGS, Faults, Source, fault_of, is_current
 from node.volumes.replicated.files import CopyFiles, Memory
 from node.volumes.replicated.host import Host
 from node.volumes.replicated.protocol import Action, Copy, Disk, Facts, Link, Step
@@ -32,13 +33,10 @@ from node.volumes.replicated.upkeep import Upkeep
 
 log = logging.getLogger(__name__)
 
-POLL_INTERVAL = 0.5
-# Seconds that two copies have to connect.
-CONNECT_TIMEOUT = 20.0
+# Seconds between two looks at the kernel's state, and between two at the files and the mount.
+POLL_INTERVAL, _INSPECTION_INTERVAL = 0.5, 10.0
 _API_TIMEOUT = 5.0
-_MOUNT_CHECK_INTERVAL = 10.0
-# A failure is reported once it has lasted so long. Many end with the next change of the device's state.
-_FAULT_DELAY = 5.0
+_DAMAGED = Fault("its file system has errors, so its containers are killed for a check")
 
 
 class Surroundings(Protocol):
@@ -48,15 +46,15 @@ class Surroundings(Protocol):
         """How to reach the other copy. From now on only that node reaches the volume's port."""
         ...
 
-    async def in_use(self, record: Replication) -> bool:
-        """Whether a pod that has the volume is not torn down yet."""
+    async def in_use(self, folder: str) -> bool:
+        """Whether a pod that has the volume with this folder is not torn down yet."""
         ...
 
     def is_needed(self, volume: StorageObject) -> bool:
         """Whether a pod that is not being deleted has the volume."""
         ...
 
-    async def kill(self, record: Replication) -> None:
+    async def kill(self, folder: str) -> None:
         """Send SIGKILL to every process of the pods that have the volume."""
         ...
 
@@ -70,26 +68,34 @@ class NodeParts:
     clock: Clock
     host: Host
     surroundings: Surroundings
+    # By the parent of the copies' folders.
+    allocating: dict[str, asyncio.Lock] = dataclasses.field(default_factory=dict)
 
 
 class Replica:
-    """`run` looks at the device twice a second, and asks the API only when there is something to do."""
+    """`run` asks the API only when there is something to do."""
 
     def __init__(self, node: NodeParts, volume: StorageObject, record: Replication) -> None:
         self._node = node
         self.volume, self.record = volume, record
-        self._files = CopyFiles(node.host, record.folder)
+        allocating = node.allocating.setdefault(record.folder.rpartition("/")[0], asyncio.Lock())
+        self._files = CopyFiles(node.host, record.folder, allocating)
         self._device = Device(node.host, volume.name, record.minor, self._files)
         self._upkeep = Upkeep(self._device, self._files, node.clock)
         self._memory: Memory | None = None
         self._owns_device = False
-        self._mounted, self._mount_checked = False, -math.inf
+        # A stop takes several attempts while containers end. In between, the device must not be used again.
+        self._stopping = False
+        self._mounted, self._inspect_at = False, -math.inf
         # Whatever uses the file system, and so hangs while the device is frozen. The loop must go on to thaw it.
         self._work: asyncio.Task[None] | None = None
         self._copy: Copy | None = None
-        self._unconnected_since = node.clock.monotonic()
-        self._fault: Fault | None = None
-        self._fault_due = math.inf
+        self._unconnected_since = self._synced_at = node.clock.monotonic()
+        self._faults = Faults(volume.name, node.name, node.clock)
+        self._failed_action: Action | None = None
+        # At rest, only a change of the record or of this status calls for a step.
+        self._status: Status | None = None
+        self._at_rest = False
         self._restarts, self._start_at = Backoff(base=1.0, cap=60.0), -math.inf
         self._work_retries, self._work_at = Backoff(base=0.5, cap=10.0), -math.inf
         self._changed = asyncio.Event()
@@ -107,11 +113,18 @@ class Replica:
         self.volume, self.record = volume, record
         self._changed.set()
 
+    def polled(self, status: Status | None) -> None:
+        """The device has this state now."""
+        if self._at_rest and status != self._status:
+            self._changed.set()
+
     async def run(self) -> None:
         """Until cancelled; the device stays as it is then."""
+        watchdog = spawn(self._watch_steps(), name=f"volume-{self.volume.name}-watchdog")
         try:
             while True:
                 self._changed.clear()
+                self._synced_at = self._node.clock.monotonic()
                 try:
                     if await self._sync():
                         continue
@@ -120,11 +133,21 @@ class Replica:
                         continue
                     log.info("volume %s: its record is out of reach: %s", self.volume.name, str(error) or "no answer")
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_INTERVAL):
+                    async with asyncio.timeout(_INSPECTION_INTERVAL if self._at_rest else POLL_INTERVAL):
                         await self._changed.wait()
         finally:
+            watchdog.cancel()
             if self._work is not None:
                 self._work.cancel()
+
+    async def _watch_steps(self) -> None:
+        """Speak for a step that hangs in the kernel, or the copy would never be replaced."""
+        while True:
+            await asyncio.sleep(_INSPECTION_INTERVAL)
+            if self._node.clock.monotonic() - self._synced_at > 2 * _INSPECTION_INTERVAL:
+                self._faults.note(Source.HANG, HANGS)
+                with contextlib.suppress(StatusError, TimeoutError):
+                    await self._report()
 
     async def shut_down(self) -> None:
         """The machine goes down, and its pods have ended. Later the file system could only freeze."""
@@ -136,54 +159,66 @@ class Replica:
 
     async def _sync(self) -> bool:
         """Take one step; returns whether the next may follow at once."""
-        record = self.record
+        name, self._at_rest = self._node.name, False
         try:
-            if await self._plan(self.volume, record) is not None:
+            if await self._plan(self.volume, self.record) is not None:
                 if self._copy is not None and self._copy.primary and protocol.must_freeze(self._copy):
                     await self._device.disconnect()
-                volume, record = await self._read()
-                if (act := await self._plan(volume, record)) is not None:
-                    return await act()
+                if (act := await self._plan(*await self._read())) is not None and await act():
+                    return True
         except OSError as error:
             if isinstance(error, TimeoutError) and error.errno is None:
                 raise
-            self._failed(error, of_copy=True)
-        if self._reported(record) != record.faults.get(self._node.name):
-            volume, record = await self._read()
-            if self._node.name in record.nodes:
-                await self._write(volume, record)
+            log.debug("volume %s: %s", self.volume.name, error)
+            self._faults.note(Source.STEP, fault_of(error, of_copy=not is_current(self.record, name, self._copy)))
+        await self._report()
         return False
+
+    async def _report(self) -> None:
+        name = self._node.name
+        if name in self.record.nodes and self._faults.reported(self.record, self._copy) != self.record.faults.get(name):
+            volume, record = await self._read()
+            if name in record.nodes:
+                await self._write(volume, record)
 
     async def _plan(self, volume: StorageObject, record: Replication) -> Callable[[], Awaitable[bool]] | None:
         """Looks at the device, and changes nothing."""
         name = self._node.name
         if name not in record.nodes or record.disputed:
             return None
-        status = await self._observe()
+        status = await self._observe(record)
         if (memory := self._memory) is not None and memory.term > record.term:
             return lambda: self._write(volume, replace(record, term=memory.term, disputed=memory.primary))
         if name in record.retired:
             waits = record.keep_files and record.primary and status is None
             return (lambda: self._retire(volume, record)) if self._is_due(Action.START) and not waits else None
-        if memory is not None and memory.term < record.term and self._is_expected(record):
-            self._memory = replace(memory, term=record.term, primary=record.primary)
-            # A disk that has failed must not keep its node from stepping down.
-            with contextlib.suppress(OSError):
-                await self._files.remember(self._memory)
-        facts = await self._facts(volume, record)
-        self._judge(record, facts)
-        step = protocol.decide(record, name, self._copy, facts)
+        step = protocol.decide(record, name, self._copy, await self._facts(volume, record)) or self._repair(record)
+        if self._stopping and status is not None:
+            step = Step(action=Action.STOP)
+        await self._remember(record)
         if step is not None:
             return (lambda: self._take(volume, record, step)) if self._is_due(step.action) else None
+        self._faults.note(Source.STEP, None)
         if status is not None and self._is_due(Action.MOUNT):
             if (updated := self._upkeep.news(record, name, status)) is not None:
                 return lambda: self._write(volume, updated)
             if (chore := self._upkeep.chore(record, name, status, mounted=self._mounted)) is not None:
                 self._begin(chore)
+            else:
+                self._faults.note(Source.WORK, None)
+                self._at_rest = record.whole and not record.move and status.copy.link is Link.CONNECTED
         return None
 
-    async def _observe(self) -> Status | None:
-        status, now = await self._device.status(), self._node.clock.monotonic()
+    async def _remember(self, record: Replication) -> None:
+        """A disk that fails or hangs must not keep its node from stepping down."""
+        if (memory := self._memory) is not None and memory.term < record.term and self._is_expected(record):
+            self._memory = replace(memory, term=record.term, primary=record.primary)
+            with contextlib.suppress(OSError):
+                async with asyncio.timeout(_INSPECTION_INTERVAL):
+                    await self._files.remember(self._memory)
+
+    async def _observe(self, record: Replication) -> Status | None:
+        self._status = status = await self._device.status()
         if status is not None and not self._owns_device:
             if not await self._device.is_ours():
                 raise OSError(f"/dev/drbd{self.record.minor} belongs to something else")
@@ -194,16 +229,41 @@ class Replica:
                 self._memory = await self._files.memory()
         if status is None or not status.copy.primary:
             self._mounted = False
-        elif self._work is None and now - self._mount_checked > _MOUNT_CHECK_INTERVAL:
-            self._mounted, self._mount_checked = await self._device.is_mounted(), now
+        if status is not None and self._work is None and (now := self._node.clock.monotonic()) >= self._inspect_at:
+            self._inspect_at = now + _INSPECTION_INTERVAL
+            await self._inspect(record, status.copy)
         self._copy = dataclasses.replace(status.copy, mounted=self._mounted) if status is not None else None
+        self._faults.judge(record, status)
+        if status is not None and status.copy.disk is Disk.UP_TO_DATE:
+            self._restarts.reset()
         return status
+
+    async def _inspect(self, record: Replication, copy: Copy) -> None:
+        """Look for what DRBD does not notice."""
+        self._mounted = copy.primary and await self._device.is_mounted()
+        if self._mounted or self._node.name != record.primary:
+            damaged = self._mounted and await self._device.has_errors()
+            self._faults.note(Source.FILE_SYSTEM, _DAMAGED if damaged else None)
+        # It works for as long as it runs, so it is given up only for a copy that is as good.
+        gone = Fault("the files of its copy have been deleted", of_copy=record.whole and copy.primary)
+        self._faults.note(Source.FILES, None if copy.disk is Disk.NONE or await self._device.has_its_files() else gone)
+
+    def _repair(self, record: Replication) -> Step | None:
+        """Stop the device if its next start cures a fault. To the protocol that is a power cut."""
+        if (copy := self._copy) is None or record.move:
+            return None
+        if Source.FILES in self._faults:
+            cures = self._node.name == record.peer and copy.peer_disk is Disk.UP_TO_DATE
+        else:
+            # Once it is on record, so that the owner learns why the containers end.
+            cures = copy.mounted and Source.FILE_SYSTEM in self._faults and self._node.name in record.faults
+        return Step(action=Action.STOP) if cures else None
 
     async def _facts(self, volume: StorageObject, record: Replication) -> Facts:
         now, around = self._node.clock.monotonic(), self._node.surroundings
         if self._copy is None or self._copy.link is Link.CONNECTED or record.standing is Standing.STALE:
             self._unconnected_since = now
-        in_use = bool(record.move) and await around.in_use(record)
+        in_use = bool(record.move) and await around.in_use(record.folder)
         needed = bool(self._copy and self._copy.frozen) and around.is_needed(volume)
         return Facts(in_use, needed, overdue=now - self._unconnected_since > CONNECT_TIMEOUT)
 
@@ -217,46 +277,6 @@ class Replica:
         """Whether the files are those that the record means, and not older ones on a disk that was mounted since."""
         return self._memory is not None and record.copies.get(self._node.name) in (None, self._memory.identity)
 
-    # --- faults
-
-    def _judge(self, record: Replication, facts: Facts) -> None:
-        if (copy := self._copy) is None:
-            return
-        if self._fault == INCOMPLETE and (copy.disk is not Disk.INCONSISTENT or copy.link is Link.CONNECTED):
-            self._fault = None
-        if copy.disk is Disk.NONE and not (self._fault and self._fault.of_copy):
-            self._fault, self._fault_due = Fault(f"the disk of {record.folder} has failed", of_copy=True), -math.inf
-        elif copy.disk is Disk.UP_TO_DATE:
-            self._restarts.reset()
-            if self._fault is not None and self._fault.of_copy and (copy.link is Link.CONNECTED or copy.primary):
-                self._fault = None
-        elif facts.overdue and self._node.name == record.primary:
-            text = f"it cannot connect to node {record.peer}"
-            self._fault, self._fault_due = Fault(text, of_copy=True), -math.inf
-        elif copy.disk is Disk.INCONSISTENT and copy.link is not Link.CONNECTED and not (record.blank or self._fault):
-            self._fault, self._fault_due = INCOMPLETE, self._node.clock.monotonic() + CONNECT_TIMEOUT
-
-    def _failed(self, error: OSError, *, of_copy: bool) -> None:
-        if not of_copy and self._fault is not None and self._fault.of_copy:
-            return
-        text = " ".join(str(error.strerror or error).split())[:MAX_FAULT_LENGTH]
-        fault = Fault(text, of_copy, no_room=error.errno == errno.ENOSPC)
-        if fault != self._fault:
-            log.warning("volume %s: %s", self.volume.name, fault.message)
-        if self._fault is None:
-            self._fault_due = self._node.clock.monotonic() + _FAULT_DELAY
-        self._fault = fault
-
-    def _reported(self, record: Replication) -> Fault | None:
-        """Until this agent knows better, what the last one has said stays."""
-        if self._node.name not in record.nodes or record.disputed:
-            return record.faults.get(self._node.name)
-        if self._fault is not None and self._node.clock.monotonic() >= self._fault_due:
-            return self._fault
-        said, copy = record.faults.get(self._node.name), self._copy
-        over = copy and (copy.disk is Disk.UP_TO_DATE or (said == INCOMPLETE and copy.link is Link.CONNECTED))
-        return None if over else said
-
     # --- the record
 
     async def _read(self) -> tuple[StorageObject, Replication]:
@@ -269,7 +289,7 @@ class Replica:
         return volume, record
 
     async def _write(self, volume: StorageObject, record: Replication) -> bool:
-        name, fault = self._node.name, self._reported(record)
+        name, fault = self._node.name, self._faults.reported(record, self._copy)
         faults = {node: one for node, one in {**record.faults, name: fault}.items() if one and node in record.nodes}
         patch = replication.patch_for(volume, replace(record, faults=faults))
         async with asyncio.timeout(_API_TIMEOUT):
@@ -287,7 +307,13 @@ class Replica:
                 new = replace(new, copies={**new.copies, name: self._memory.identity})
             await self._write(volume, new)
         if step.action is not None:
-            await self._act(record, step.action)
+            try:
+                await self._act(record, step.action)
+            except OSError:
+                self._failed_action = step.action
+                raise
+            if step.action is self._failed_action:
+                self._faults.note(Source.STEP, None)
         # A connection that the kernel gives up at once must not be tried in a busy loop.
         return step.action not in (Action.CONNECT, Action.CONNECT_AS_STALE, Action.DISCONNECT, Action.INITIALIZE)
 
@@ -307,7 +333,8 @@ class Replica:
                 self._begin(device.mount(blank=record.blank))
             case Action.DEMOTE:
                 self._mounted, self._copy = False, None
-                self._begin(device.demote())
+                # If it cannot let go, the peer takes over.
+                self._begin(device.demote(), of_copy=True)
             case _:
                 await {
                     Action.DISCONNECT: device.disconnect,
@@ -316,50 +343,64 @@ class Replica:
                     Action.THAW: device.thaw,
                 }[action]()
 
-    def _begin(self, work: Coroutine[None, None, None]) -> None:
+    def _begin(self, work: Coroutine[None, None, None], *, of_copy: bool = False) -> None:
         async def run() -> None:
             try:
                 await work
             except OSError as error:
-                self._failed(error, of_copy=False)
+                self._faults.note(Source.WORK, fault_of(error, of_copy=of_copy))
                 self._work_at = self._node.clock.monotonic() + self._work_retries.next()
             else:
                 self._work_retries.reset()
-                self._fault = self._fault if self._fault is not None and self._fault.of_copy else None
+                self._faults.note(Source.WORK, None)
             finally:
-                self._work, self._mount_checked = None, -math.inf
+                self._work, self._inspect_at = None, -math.inf
                 self._changed.set()
 
         self._work = spawn(run(), name=f"volume-{self.volume.name}")
 
     async def _start(self, record: Replication) -> None:
         self._start_at = self._node.clock.monotonic() + self._restarts.next()
+        self._stopping = False
         await drbd.load_module(self._node.host)
         self._memory = await self._files.memory()
-        name = self._node.name
+        name, exists = self._node.name, self._memory is not None and await self._files.exist()
+        if self._memory is not None and self._memory.term > record.term:
+            return
         if name == record.peer and (record.blank or record.standing is Standing.STALE):
             # Files from an earlier time as the peer may be too old for DRBD to relate them to the primary's.
-            creates = name not in record.copies or not self._is_expected(record)
+            creates = not (name in record.copies and exists and self._is_expected(record))
         else:
-            creates = record.blank and self._memory is None
-        if creates:
-            self._memory = await self._files.create(record.minor, record.size)
+            creates = record.blank and not exists
+        if creates and not record.keep_files:
+            self._memory = await self._create(record)
             volume, latest = await self._read()
             await self._write(volume, replace(latest, copies={**latest.copies, name: self._memory.identity}))
-        elif not self._is_expected(record):
-            what = "does not exist" if self._memory is None else "is not the copy that held the data"
-            raise OSError(f"{record.folder} {what}; is its disk mounted?")
-        elif self._memory is not None and self._memory.term > record.term:
-            return
+        elif not exists:
+            raise OSError(f"the files in {record.folder} do not exist; is its disk mounted?")
+        elif creates or not self._is_expected(record):
+            raise OSError(OTHER_FILES.message)
         await self._device.start(record)
 
+    async def _create(self, record: Replication) -> Memory:
+        self._upkeep = Upkeep(self._device, self._files, self._node.clock)
+        try:
+            return await self._files.create(record.minor, record.size)
+        except OSError as error:
+            if error.errno != errno.ENOSPC or not 0 < record.grown < record.size:
+                raise
+        # A request to grow that does not fit must not leave the volume with one copy.
+        return await self._files.create(record.minor, record.grown)
+
     async def _stop(self, record: Replication) -> None:
-        self._mounted, self._copy = False, None
-        await self._device.fail_writes(lambda: self._node.surroundings.kill(record))
+        self._mounted, self._copy, self._stopping = False, None, True
+        await self._device.fail_writes(lambda: self._node.surroundings.kill(record.folder))
         if self._work is not None:
             await asyncio.wait([self._work])
         await self._device.remove()
-        self._owns_device = False
+        self._owns_device, self._stopping, self._inspect_at = False, False, -math.inf
+        for source in (Source.FILES, Source.WORK):
+            self._faults.note(source, None)
 
     async def _retire(self, volume: StorageObject, record: Replication) -> bool:
         self._start_at = self._node.clock.monotonic() + self._restarts.next()

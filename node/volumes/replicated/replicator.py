@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from functools import partial
 
 from kybern.api.helpers import replication
 from kybern.api.helpers.replication import Replication
-from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.helpers.volume_binding import StorageObject, claim_key
+from kybern.api.helpers.volume_faults import VolumeFault
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.client.informer import Informer
 from kybern.client.kinds import Kind
 from kybern.tasks import supervise
 from node.volumes.interface import VolumeError
-from node.volumes.replicated.replica import NodeParts, Replica
+from node.volumes.replicated import drbd
+from node.volumes.replicated.replica import POLL_INTERVAL, NodeParts, Replica
 
 log = logging.getLogger(__name__)
 
@@ -22,10 +25,11 @@ log = logging.getLogger(__name__)
 _MOUNT_TIMEOUT = 20.0
 _MOUNT_INTERVAL = 0.2
 _SHUTDOWN_TIMEOUT = 8.0
+_SWEEP_INTERVAL = 30.0
 
 
 class Replicator:
-    """A volume that leaves the API keeps its device and its files: an older backup may bring it back."""
+    """A volume that leaves the API keeps its files: an older backup may bring it back."""
 
     def __init__(self, node: NodeParts) -> None:
         self._node = node
@@ -47,12 +51,53 @@ class Replicator:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.volumes.run(), name="replicated-volumes")
+                tasks.create_task(supervise("devices without a volume", self._sweep), name="replicated-strays")
                 while not self._closing:
                     self._changed.clear()
                     self._follow(tasks)
-                    await self._changed.wait()
+                    await self._poll()
         finally:
             self._replicas.clear()
+
+    async def _devices(self) -> dict[int, drbd.Status]:
+        return drbd.parse_status(await self._node.host.read("/proc/drbd"))
+
+    async def _poll(self) -> None:
+        """Read the kernel's state once for all copies, until a volume changes."""
+        while not self._changed.is_set():
+            with contextlib.suppress(OSError):
+                devices = await self._devices()
+                for (_, minor), (replica, _) in self._replicas.items():
+                    replica.polled(devices.get(minor))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(POLL_INTERVAL if self._replicas else None):
+                    await self._changed.wait()
+
+    async def _sweep(self) -> None:
+        """Remove the devices that no record names, as after the Node was deleted. Nobody would ever thaw them."""
+        await self.volumes.synced()
+        suspects: set[int] = set()
+        while True:
+            await asyncio.sleep(_SWEEP_INTERVAL)
+            with contextlib.suppress(OSError):
+                before, suspects = suspects, set(filter(self._is_stray, await self._devices()))
+                devices = await drbd.all_devices(self._node.host) if before & suspects else {}
+                await asyncio.gather(*(self._remove(*devices[m]) for m in before & devices.keys() if self._is_stray(m)))
+
+    def _is_stray(self, minor: int) -> bool:
+        return all(known != minor for _, known in self._replicas)
+
+    async def _remove(self, name: str, device: drbd.Device) -> None:
+        folder, around = name + replication.FOLDER_SUFFIX, self._node.surroundings
+        try:
+            if (status := await device.status()) is None or status.peer_is_primary:
+                return
+            if status.copy.frozen or not await around.in_use(folder):
+                await device.fail_writes(partial(around.kill, folder))
+                await device.remove()
+                log.info("removed the device of volume %s, of which this node should have no copy", name)
+        except OSError as error:
+            log.warning("cannot remove the device of volume %s yet: %s", name, error)
 
     def _follow(self, tasks: asyncio.TaskGroup) -> None:
         present = {(volume.uid, record.minor): (volume, record) for volume, record in self.records()}
@@ -85,12 +130,18 @@ class Replicator:
                     return
         record = next((latest for known, latest in self.records() if known.uid == volume.uid), record)
         if name not in (record.primary, record.peer):
-            why = "this node has no copy of it"
+            why = f"its copies are on {record.primary} and {record.peer}, so the pod must not name this node"
         elif (fault := record.faults.get(name)) is not None:
             why = fault.message
+        elif record.primary == name:
+            why = "it is being checked and mounted" if record.whole else "it waits for its second copy"
         else:
-            why = "it waits for its second copy" if record.primary == name else f"node {record.primary} has it"
-        raise VolumeError(f"the replicated volume {volume.name} is not mounted on node {name}: {why}")
+            has = "pods that use it" if record.whole else "the only current copy"
+            why = f"node {record.primary} has {has}"
+        raise VolumeError(
+            f"the replicated volume {volume.name} is not mounted on node {name}: {why}",
+            VolumeFault("VolumeNotMounted", volume.name, name, found=why, claim=claim_key(volume)),
+        )
 
     async def shut_down(self) -> None:
         """The machine goes down: stop every device."""

@@ -54,8 +54,9 @@ class Upkeep:
         if status.differing:
             # The peer rejoins, and gets those blocks as the application has been reading them.
             return self._device.disconnect()
-        if record.size > record.grown:
-            return self._grow(record.size)
+        # After a restore of the store, the device may be larger than the record says. A new copy would be too small.
+        if record.size > record.grown or not self._grown:
+            return self._grow(record)
         return self._verify() if self._is_due(record) else None
 
     def _is_due(self, record: Replication) -> bool:
@@ -68,8 +69,9 @@ class Upkeep:
         await self._files.grow(size)
         self._allocated = size
 
-    async def _grow(self, size: int) -> None:
-        if await self._device.grow(size):
+    async def _grow(self, record: Replication) -> None:
+        size = max(record.size, await self._device.size())
+        if size == record.grown or await self._device.grow(size):
             self._grown = size
         else:
             await asyncio.sleep(_GROW_INTERVAL)

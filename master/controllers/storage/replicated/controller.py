@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from kybern.api.helpers import replication, volume_binding
 from kybern.api.helpers.backups.volume_transfers import TRANSFER
-from kybern.api.helpers.replication import FINALIZER, MAX_SIZE, RECORD, Move, Replication, Standing
+from kybern.api.helpers.replication import FINALIZER, MAX_SIZE, RECORD, Fault, Move, Replication, Standing
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.api.types import Node, Pod
@@ -53,12 +53,21 @@ class ReplicatedVolumeController(Controller):
         self._nodes = self.watch(
             kinds.NODES,
             lambda _: [volume.key for volume in self._volumes.indexed(_REPLICATED, "")],
-            facts=lambda n: (n.ready, n.spec.unschedulable, n.spec.taints, n.status.declared_features),
+            facts=lambda n: (
+                n.ready,
+                n.spec.unschedulable,
+                n.spec.taints,
+                n.metadata.labels,
+                n.status.declared_features,
+            ),
         )
+        # Whether a pod can move depends on all of its volumes.
+        self.watch(self._volumes.kind, self._siblings)
         # By volume: its peer, and since when that has been of no use.
         self._away: dict[Key, tuple[str, float]] = {}
         # By volume: the peers that were replaced since it was last whole, the latest last.
         self._tried: dict[Key, list[str]] = {}
+        self._told: dict[Key, dict[str, Fault]] = {}
 
     def _volume_of(self, claim: Item | None) -> Item | None:
         volume = self._volumes.get(Key("", claim.spec.get("volumeName") or "")) if claim is not None else None
@@ -70,6 +79,11 @@ class ReplicatedVolumeController(Controller):
 
     def _of_pod(self, pod: Pod) -> Iterable[Key]:
         return [key for claim in claims_of(pod) for key in self._of_claim(self._claims.get(claim))]
+
+    def _siblings(self, volume: Item) -> Iterable[Key]:
+        owner = volume.spec.get("claimRef") or {}
+        pods = indices.with_claim(self._pods, Key(owner.get("namespace", ""), owner.get("name", "")))
+        return {key for pod in pods for key in self._of_pod(pod)}
 
     def _records(self) -> Iterator[Replication]:
         return filter(
@@ -84,8 +98,8 @@ class ReplicatedVolumeController(Controller):
         volume = self._volumes.get(key)
         stored = replication.record_of(volume.metadata.annotations) if volume is not None else None
         if volume is None or stored is None:
-            self._away.pop(key, None)
-            self._tried.pop(key, None)
+            for table in (self._away, self._tried, self._told):
+                table.pop(key, None)
             return None
         owner = volume.spec.get("claimRef") or {}
         claim_key = Key(owner.get("namespace", ""), owner.get("name", ""))
@@ -101,10 +115,18 @@ class ReplicatedVolumeController(Controller):
             nodes = tuple(filter(self._node, record.nodes if record.minor >= 0 else ()))
             record = replace(record, primary="", peer="", retired=nodes, keep_files=keep, disputed="")
         elif record.primary and not record.disputed:
+            users = pods if in_force else []
+            # A transfer has chosen its node.
+            if TRANSFER not in volume.metadata.annotations and planning.starts_over(
+                record, self._around(record, users)
+            ):
+                record = record.swapped(Standing.STALE)
             record, wait = self._with_peer(key, self._with_size(record, claim), pods)
-            # Without a primary that works, a retired copy may be the best that is left.
-            keep = bool(record.retired) and not (record.whole or record.blank or self._has_sound_primary(record))
-            record = replace(record, move=self._move(record, pods if in_force else []), keep_files=keep)
+            # Without a primary that works, an older copy may be the best that is left.
+            keep = not (record.whole or record.blank or self._has_sound_primary(record))
+            move = planning.move_for(record, self._around(record, users))
+            record = replace(record, move=move, keep_files=keep, hindrance=self._hindrance(record, users))
+            self._tell_faults(key, record, claim)
         await self._store(volume, stored, record, claim)
         waits = [wait, *[await self._remove(record, pod) for pod in pods if in_force]]
         return min(filter(None, waits), default=None)
@@ -122,6 +144,15 @@ class ReplicatedVolumeController(Controller):
         primary = self._node(record.primary)
         return primary is not None and primary.ready and not planning.has_failed(record, record.primary)
 
+    def _is_useless(self, record: Replication, peer: Node) -> bool:
+        """Time without a primary is not held against a peer: after a long power cut, it may just boot later."""
+        primary = self._node(record.primary)
+        if record.whole or primary is None or not primary.ready:
+            return False
+        if record.is_broken(record.primary):
+            return record.blank and (not peer.ready or record.is_broken(record.peer))
+        return not peer.ready or planning.has_failed(record, record.peer)
+
     def _with_peer(self, key: Key, record: Replication, pods: Sequence[Pod]) -> tuple[Replication, float | None]:
         """With a minor, and a new peer if one is due; and the seconds until one may be."""
         if record.minor < 0:
@@ -130,7 +161,7 @@ class ReplicatedVolumeController(Controller):
         if record.whole:
             self._tried.pop(key, None)
         if peer is not None:
-            if record.whole or (peer.ready and not planning.has_failed(record, record.peer)):
+            if not self._is_useless(record, peer):
                 self._away.pop(key, None)
                 return record, None
             if self._away.get(key, ("", 0.0))[0] != record.peer:
@@ -162,21 +193,46 @@ class ReplicatedVolumeController(Controller):
             volume = self._volume_of(claim)
             yield claim, replication.of_volume(volume) if volume is not None else None
 
-    def _can_run_on(self, pod: Pod, node: str) -> bool:
-        """As far as its claims go."""
-        for claim, record in self._volumes_of(pod):
+    def _tie(self, pod: Pod, node: Node) -> str:
+        """What keeps a pod from a node for good; empty if nothing does."""
+        for key, (claim, record) in zip(claims_of(pod), self._volumes_of(pod), strict=True):
             modes = set(claim.spec.get("accessModes") or ()) if claim is not None else set()
             volume = self._volume_of(claim)
             if record is not None:
-                if record.primary != node and not (record.peer == node and record.whole):
-                    return False
+                if node.name not in (record.primary, record.peer):
+                    return f"also has the claim {key.name}, which has no copy on node {node.name}"
             elif volume is None or volume_binding.host_path_of(volume) or not modes & {"ReadWriteMany", "ReadOnlyMany"}:
-                return False
-        return True
+                return f"also has the claim {key.name}, which is not replicated"
+        return "" if planning.suits(pod, node) else f"is kept from node {node.name} by its node affinity or a taint"
 
-    def _move(self, record: Replication, pods: Sequence[Pod]) -> Move:
-        tied = {pod.uid for pod in pods if not self._can_run_on(pod, record.peer)}
-        return planning.move_for(record, Situation(self._node(record.primary), self._node(record.peer), pods, tied))
+    def _can_run_on(self, pod: Pod, node: Node | None) -> bool:
+        if node is None or self._tie(pod, node):
+            return False
+        return all(r is None or r.primary == node.name or r.whole or r.blank for _, r in self._volumes_of(pod))
+
+    def _around(self, record: Replication, pods: Sequence[Pod]) -> Situation:
+        peer = self._node(record.peer)
+        tied = {pod.uid for pod in pods if not self._can_run_on(pod, peer)}
+        return Situation(self._node(record.primary), peer, pods, tied)
+
+    def _hindrance(self, record: Replication, pods: Sequence[Pod]) -> str:
+        users, peer = [pod for pod in pods if pod.spec.node_name == record.primary], self._node(record.peer)
+        if peer is None or not record.whole or not any(planning.may_fail_over(record, pod) for pod in users):
+            return ""
+        for pod in sorted(users, key=lambda pod: pod.name):
+            if not planning.may_fail_over(record, pod):
+                why = "declines a failover" if pod.controller else "has no controller"
+                return f"pod {pod.name} uses it too, and {why}"
+            if tie := self._tie(pod, peer):
+                return f"pod {pod.name} {tie}"
+        return ""
+
+    def _tell_faults(self, key: Key, record: Replication, claim: Item | None) -> None:
+        """A fault that a node cures by itself is over before anybody sees its finding."""
+        told, self._told[key] = self._told.get(key, {}), record.faults
+        for node, fault in record.faults.items():
+            if claim is not None and told.get(node) != fault:
+                self.events.record(claim, "ReplicaFault", f"Node {node} says: {fault.message}", type=WARNING)
 
     async def _store(self, volume: Item, stored: Replication, record: Replication, claim: Item | None) -> None:
         patch = replication.patch_for(volume, record)
@@ -203,10 +259,11 @@ class ReplicatedVolumeController(Controller):
 
     async def _remove(self, record: Replication, pod: Pod) -> float | None:
         """Delete a pod that waits on the wrong node; returns the seconds until that is due."""
-        if not planning.is_stranded(record, pod):
+        node = self._node(pod.spec.node_name)
+        if not planning.is_stranded(record, pod, node):
             return None
         text = f"Its replicated volume is on node {record.primary}"
-        if planning.is_lost(self._node(record.peer)) and planning.may_fail_over(record, pod):
+        if planning.is_lost(node) and planning.may_fail_over(record, pod):
             # It may still run, but it can no longer write.
             self.events.record(pod, "VolumeFailover", text, type=WARNING)
             await remove_now(self.client, self.clock, pod, "VolumeFailover", text)

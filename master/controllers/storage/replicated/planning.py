@@ -14,8 +14,11 @@ from kybern.api.helpers import replication
 from kybern.api.helpers.pods import node_affinity
 from kybern.api.helpers.replication import MAX_VOLUMES, Move, Replication
 from kybern.api.types import Node, Pod
+from kybern.struct import replace
 from master.controllers.nodes import taints
 from master.controllers.util.volumes import has_drbd
+
+_HINDERING = (taints.NO_SCHEDULE, taints.NO_EXECUTE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +28,7 @@ class Situation:
     primary: Node | None
     peer: Node | None
     pods: Sequence[Pod]
-    # The uids of those that could not run on the peer's node, because another of their volumes cannot.
+    # The uids of those that could not run on the peer's node, by their own rules or for another of their volumes.
     tied: Container[str] = ()
 
 
@@ -48,6 +51,26 @@ def has_failed(record: Replication, name: str) -> bool:
     return (fault := record.faults.get(name)) is not None and fault.of_copy
 
 
+def suits(pod: Pod, node: Node) -> bool:
+    """Whether a pod's own rules let it run on a node, apart from passing states such as a cordon."""
+    lasting = tuple(taint for taint in node.spec.taints if not taint.key.startswith("node.kubernetes.io/"))
+    node = replace(node, spec=replace(node.spec, taints=lasting))
+    return node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *_HINDERING)
+
+
+def starts_over(record: Replication, now: Situation) -> bool:
+    """Whether an empty volume leaves a first node that cannot make it, for a peer that has made its copy."""
+    peer = now.peer
+    if not record.blank or record.whole or peer is None or not peer.ready or peer.spec.unschedulable:
+        return False
+    if record.peer not in record.copies or record.is_broken(record.peer):
+        return False
+    if any(pod.controller is None or pod.uid in now.tied for pod in now.pods):
+        return False
+    lost = is_lost(now.primary) and all(may_fail_over(record, pod) for pod in now.pods)
+    return lost or record.is_broken(record.primary)
+
+
 def move_for(record: Replication, now: Situation) -> Move:
     """How the primary is to move."""
     primary, peer = now.primary, now.peer
@@ -65,9 +88,14 @@ def move_for(record: Replication, now: Situation) -> Move:
     return Move.HANDOVER if primary.ready else Move.TAKEOVER
 
 
-def is_stranded(record: Replication, pod: Pod) -> bool:
-    """Whether a pod is on the peer's node in vain, and something would replace it."""
-    if pod.spec.node_name != record.peer or pod.controller is None or record.disputed or record.blank:
+def is_stranded(record: Replication, pod: Pod, node: Node | None) -> bool:
+    """Whether a pod waits in vain on its `node`, which is or was the peer, and something would replace it."""
+    name = pod.spec.node_name
+    if name == record.primary or name not in record.nodes or pod.controller is None or record.disputed:
+        return False
+    if name in record.retired or is_lost(node) or record.is_broken(name):
+        return True
+    if record.blank:
         return False
     statuses = (*pod.status.init_container_statuses, *pod.status.container_statuses)
     return not record.whole or any(status.container_id for status in statuses)
@@ -90,21 +118,20 @@ def choose_peer(
     primary = nodes.get(record.primary)
     zone = primary.metadata.labels.get(wellknown.LABEL_ZONE) if primary is not None else None
 
-    def suits(node: Node) -> bool:
+    def is_able(node: Node) -> bool:
         return node.ready and not node.spec.unschedulable and has_drbd(node) and node.name not in record.nodes
 
     def rank(node: Node) -> tuple[int, bool, bool, bool, int, str]:
-        hindering = (taints.NO_SCHEDULE, taints.NO_EXECUTE)
         takes_pods = all(
-            node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *hindering)
+            node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *_HINDERING)
             for pod in pods
-        ) and (bool(pods) or all(taint.effect not in hindering for taint in node.spec.taints))
+        ) and (bool(pods) or all(taint.effect not in _HINDERING for taint in node.spec.taints))
         same_zone = zone is not None and node.metadata.labels.get(wellknown.LABEL_ZONE) in (zone, None)
         turn = tried.index(node.name) if node.name in tried else -1
         # A pod fails over only if all of its volumes can.
         return turn, not takes_pods, node.name not in near, same_zone, load.get(node.name, 0), node.name
 
-    best = min(filter(suits, candidates), key=rank, default=None)
+    best = min(filter(is_able, candidates), key=rank, default=None)
     return best.name if best is not None else ""
 
 

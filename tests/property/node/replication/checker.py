@@ -159,6 +159,8 @@ class Checker:
         if record.primary == "a" and record.standing is Standing.CURRENT and not record.waiting:
             for move in (Move.HANDOVER, Move.TAKEOVER):
                 yield f"the controller asks for a {move}", _stored(state, record._replace(move=move))
+        elif record.primary == "a" and record.blank:
+            yield "the controller has an empty volume start over", _stored(state, Record(primary="b"))
 
     # --- once the faults have ended
 

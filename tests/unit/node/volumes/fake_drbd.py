@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import re
 from dataclasses import dataclass, field
 
 from kybern.command import CommandError, CommandResult
@@ -29,6 +31,8 @@ class FakeDevice:
     size: int = 0
     verifying: int = 0
     differing: int = 0
+    # Its files were deleted while it ran.
+    deleted: bool = False
 
 
 @dataclass
@@ -49,6 +53,13 @@ class FakeMachine:
     commands: list[str] = field(default_factory=list)
     # The KiB that the next comparison finds to differ.
     corrupt: int = 0
+    # Of the file system, until it is checked.
+    errors: int = 0
+    disk_hangs: bool = False
+    # What keeps the file system after it is unmounted: a "process", or another "namespace" with a copy of the mount.
+    holder: str = ""
+    unreachable: set[str] = field(default_factory=set)
+    reads: int = 0
 
     # --- the kernel
 
@@ -57,6 +68,8 @@ class FakeMachine:
 
     def _partner(self, minor: int) -> FakeMachine | None:
         other = self.machines.get(self.devices[minor].peer)
+        if other is not None and (other.name in self.unreachable or self.name in other.unreachable):
+            return None
         return other if other and minor in other.devices and other.devices[minor].peer == self.name else None
 
     def _change(self, minor: int, change) -> bool:
@@ -93,6 +106,11 @@ class FakeMachine:
         for minor in self.devices:
             self._change(minor, kernel.disk_failure)
 
+    def delete_files(self) -> None:
+        self.files, self.sizes = {_HELPER: self.files[_HELPER]}, {}
+        for device in self.devices.values():
+            device.deleted = True
+
     def mounted(self) -> list[str]:
         return [device.name for minor, device in self.devices.items() if self.side(minor).mounted]
 
@@ -100,6 +118,7 @@ class FakeMachine:
 
     async def read(self, path: str) -> str:
         if path == "/proc/drbd":
+            self.reads += 1
             return (
                 "version: 8.4.11 (api:1/proto:86-101)\n" + "".join(map(self._line, self.devices)) if self.loaded else ""
             )
@@ -108,10 +127,18 @@ class FakeMachine:
             return "".join(f"9 1 147:{minor} / {device.folder}/mount rw - ext4 x rw\n" for minor, device in mounted)
         if path == "/proc/sys/kernel/osrelease":
             return "6.1.0-amd64\n"
-        if path.startswith("/sys/block/drbd"):
-            return str(self.devices[int(path.split("/")[3].removeprefix("drbd"))].size // 512)
+        if found := re.fullmatch(r"/sys/.*/(?:drbd|loop)(\d+)/(?:loop/)?(\w+)", path):
+            return self._attribute(int(found[1]), found[2])
         self._touch(path)
         return self.files.get(path, "")
+
+    def _attribute(self, minor: int, name: str) -> str:
+        device = self.devices[minor]
+        return {
+            "size": str(device.size // 512),
+            "backing_file": f"{device.folder}/data{' (deleted)' * device.deleted}\n",
+            "errors_count": f"{self.errors}\n" if self.side(minor).mounted or self.holder else "",
+        }[name]
 
     def _line(self, minor: int) -> str:
         side, device = self.side(minor), self.devices[minor]
@@ -122,7 +149,8 @@ class FakeMachine:
             f"{minor:2}: cs:{'VerifyS' if device.verifying else _LINKS[side.link]} "
             f"ro:{'Primary' if side.primary else 'Secondary'}/Unknown "
             f"ds:{_DISKS[side.disk]}/{peer_disk or _DISKS[side.peer_disk]} C {'s' if side.frozen else 'r'}-----\n"
-            f"    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:{device.differing}\n"
+            f"    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:{self.disk_hangs:d} pe:0 ua:0 ap:0 ep:1 wo:f "
+            f"oos:{device.differing}\n"
         )
 
     async def write(self, path: str, text: str) -> None:
@@ -135,7 +163,11 @@ class FakeMachine:
 
     async def run(self, *words: str, check: bool = True) -> CommandResult:
         self.commands.append(" ".join(words))
-        if words[0] != "umount":
+        while self.disk_hangs and words[1] in ("down", "outdate"):  # noqa: ASYNC110
+            await asyncio.sleep(1)
+        if words[1] == "secondary" and self.holder:
+            raise CommandError(errno.EIO, "State change failed: (-12) Device is held open by someone")
+        if words[0] not in ("umount", "rmdir"):
             self._touch(words[-1] if words[0] != "mount" else "")
         output = self._drbdsetup(*words[1:]) if words[0] == "drbdsetup" else self._program(*words)
         if output is None and check:
@@ -159,6 +191,19 @@ class FakeMachine:
                 self.sides[words[3].rpartition("/")[0]] = Side(complete=self._is_new(words[3]))
             case "losetup", "--find":
                 output = last
+            case _:
+                return self._file_system(program, *words)
+        return output
+
+    def _file_system(self, program: str, *words: str) -> str | None:
+        last = words[-1]
+        match program, words[0]:
+            case "test", _:
+                return "" if last in self.sizes else None
+            case "e2fsck", _:
+                self.errors = 0
+            case "rmdir", _ if self.holder == "namespace" and last.endswith("/mount"):
+                self.holder = ""
             case "mount", _:
                 return self._act(int(words[-2].removeprefix("/dev/drbd")), Action.MOUNT)
             case "umount", _:
@@ -166,7 +211,7 @@ class FakeMachine:
                 self.sides[folder] = self.sides[folder]._replace(mounted=False)
             case "blkid" | "pgrep", _:
                 return None
-        return output
+        return ""
 
     def _remove(self, paths: tuple[str, ...]) -> None:
         for table in (self.files, self.sizes, self.sides):
@@ -186,6 +231,8 @@ class FakeMachine:
             self.devices[int(words[0])] = FakeDevice(subject)
         if verb in ("new-resource", "new-minor"):
             return ""
+        if subject == "all":
+            return "\n".join(self._drbdsetup("show", device.name) or "" for device in self.devices.values())
         by_name = {device.name: minor for minor, device in self.devices.items()}
         minor = int(subject.rpartition(":")[2]) - 22300 if verb == "disconnect" else by_name.get(subject)
         minor = int(subject) if subject.isdecimal() else minor
@@ -195,7 +242,7 @@ class FakeMachine:
         if verb == "show":
             hosts = (("this", self.name), ("remote", device.peer)) * (self.side(minor).link is not Link.STANDALONE)
             ends = (f"_{end}_host {{\n address ipv4 10.0.0.{name[1:]}:{22300 + minor};\n}}" for end, name in hosts)
-            return f"resource {subject} {{\n{''.join(ends)} device minor {minor};\n}}"
+            return f'resource {subject} {{\n{"".join(ends)} device minor {minor};\n disk "/dev/loop{minor}";\n}}'
         return self._change_device(minor, verb, words)
 
     def _change_device(self, minor: int, verb: str, words: tuple[str, ...]) -> str | None:

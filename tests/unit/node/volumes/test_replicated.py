@@ -61,7 +61,7 @@ class Site(World):
             self.client.put(resources.NODES, document)
 
     @contextlib.asynccontextmanager
-    async def working(self, claims=("data",), *, whole=True, modes=("ReadWriteOnce",), **annotations):
+    async def working(self, claims=("data",), *, whole=True, modes=("ReadWriteOnce",), pod=None, **annotations):
         async def kernels():
             while True:
                 for machine in self.machines.values():
@@ -72,7 +72,7 @@ class Site(World):
             ticking = self._tasks.create_task(kernels())
             for name in self.machines:
                 self.power_on(name)
-            await self.client.create(STATEFUL_SETS, database(claims, modes, annotations), NAMESPACE)
+            await self.client.create(STATEFUL_SETS, database(claims, modes, annotations, pod or {}), NAMESPACE)
             if whole:
                 await self.until(self.is_whole)
             yield self
@@ -115,6 +115,7 @@ class Site(World):
         return {f.reason: f for f in findings(self.record, CLAIM, self.machines.keys() - self.agents.down)}
 
     async def store(self, record):
+        record = replace(record, epoch=self.record.epoch + 1)
         patch = {"metadata": {"annotations": {replication.RECORD: encode(record)}}}
         await self.client.patch(PERSISTENT_VOLUMES, self.client.all(PERSISTENT_VOLUMES)[0]["metadata"]["name"], patch)
 
@@ -122,10 +123,11 @@ class Site(World):
         await self.store(promoted(self.record, CLAIM, name, self.machines.keys() - self.agents.down))
 
 
-def database(claims, modes, annotations):
+def database(claims, modes, annotations, pod):
     spec = {"accessModes": list(modes), "storageClassName": "replicated", "resources": {"requests": {"storage": "1Gi"}}}
     document = deployment("db", 1, volumeClaimTemplates=[{"metadata": {"name": c}, "spec": spec} for c in claims])
     document["spec"]["template"]["metadata"]["annotations"] = annotations
+    document["spec"]["template"]["spec"] |= pod
     return document
 
 

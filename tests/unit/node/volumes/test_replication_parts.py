@@ -37,7 +37,7 @@ def test_the_devices_in_proc_drbd():
     assert drbd.parse_status(PROC) == {
         7: Status(),
         234: Status(Copy(primary=True, disk=Disk.UP_TO_DATE, frozen=True), "StandAlone", 1660 * 1024),
-        885: Status(Copy(disk=Disk.OUTDATED, link=Link.CONNECTED, peer_disk=Disk.UP_TO_DATE), "WFBitMapT"),
+        885: Status(Copy(disk=Disk.OUTDATED, link=Link.CONNECTED, peer_disk=Disk.UP_TO_DATE), "WFBitMapT", 0, True),
     }
 
 

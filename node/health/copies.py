@@ -1,0 +1,48 @@
+"""Finds copies of replicated volumes that no volume names. They hold their whole size, and nothing removes them."""
+
+from __future__ import annotations
+
+import shlex
+from functools import partial
+from pathlib import Path
+
+from kybern.api.helpers.replication import FOLDER_SUFFIX
+from kybern.explain.formatting import several
+from kybern.findings import Finding
+from node.findings import on_node, warning
+from node.volumes.interface import Blocking
+from node.volumes.replicated.replicator import Replicator
+
+
+class StrayCopyCheck:
+    """Looks in `root`, and wherever this agent has seen a copy."""
+
+    def __init__(self, replicator: Replicator, root: Path, blocking: Blocking) -> None:
+        self._replicator = replicator
+        self._roots = {root}
+        self._blocking = blocking
+
+    async def look(self) -> list[Finding]:
+        """One finding for all of them."""
+        if not self._replicator.volumes.has_synced:
+            return []
+        present = [folder for root in self._roots for folder in await self._blocking(partial(_copies_in, root))]
+        # By name, because two roots may be one directory.
+        named = {(path := Path(record.folder)).name: path.parent for _, record in self._replicator.records()}
+        self._roots.update(named.values())
+        if not (strays := sorted(str(folder) for folder in present if folder.name not in named)):
+            return []
+        cause = f"The node has copies of replicated volumes that are deleted, or kept elsewhere: {several(strays)}."
+        step = on_node(
+            "delete them if nobody needs their data, or rename them", f"sudo du -shx {shlex.quote(strays[0])}"
+        )
+        return [warning("VolumeCopyLeft", cause, step)]
+
+
+def _copies_in(root: Path) -> list[Path]:
+    try:
+        # The directory of a local volume has its namespace in between.
+        return [f.parent for f in root.glob(f"pvc-*{FOLDER_SUFFIX}/data") if f.parent.name.count("_") == 1]
+    except OSError:
+        # The volumes on that disk report it.
+        return []

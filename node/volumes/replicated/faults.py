@@ -1,0 +1,102 @@
+"""What is wrong with this node's copy of a volume, and which of that goes into the record. Time is passed in."""
+
+from __future__ import annotations
+
+import errno
+import logging
+from enum import IntEnum, auto
+
+from kybern.api.helpers.replication import INCOMPLETE, MAX_FAULT_LENGTH, UNCONNECTED, Fault, Replication, Standing
+from kybern.clock import Clock
+from node.volumes.replicated.drbd import Status
+from node.volumes.replicated.protocol import Copy, Disk, Link
+
+log = logging.getLogger(__name__)
+
+# Seconds that two copies have to connect, and a disk to finish any one of its requests.
+CONNECT_TIMEOUT, HANG_TIMEOUT = 20.0, 60.0
+HANGS = Fault("the disk of its copy does not answer", of_copy=True)
+_FAILED = Fault("the disk of its copy has failed", of_copy=True)
+
+
+class Source(IntEnum):
+    """Each has one fault at most, and alone ends it. An earlier one says more about the cause."""
+
+    STEP = auto()
+    DISK = auto()
+    HANG = auto()
+    FILES = auto()
+    LINK = auto()
+    WORK = auto()
+    FILE_SYSTEM = auto()
+
+
+# A fault counts once it has lasted so many seconds. Many end with the next change of the device's state.
+_DELAYS = {Source.STEP: 5.0, Source.WORK: 5.0, Source.LINK: CONNECT_TIMEOUT, Source.HANG: HANG_TIMEOUT}
+
+
+def fault_of(error: OSError, *, of_copy: bool) -> Fault:
+    """An error as the record holds it."""
+    text = " ".join(str(error.strerror or error).split())[:MAX_FAULT_LENGTH]
+    return Fault(text, of_copy, no_room=error.errno == errno.ENOSPC)
+
+
+def is_current(record: Replication, node: str, copy: Copy | None) -> bool:
+    """Whether both the kernel and the record say so."""
+    return copy is not None and copy.disk is Disk.UP_TO_DATE and (node == record.primary or record.whole)
+
+
+class Faults:
+    """Those of one copy."""
+
+    def __init__(self, volume: str, node: str, clock: Clock) -> None:
+        self._volume, self._node, self._clock = volume, node, clock
+        # Each with the time from which it counts.
+        self._faults: dict[Source, tuple[Fault, float]] = {}
+        self._transferred = 0
+        self._logged: Fault | None = None
+
+    def __contains__(self, source: Source) -> bool:
+        return source in self._faults
+
+    def note(self, source: Source, fault: Fault | None) -> None:
+        """Begin, reword or end a source's fault."""
+        known = self._faults.pop(source, None)
+        if fault is not None:
+            self._faults[source] = fault, known[1] if known else self._clock.monotonic() + _DELAYS.get(source, 0.0)
+
+    def judge(self, record: Replication, status: Status | None) -> None:
+        """Note what the device's state shows."""
+        hangs = status and status.pending and status.transferred == self._transferred and not status.copy.frozen
+        self.note(Source.HANG, HANGS if hangs else None)
+        self.note(Source.LINK, self._of_link(record, status.copy) if status is not None else None)
+        if status is None:
+            return
+        self._transferred = status.transferred
+        if status.copy.disk is Disk.NONE and Source.STEP not in self:
+            self.note(Source.DISK, _FAILED)
+        elif status.copy.disk is Disk.UP_TO_DATE:
+            # No sooner: a disk with a bad block fails again in every resynchronization.
+            self.note(Source.DISK, None)
+
+    def _of_link(self, record: Replication, copy: Copy) -> Fault | None:
+        if copy.link is Link.CONNECTED or is_current(record, self._node, copy):
+            return None
+        if copy.disk is Disk.INCONSISTENT and not record.blank:
+            return INCOMPLETE
+        return None if self._node == record.primary and record.standing is Standing.STALE else UNCONNECTED
+
+    def reported(self, record: Replication, copy: Copy | None) -> Fault | None:
+        """What the record should say. Until this agent knows better, what the last one has said stays."""
+        said, now = record.faults.get(self._node), self._clock.monotonic()
+        if self._node not in record.nodes or record.disputed:
+            return said
+        due = [fault for _, (fault, since) in sorted(self._faults.items()) if now >= since]
+        if worst := min(due, key=lambda fault: not fault.of_copy, default=None):
+            if worst != self._logged:
+                log.warning("volume %s: %s", self._volume, worst.message)
+            self._logged = worst
+            return worst
+        self._logged = None
+        works = copy and (copy.disk is Disk.UP_TO_DATE or (copy.link is Link.CONNECTED and copy.disk is not Disk.NONE))
+        return None if works else said

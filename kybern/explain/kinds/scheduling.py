@@ -7,16 +7,20 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from kybern.api import quantity, wellknown
-from kybern.api.helpers.pods.node_affinity import matches_node_affinity
+from kybern.api.helpers import replication
+from kybern.api.helpers.pods.node_affinity import matches, matches_node_affinity
 from kybern.api.helpers.pods.pod_requests import amount_of, total_requests
 from kybern.api.helpers.pods.tolerations import tolerated
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import NODES
 from kybern.api.types import Node, Pod, Taint
-from kybern.explain.cluster_state import ClusterState
+from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.formatting import count, labels, sentence, several, size
 from kybern.explain.kinds.admission import by_admission
+from kybern.explain.kinds.volumes import claims_of
 from kybern.explain.owners import edit, set_in
 from kybern.findings import Finding, Next, Ref
+from kybern.struct import replace
 
 _PART = re.compile(r"(?P<number>\d+) (?P<text>.+)")
 # How the scheduler says that something else than the choice of a node has failed.
@@ -57,7 +61,7 @@ _RULES: Mapping[str, tuple[str, str, str]] = {
     ),
     "node(s) didn't match PersistentVolume's node affinity": (
         "VolumeElsewhere", "its volume is on a node where it cannot run",
-        "Make room on the volume's node: `kubectl describe pv` names it",
+        "The volume's node must be ready, uncordoned, and have room for what the pod asks",
     ),
     "node(s) didn't find available persistent volumes to bind": (
         "NoVolume", "no free volume fits its claim",
@@ -90,7 +94,36 @@ def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Re
             step = Next("Add one: this prints the join command", "sudo kybern token create")
             return Finding("NoNodes", "The cluster has no node.", step)
         return _by_message(message, where)
-    return _funnel(pod, nodes, where) or _by_message(message, where)
+    return _funnel(pod, nodes, where) or _at_volumes(world, pod, nodes, where) or _by_message(message, where)
+
+
+def _at_volumes(world: ClusterState, pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding | None:
+    """What rules out the nodes that have the pod's data."""
+    left, places = list(nodes), []
+    for claim in claims_of(world, pod):
+        volume = world.get(PERSISTENT_VOLUMES, AnyObject, claim.wanted.get("volumeName") or "-")
+        if volume is not None and len(names := _nodes_of(volume, nodes)) < len(nodes):
+            left = [node for node in left if node.name in names]
+            places.append(f"the data of {claim.name} is on {several(names) if names else 'no node of the cluster'}")
+    if not places:
+        return None
+    said = "; ".join(places[:3])
+    if not any(matches_node_affinity(pod, node) for node in left):
+        if not left:
+            step = Next(
+                "Bring its data together on a node that exists, with a move or a restore", "kybern volume --help"
+            )
+            return Finding("VolumeElsewhere", f"No node can run it: {said}.", step)
+        cause = f"No node can run it: {said}, and its nodeSelector or nodeAffinity does not allow that."
+        return Finding("VolumeElsewhere", cause, edit(where, "Let it run there"))
+    finding = _funnel(pod, left, where)
+    return replace(finding, cause=f"T{said[1:]}. {finding.cause}") if finding is not None else None
+
+
+def _nodes_of(volume: AnyObject, nodes: Sequence[Node]) -> list[str]:
+    if (record := replication.in_force(volume.metadata.annotations, volume.wanted)) is not None:
+        return [node.name for node in nodes if node.name in record.current]
+    return [node.name for node in nodes if matches((volume.wanted.get("nodeAffinity") or {}).get("required"), node)]
 
 
 def _funnel(pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding | None:

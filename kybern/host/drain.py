@@ -13,6 +13,9 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers import replication
+from kybern.api.helpers.volume_binding import StorageObject, claim_key
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import Pod, decode
 from kybern.api.types.pods import MIRROR
 from kybern.client.interface import Client
@@ -80,6 +83,26 @@ async def evict(client: Client, node: str, report: Callable[[str], None]) -> int
                 f"{node} is not drained after {DRAIN_TIMEOUT:.0f} s, because of {', '.join(sorted(remaining))}"
             )
         await asyncio.sleep(_RETRY_INTERVAL)
+
+
+async def last_copies(client: Client, node: str) -> list[str]:
+    """The claims of the replicated volumes whose only current copy is on a node.
+
+    Raises:
+        StatusError: when the API does not answer.
+    """
+    try:
+        listed = await client.list(PERSISTENT_VOLUMES, labels=replication.label_of(node))
+    except StatusError as error:
+        # A master that refuses this knows no such volumes.
+        if error.code != 403:
+            raise
+        return []
+    return sorted(
+        claim_key(volume) or volume.name
+        for volume in (decode(item, StorageObject) for item in listed.items)
+        if (record := replication.of_volume(volume)) and record.needs(node)
+    )
 
 
 async def _evict_once(client: Client, node: str) -> dict[str, str]:

@@ -82,7 +82,7 @@ async def _drain(node: NodeConfig, *, comes_back: bool) -> str:
     """Drain this node if that can help its pods; returns what was done.
 
     Raises:
-        UserError: when pods do not leave.
+        UserError: when pods do not leave, or a replicated volume would be lost.
     """
     try:
         client = GrpcClient(master_addresses(node), node.tls)
@@ -90,15 +90,22 @@ async def _drain(node: NodeConfig, *, comes_back: bool) -> str:
             stack.push_async_callback(client.close)
             async with asyncio.timeout(_API_TIMEOUT):
                 nodes = [msgspec.json.decode(item) for item in (await client.list(resources.NODES)).items]
+                last = [] if comes_back else await drain.last_copies(client, node.name)
+            if last:
+                raise UserError(
+                    f"{node.name} has the only current copy of {', '.join(last)}; nothing was changed",
+                    "wait for a second copy (`kybern status`), or delete the claim; --no-drain gives the data up",
+                )
             if reason := drain.skip_reason(node.name, nodes):
                 return f"skipped, {reason}"
             cordoned = await drain.cordon(client, node.name)
-            evicted = await drain.evict(client, node.name, typer.echo)
+            try:
+                evicted = await drain.evict(client, node.name, typer.echo)
+            except UserError as error:
+                raise UserError(f"{error}; it stays cordoned", "--no-drain stops the pods regardless") from error
     except (StatusError, StartupError, TimeoutError) as error:
         # A machine whose cluster or certificates are gone must be able to start over.
         return f"skipped, the API does not answer ({str(error) or 'timed out'})"
-    except UserError as error:
-        raise UserError(f"{error}; it stays cordoned", "--no-drain stops the pods regardless") from error
     uncordon_hint = f"; if it comes back: kubectl uncordon {node.name}" if cordoned and comes_back else ""
     return f"{evicted} pods evicted{uncordon_hint}"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
 from collections.abc import Mapping
@@ -44,14 +45,27 @@ class Shortage:
 
 
 def space_of(path: Path) -> Space:
-    """The file system that holds a path. Blocks, and writes nothing.
+    """The file system that holds a path. Blocks, and writes nothing to one without errors.
 
     Raises:
         OSError: when it cannot be read.
     """
     status = os.statvfs(path)
     free, total = status.f_bavail * status.f_frsize, status.f_blocks * status.f_frsize
-    return Space(path.stat().st_dev, free, total, status.f_favail, status.f_files, bool(status.f_flag & os.ST_RDONLY))
+    device = path.stat().st_dev
+    read_only = bool(status.f_flag & os.ST_RDONLY) or _has_given_up(path, device)
+    return Space(device, free, total, status.f_favail, status.f_files, read_only)
+
+
+def _has_given_up(folder: Path, device: int) -> bool:
+    """After an error, the ext4 of newer kernels refuses writes while its mount still says that it takes them."""
+    try:
+        name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
+        if int(Path(f"/sys/fs/ext4/{name}/errors_count").read_text()):
+            os.close(os.open(folder, os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600))
+    except OSError as error:
+        return error.errno == errno.EROFS
+    return False
 
 
 def shortage_of(space: Space, eviction: Mapping[str, Threshold]) -> Shortage | None:

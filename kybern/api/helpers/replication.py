@@ -131,6 +131,11 @@ class Replication(Record, frozen=True):
         return self.standing is Standing.CURRENT and not self.waiting and not self.disputed
 
     @property
+    def holds_retired(self) -> bool:
+        """Whether retired nodes wait with their files, which are the next best until the peer is current."""
+        return bool(self.primary) and not (self.whole or self.blank)
+
+    @property
     def current(self) -> tuple[str, ...]:
         """The nodes on which pods can have it."""
         return (self.primary, self.peer) if self.whole else (self.primary,)

@@ -50,7 +50,8 @@ def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator
 
 def _left(record: Replication, claim: Ref, ready: Container[str]) -> Iterator[Finding]:
     for node in record.retired:
-        if node in ready and (fault := record.faults.get(node)) is not None:
+        if node in ready and record.is_broken(node) and not record.holds_retired:
+            fault = record.faults[node]
             cause = f"Node {node} cannot remove its old copy of {claim.name}: {sentence(fault.message, 500)}."
             yield Finding("VolumeCopyLeft", cause, _look(node), claim, severity=Severity.WARNING)
         elif node not in ready and not record.primary:

@@ -190,10 +190,12 @@ class Replica:
         if (memory := self._memory) is not None and memory.term > record.term:
             return lambda: self._write(volume, replace(record, term=memory.term, disputed=memory.primary))
         if name in record.retired:
-            waits = record.keep_files and record.primary and status is None
+            waits = record.holds_retired and status is None
             return (lambda: self._retire(volume, record)) if self._is_due(Action.START) and not waits else None
         step = protocol.decide(record, name, self._copy, await self._facts(volume, record)) or self._repair(record)
-        if self._stopping and status is not None:
+        # A node that was retired and chosen again while it was cut off starts over like any new peer.
+        is_new = name == record.peer and record.standing is Standing.STALE and name not in record.copies
+        if status is not None and (self._stopping or is_new):
             step = Step(action=Action.STOP)
         await self._remember(record)
         if step is not None:
@@ -405,7 +407,7 @@ class Replica:
     async def _retire(self, volume: StorageObject, record: Replication) -> bool:
         self._start_at = self._node.clock.monotonic() + self._restarts.next()
         await self.shut_down()
-        if record.keep_files and record.primary:
+        if record.holds_retired:
             return False
         if not record.keep_files:
             await self._files.remove()

@@ -182,8 +182,8 @@ class ReplicatedVolumeController(Controller):
         if not (chosen := planning.choose_peer(record, nodes, candidates, pods, siblings, load, tried)):
             return record, None
         self._tried[key] = [*tried, record.peer]
-        retired = (*record.retired, *([record.peer] if peer is not None else []))
-        faults = {node: fault for node, fault in record.faults.items() if node == record.primary}
+        retired = (*(node for node in record.retired if node != chosen), *([record.peer] if peer is not None else []))
+        faults = {node: fault for node, fault in record.faults.items() if node in (record.primary, *retired)}
         copies = {node: identity for node, identity in record.copies.items() if node == record.primary}
         new = replace(record, peer=chosen, standing=Standing.STALE, waiting=False)
         return replace(new, retired=retired, faults=faults, copies=copies), None

@@ -119,9 +119,14 @@ def choose_peer(
     zone = primary.metadata.labels.get(wellknown.LABEL_ZONE) if primary is not None else None
 
     def is_able(node: Node) -> bool:
-        return node.ready and not node.spec.unschedulable and has_drbd(node) and node.name not in record.nodes
+        return (
+            node.ready
+            and not node.spec.unschedulable
+            and has_drbd(node)
+            and node.name not in (record.primary, record.peer)
+        )
 
-    def rank(node: Node) -> tuple[int, bool, bool, bool, int, str]:
+    def rank(node: Node) -> tuple[int, bool, bool, bool, bool, int, str]:
         takes_pods = all(
             node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *_HINDERING)
             for pod in pods
@@ -129,7 +134,15 @@ def choose_peer(
         same_zone = zone is not None and node.metadata.labels.get(wellknown.LABEL_ZONE) in (zone, None)
         turn = tried.index(node.name) if node.name in tried else -1
         # A pod fails over only if all of its volumes can.
-        return turn, not takes_pods, node.name not in near, same_zone, load.get(node.name, 0), node.name
+        return (
+            turn,
+            node.name in record.retired,
+            not takes_pods,
+            node.name not in near,
+            same_zone,
+            load.get(node.name, 0),
+            node.name,
+        )
 
     best = min(filter(is_able, candidates), key=rank, default=None)
     return best.name if best is not None else ""

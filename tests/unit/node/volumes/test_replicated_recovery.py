@@ -287,3 +287,19 @@ async def test_volumes_at_rest_share_their_looks_at_the_kernel():
         machine.reads = 0
         await asyncio.sleep(100)
         assert machine.reads < 400
+
+
+@virtual
+async def test_an_old_copy_stays_until_its_successor_is_current_and_its_node_can_get_a_new_one():
+    async with Site(rebuildAfter="2m").working() as site:
+        first, old = site.record.primary, site.machines[site.record.peer]
+        (spare,) = site.machines.keys() - site.record.nodes
+        site.machines[spare].unreachable = {first}
+        identity = site.record.copies[old.name]
+        site.power_off(old.name)
+        await site.until(lambda: site.record.peer == spare, within=200)
+        site.power_on(old.name)
+        await asyncio.sleep(60)
+        assert old.sizes
+        await site.until(lambda: site.is_whole() and not site.record.retired, within=300)
+        assert site.record.copies[old.name] != identity

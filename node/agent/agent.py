@@ -143,8 +143,7 @@ class Agent:
         self._replication: AgentReplication | None = None
         # Simulated nodes share one host, and its kernel.
         if config.network and has_logs:
-            nodes, pleg = informers.of(kinds.NODES), self._node.pleg
-            self._replication = AgentReplication(config, client, clock, nodes, self.pods, pleg)
+            self._replication = AgentReplication(self._node, client, informers.of(kinds.NODES), self.pods)
             self._node.volumes.persistent.replicator = self._replication.replicator
             self.registration.has_drbd = has_drbd
         self.devices = self._node.devices

@@ -14,9 +14,7 @@ from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.types import Node, Pod
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
-from kybern.clock import Clock
-from kybern.config.models import NodeConfig
-from node.agent.pleg import PLEG
+from node.agent.context import NodeContext
 from node.runtime.processes import kill_all
 from node.volumes.interface import run_in_thread
 from node.volumes.placement import read_uses
@@ -33,12 +31,12 @@ _RUNTIME_TIMEOUT = 20.0
 class AgentReplication(Surroundings):
     """Nothing is loaded or written before a volume has a copy here."""
 
-    def __init__(
-        self, config: NodeConfig, client: Client, clock: Clock, nodes: Informer[Node], pods: Informer[Pod], pleg: PLEG
-    ) -> None:
+    def __init__(self, node: NodeContext, client: Client, nodes: Informer[Node], pods: Informer[Pod]) -> None:
+        config, clock = node.config, node.clock
         self._folder = config.data_dir / "pods"
         self._pods = pods
-        self._pleg = pleg
+        self._pleg = node.pleg
+        self._events = node.events
         self.replicator = Replicator(NodeParts(config.name, client, clock, ThisHost(), self))
         self._network = ReplicationNetwork(config, nodes, clock, lambda: [r for _, r in self.replicator.records()])
         self.replicator.volumes.on_change(lambda *_: self._network.changed())
@@ -76,6 +74,10 @@ class AgentReplication(Surroundings):
                 await self._pleg.fresh()
         except TimeoutError:
             raise OSError(errno.EIO, "the container runtime does not say which containers use the volume") from None
+        # Or it would look like a crash.
+        for pod in (pod for pod in self._pods.all() if pod.uid in users):
+            for path in (f"spec.containers{{{container.name}}}" for container in pod.spec.containers):
+                self._events.record(pod, "Killing", "Its replicated volume is stopped on this node", field_path=path)
         # Not through the runtime, which would wait for processes that cannot end before their writes have failed.
         containers = [container.id for uid in users for container in self._pleg.seen(uid).containers]
         await run_in_thread(lambda: kill_all(containers))

@@ -27,7 +27,9 @@ _DRIVER = re.compile(r"driver name (?P<name>\S+) not found in the list of regist
 # A container restarted this recently counts as unhealthy, whatever its current state.
 _RECENT = timedelta(minutes=10)
 # What a node's Killing event says of a container that has done nothing wrong.
-_ON_PURPOSE = re.compile(r"definition changed|resize requires restart|all containers will be restarted")
+_ON_PURPOSE = re.compile(
+    r"definition changed|resize requires restart|all containers will be restarted|volume is stopped"
+)
 _SANDBOX_LOST = "SandboxChanged"
 # The reasons of a container that has gone down with its node or its runtime.
 _LOST = frozenset({"ContainerStatusUnknown", "Unknown"})
@@ -167,6 +169,9 @@ def _crash(
     events = _about(world.events(pod), spec.name)
     if killed := _killed_by_probe(world, spec, ended, events, where):
         return killed
+    if ended.reason in _LOST:
+        cause = f"Container {spec.name} went down with its node or its runtime{_after(ended)}."
+        return Finding("Crashes", cause, Next("If it does not come back, see the pod's events", _describe(pod)))
     lines = world.log(pod.namespace, pod.name, spec.name, previous=status.state.running is not None)
     again = _after(ended)
     if ended.exit_code == 0:

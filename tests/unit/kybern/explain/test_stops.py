@@ -34,6 +34,7 @@ def restarted(last: dict[str, Any], restarts: int = 1) -> Cluster:
     [
         ("Killing", "Container c definition changed, will be restarted", 31, "Fine"),
         ("Killing", "Container c resize requires restart", 60, "Fine"),
+        ("Killing", "Its replicated volume is stopped on this node", 31, "Fine"),
         ("SandboxChanged", "Pod sandbox changed, it will be killed and re-created.", 25, "Fine"),
         ("Killing", "Container c definition changed, will be restarted", 100, "Broken"),
         ("Killing", "Container c failed liveness probe, will be restarted", 31, "Broken"),
@@ -50,6 +51,13 @@ async def test_a_restart_by_the_node_is_no_crash(code: int, reason: str, message
 @pytest.mark.parametrize(("restarts", "state"), [(1, "Fine"), (5, "Broken")])
 async def test_a_container_that_went_down_with_its_node_once_is_no_crash(restarts: int, state: str) -> None:
     assert (await restarted(ended(255, "Unknown"), restarts).why("pod", "p")).state == state
+
+
+async def test_a_container_that_waits_for_its_restart_after_a_power_cut_is_not_blamed() -> None:
+    status = {"phase": "Running", "containerStatuses": [{"name": "c", "state": ended(255, "Unknown")}]}
+    finding = (await with_pod(status).why("pod", "p")).finding
+    assert finding is not None
+    assert "went down with its node" in finding.cause
 
 
 async def test_a_pod_that_was_disrupted_has_not_crashed() -> None:

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from kybern.api.helpers.replication import FILES, FIRST_PORT, FOLDER_SUFFIX, INSTALL, Replication
+from kybern.backoff import Backoff
 from kybern.linux import mounts_in
 from node.volumes.replicated.files import CopyFiles
 from node.volumes.replicated.host import Host
@@ -21,11 +22,7 @@ _MAJOR = 147
 _DIRECT_SINCE = 6
 # DRBD calls one program for all events. Success lets a resynchronization begin, and leaves a frozen device frozen.
 _HELPER, _NO_HELPER = "/sys/module/drbd/parameters/usermode_helper", "/bin/true"
-_DEVICE = re.compile(
-    r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S+)\n"
-    r".* dw:(\d+) dr:(\d+) .* lo:(\d+) .* oos:(\d+))?",
-    re.M,
-)
+_DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S+)\n.* oos:(\d+))?", re.M)
 _DISKS = {
     "Inconsistent": Disk.INCONSISTENT, "Negotiating": Disk.INCONSISTENT, "Attaching": Disk.INCONSISTENT,
     "Outdated": Disk.OUTDATED, "Consistent": Disk.CONSISTENT, "UpToDate": Disk.UP_TO_DATE,
@@ -43,6 +40,8 @@ _NETWORK = (
 )  # fmt: skip
 _DISK = ("--fencing=resource-and-stonith", "--on-io-error=detach", "--disk-flushes=no", "--c-fill-target=2048")
 _BLKID_NOTHING_FOUND, _FSCK_UNCORRECTED = 2, 4
+# Columns of a block device's `stat`.
+_READS, _WRITES, _IN_FLIGHT = 0, 4, 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,9 +54,6 @@ class Status:
     # Bytes in which the copies are known to differ.
     differing: int = 0
     peer_is_primary: bool = False
-    # The requests that this node's disk has yet to finish, and the KiB of those that it has.
-    pending: int = field(default=0, compare=False)
-    transferred: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +68,7 @@ class Endpoints:
 def parse_status(text: str) -> dict[int, Status]:
     """The devices in /proc/drbd, by minor. Pure."""
     devices = {}
-    for minor, activity, role, peer_role, disk, peer_disk, flags, *numbers in _DEVICE.findall(text):
-        written, read, pending, differing = (int(number or 0) for number in numbers)
+    for minor, activity, role, peer_role, disk, peer_disk, flags, differing in _DEVICE.findall(text):
         link = Link.CONNECTING if activity in _CONNECTING else Link.CONNECTED
         copy = Copy(
             primary=role == "Primary",
@@ -82,7 +77,7 @@ def parse_status(text: str) -> dict[int, Status]:
             peer_disk=_DISKS.get(peer_disk, Disk.NONE),
             frozen=flags.startswith("s"),
         )
-        devices[int(minor)] = Status(copy, activity, differing << 10, peer_role == "Primary", pending, written + read)
+        devices[int(minor)] = Status(copy, activity, int(differing or 0) << 10, peer_role == "Primary")
     return devices
 
 
@@ -138,11 +133,27 @@ class Device:
         place = "/".join(self._files.mount_point.split("/")[-2:])
         return any(point.endswith(place) for point in await self._mount_points())
 
+    async def _disks(self) -> list[str]:
+        self._loops = self._loops or re.findall(r'"/dev/(loop\d+)"', await self._settings())
+        return self._loops
+
+    async def wait_for_disk(self) -> None:
+        """Return once it is idle or has finished a request.
+
+        A drbdsetup that waited for it instead would hold a lock that all other devices need, and WireGuard too.
+        """
+        for loop in await self._disks():
+            first, pauses = None, Backoff(base=0.01, cap=1.0)
+            while counts := (await self._host.read(f"/sys/block/{loop}/stat")).split():
+                finished = counts[_READS], counts[_WRITES]
+                if counts[_IN_FLIGHT] == "0" or finished != (first := first or finished):
+                    break
+                await asyncio.sleep(pauses.next())
+
     async def has_its_files(self) -> bool:
         """False once they are deleted or renamed, which the device survives until it is stopped. Touches no disk."""
-        self._loops = self._loops or re.findall(r'"/dev/(loop\d+)"', await self._settings())
         expected = tuple("/".join(file.split("/")[-2:]) for file in (self._files.data, self._files.metadata))
-        paths = [await self._host.read(f"/sys/block/{loop}/loop/backing_file") for loop in self._loops]
+        paths = [await self._host.read(f"/sys/block/{loop}/loop/backing_file") for loop in await self._disks()]
         return all(path.rstrip("\n").endswith(expected) for path in paths if path)
 
     async def _errors(self) -> int | None:

@@ -8,13 +8,12 @@ from enum import IntEnum, auto
 
 from kybern.api.helpers.replication import INCOMPLETE, MAX_FAULT_LENGTH, UNCONNECTED, Fault, Replication, Standing
 from kybern.clock import Clock
-from node.volumes.replicated.drbd import Status
 from node.volumes.replicated.protocol import Copy, Disk, Link
 
 log = logging.getLogger(__name__)
 
-# Seconds that two copies have to connect, and a disk to finish any one of its requests.
-CONNECT_TIMEOUT, HANG_TIMEOUT = 20.0, 60.0
+# Seconds that two copies have to connect.
+CONNECT_TIMEOUT = 20.0
 HANGS = Fault("the disk of its copy does not answer", of_copy=True)
 _FAILED = Fault("the disk of its copy has failed", of_copy=True)
 
@@ -32,7 +31,7 @@ class Source(IntEnum):
 
 
 # A fault counts once it has lasted so many seconds. Many end with the next change of the device's state.
-_DELAYS = {Source.STEP: 5.0, Source.WORK: 5.0, Source.LINK: CONNECT_TIMEOUT, Source.HANG: HANG_TIMEOUT}
+_DELAYS = {Source.STEP: 5.0, Source.WORK: 5.0, Source.LINK: CONNECT_TIMEOUT, Source.HANG: 30.0}
 
 
 def fault_of(error: OSError, *, of_copy: bool) -> Fault:
@@ -53,7 +52,6 @@ class Faults:
         self._volume, self._node, self._clock = volume, node, clock
         # Each with the time from which it counts.
         self._faults: dict[Source, tuple[Fault, float]] = {}
-        self._transferred = 0
         self._logged: Fault | None = None
 
     def __contains__(self, source: Source) -> bool:
@@ -65,17 +63,15 @@ class Faults:
         if fault is not None:
             self._faults[source] = fault, known[1] if known else self._clock.monotonic() + _DELAYS.get(source, 0.0)
 
-    def judge(self, record: Replication, status: Status | None) -> None:
+    def judge(self, record: Replication, copy: Copy | None) -> None:
         """Note what the device's state shows."""
-        hangs = status and status.pending and status.transferred == self._transferred and not status.copy.frozen
-        self.note(Source.HANG, HANGS if hangs else None)
-        self.note(Source.LINK, self._of_link(record, status.copy) if status is not None else None)
-        if status is None:
+        self.note(Source.HANG, None)
+        self.note(Source.LINK, self._of_link(record, copy) if copy is not None else None)
+        if copy is None:
             return
-        self._transferred = status.transferred
-        if status.copy.disk is Disk.NONE and Source.STEP not in self:
+        if copy.disk is Disk.NONE and Source.STEP not in self:
             self.note(Source.DISK, _FAILED)
-        elif status.copy.disk is Disk.UP_TO_DATE:
+        elif copy.disk is Disk.UP_TO_DATE:
             # No sooner: a disk with a bad block fails again in every resynchronization.
             self.note(Source.DISK, None)
 

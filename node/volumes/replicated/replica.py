@@ -141,7 +141,7 @@ class Replica:
                 self._work.cancel()
 
     async def _watch_steps(self) -> None:
-        """Speak for a step that hangs in the kernel, or the copy would never be replaced."""
+        """Speak for a step that waits for the disk, or the copy would never be replaced."""
         while True:
             await asyncio.sleep(_INSPECTION_INTERVAL)
             if self._node.clock.monotonic() - self._synced_at > 2 * _INSPECTION_INTERVAL:
@@ -162,6 +162,7 @@ class Replica:
         name, self._at_rest = self._node.name, False
         try:
             if await self._plan(self.volume, self.record) is not None:
+                await self._wait_for_disk()
                 if self._copy is not None and self._copy.primary and protocol.must_freeze(self._copy):
                     await self._device.disconnect()
                 if (act := await self._plan(*await self._read())) is not None and await act():
@@ -172,7 +173,13 @@ class Replica:
             log.debug("volume %s: %s", self.volume.name, error)
             self._faults.note(Source.STEP, fault_of(error, of_copy=not is_current(self.record, name, self._copy)))
         await self._report()
+        await self._wait_for_disk()
         return False
+
+    async def _wait_for_disk(self) -> None:
+        if self._status is not None and self._owns_device and self._status.copy.disk is not Disk.NONE:
+            with contextlib.suppress(OSError):
+                await self._device.wait_for_disk()
 
     async def _report(self) -> None:
         name = self._node.name
@@ -180,6 +187,7 @@ class Replica:
             volume, record = await self._read()
             if name in record.nodes:
                 await self._write(volume, record)
+                self._at_rest = False
 
     async def _plan(self, volume: StorageObject, record: Replication) -> Callable[[], Awaitable[bool]] | None:
         """Looks at the device, and changes nothing."""
@@ -235,7 +243,7 @@ class Replica:
             self._inspect_at = now + _INSPECTION_INTERVAL
             await self._inspect(record, status.copy)
         self._copy = dataclasses.replace(status.copy, mounted=self._mounted) if status is not None else None
-        self._faults.judge(record, status)
+        self._faults.judge(record, self._copy)
         if status is not None and status.copy.disk is Disk.UP_TO_DATE:
             self._restarts.reset()
         return status

@@ -263,7 +263,13 @@ class ReplicatedVolumeController(Controller):
         if not planning.is_stranded(record, pod, node):
             return None
         text = f"Its replicated volume is on node {record.primary}"
-        if planning.is_lost(node) and planning.may_fail_over(record, pod):
+        abandoned, due = planning.is_lost(node), pod.metadata.deletion_timestamp
+        if due is not None and not abandoned and record.is_broken(pod.spec.node_name):
+            # A process that waits for a disk cannot be killed.
+            if (wait := (due - self.clock.now()).total_seconds() + _MIN_STAY) > 0:
+                return wait
+            abandoned = True
+        if abandoned and planning.may_fail_over(record, pod):
             # It may still run, but it can no longer write.
             self.events.record(pod, "VolumeFailover", text, type=WARNING)
             await remove_now(self.client, self.clock, pod, "VolumeFailover", text)

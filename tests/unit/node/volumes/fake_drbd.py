@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import re
 from dataclasses import dataclass, field
@@ -133,8 +132,10 @@ class FakeMachine:
         return self.files.get(path, "")
 
     def _attribute(self, minor: int, name: str) -> str:
-        device = self.devices[minor]
+        if (device := self.devices.get(minor)) is None:
+            return ""
         return {
+            "stat": f"5 0 40 1 7 0 56 1 {self.disk_hangs:d} 2 2\n",
             "size": str(device.size // 512),
             "backing_file": f"{device.folder}/data{' (deleted)' * device.deleted}\n",
             "errors_count": f"{self.errors}\n" if self.side(minor).mounted or self.holder else "",
@@ -149,8 +150,7 @@ class FakeMachine:
             f"{minor:2}: cs:{'VerifyS' if device.verifying else _LINKS[side.link]} "
             f"ro:{'Primary' if side.primary else 'Secondary'}/Unknown "
             f"ds:{_DISKS[side.disk]}/{peer_disk or _DISKS[side.peer_disk]} C {'s' if side.frozen else 'r'}-----\n"
-            f"    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:{self.disk_hangs:d} pe:0 ua:0 ap:0 ep:1 wo:f "
-            f"oos:{device.differing}\n"
+            f"    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:{device.differing}\n"
         )
 
     async def write(self, path: str, text: str) -> None:
@@ -163,8 +163,6 @@ class FakeMachine:
 
     async def run(self, *words: str, check: bool = True) -> CommandResult:
         self.commands.append(" ".join(words))
-        while self.disk_hangs and words[1] in ("down", "outdate"):  # noqa: ASYNC110
-            await asyncio.sleep(1)
         if words[1] == "secondary" and self.holder:
             raise CommandError(errno.EIO, "State change failed: (-12) Device is held open by someone")
         if words[0] not in ("umount", "rmdir"):

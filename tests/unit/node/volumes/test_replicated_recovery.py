@@ -100,12 +100,14 @@ async def test_a_file_system_with_errors_is_checked_and_mounted_again():
 async def test_a_copy_on_a_disk_that_hangs_is_replaced(role):
     async with Site(rebuildAfter="2m").working() as site:
         hung = getattr(site.record, role)
-        site.machines[hung].disk_hangs = True
+        await asyncio.sleep(20)
+        site.machines[hung].disk_hangs, site.machines[hung].commands = True, []
         if role == "peer":
             # As DRBD does with a peer that does not write.
             site.machines[hung].unreachable = {site.record.primary}
         await site.until(lambda: any("does not answer" in f.cause for f in site.findings().values()), within=120)
         await site.until(lambda: site.is_whole() and hung in site.record.retired, within=400)
+        assert not site.machines[hung].commands
 
 
 @virtual

@@ -69,6 +69,7 @@ class Fault(Record, frozen=True):
     message: Annotated[str, msgspec.Meta(max_length=MAX_FAULT_LENGTH)]
     of_copy: bool = False
     no_room: bool = False
+    of_disk: bool = False
 
 
 INCOMPLETE = Fault("its copy is incomplete, and cannot catch up without the other", of_copy=True)
@@ -111,6 +112,8 @@ class Replication(Record, frozen=True):
     # By node: the identity of its files, and what it cannot do.
     copies: dict[str, str] = {}
     faults: dict[str, Fault] = {}
+    # The node whose copy is being overwritten by the other's. For people and guards; the protocol asks the kernel.
+    catching_up: str = ""
     # The size that the file system has.
     grown: int = 0
     # When the copies were last compared, and the bytes that differed.
@@ -158,9 +161,13 @@ class Replication(Record, frozen=True):
         """Whether a node may have writes that no other has."""
         if self.blank or self.is_broken(node) or node not in (self.primary, self.peer):
             return False
-        if self.disputed or self.is_broken(self.other(node)):
+        if self.disputed or self.is_broken(self.other(node)) or self.is_incomplete(self.other(node)):
             return True
         return node == self.primary and not self.whole
+
+    def is_incomplete(self, node: str) -> bool:
+        """Whether a node's copy is a mix of old and new blocks."""
+        return node in self.nodes and (node == self.catching_up or self.faults.get(node) == INCOMPLETE)
 
     def is_broken(self, node: str) -> bool:
         """Whether a node says that its copy is of no use, for another reason than that it misses the other."""

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
-from kybern.api.helpers.replication import Move, Replication, Standing
+from kybern.api.helpers.replication import INCOMPLETE, Move, Replication, Standing
 from kybern.api.helpers.volume_binding import StorageObject, is_reserved_for
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import Node, decode
@@ -35,7 +35,7 @@ def promoted(record: Replication, claim: Ref, node: str, ready: Container[str]) 
         raise UserError(f"--to: node {node} is not ready")
     if not can_be_promoted(record, node):
         hint = "bring the other back, or restore a backup"
-        raise UserError(f"--to: node {node} says: {record.faults[node].message}", hint)
+        raise UserError(f"--to: node {node} says: {record.faults.get(node, INCOMPLETE).message}", hint)
     peer = record.peer if node == record.primary else record.primary
     # Whatever files the node has are meant.
     copies = {name: identity for name, identity in record.copies.items() if name == peer}

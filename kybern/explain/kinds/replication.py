@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Container, Iterator
+from pathlib import PurePosixPath
 
 from kybern.api.helpers.replication import (
     FAILOVER,
@@ -23,11 +24,16 @@ from kybern.findings import Finding, Next, Ref, Severity
 UNUSABLE = frozenset({"VolumeUnavailable", "VolumeNotCreated"})
 # While one of these lasts, no machine may be taken down.
 NOT_WHOLE = frozenset({"VolumeDegraded", "VolumeUnavailable", "VolumeDisputed"})
+_SPARE = "It takes a node that is ready, not cordoned, among the class's allowedTopologies, and has DRBD"
 
 
 def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator[Finding]:
     """`ready` are the nodes that are."""
     yield from _left(record, claim, ready)
+    for node in (node for node, fault in record.faults.items() if fault.of_disk and node in ready):
+        cause = f"The disk of {PurePosixPath(record.folder).parent} on node {node} has failed, or does not answer."
+        step = Next("Repair or replace it. On the node, see what the kernel says", "sudo dmesg --level=err,warn")
+        yield Finding("VolumeDiskFailing", cause, step, Ref("Node", node), severity=Severity.WARNING)
     if not record.primary:
         return
     if finding := _unusable(record, claim, ready) or _degraded(record, claim, ready):
@@ -73,7 +79,7 @@ def _step_failed(record: Replication, claim: Ref, node: str) -> Finding:
 def can_be_promoted(record: Replication, node: str) -> bool:
     """Whether a node has files that it could mount, as far as the record says."""
     fault = record.faults.get(node)
-    return fault is None or not fault.of_copy or fault in (UNCONNECTED, OTHER_FILES)
+    return not record.is_incomplete(node) and (not record.is_broken(node) or fault == OTHER_FILES)
 
 
 def _look(node: str) -> Next:
@@ -127,7 +133,7 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
     missing = {node: trouble for node in holders if (trouble := _trouble(record, node, ready))}
     why = ", and ".join(missing.values())
     for node in set(holders) - missing.keys():
-        if record.faults.get(node) == INCOMPLETE:
+        if record.is_incomplete(node):
             why += f", and the copy on node {node} is incomplete"
         elif record.standing is Standing.STALE:
             why += f", and the copy on node {node} is older"
@@ -147,18 +153,21 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
 def _degraded(record: Replication, claim: Ref, ready: Container[str]) -> Finding | None:
     failing = next((node for node in (record.primary, record.peer) if node and _trouble(record, node, ready)), "")
     cut_off = any(_is_cut_off(record, node) for node in (record.primary, record.peer))
-    if not (failing or cut_off) and (record.whole or (record.blank and record.peer and record.minor >= 0)):
+    behind = record.primary if record.catching_up == record.primary else "" if record.whole else record.peer
+    if not (failing or cut_off) and (
+        (record.whole and not behind) or (record.blank and record.peer and record.minor >= 0)
+    ):
         return None
     if failing:
         why = _trouble(record, failing, ready)
         step = Next(f"Bring node {failing} back, or have a spare node for a new copy", "kubectl get nodes")
         step = _look(failing) if failing in ready else step
     elif not record.peer:
-        why, step = "no other node can take a copy", Next("Add or uncordon a node, and give it DRBD", INSTALL)
+        why, step = "no other node can take a copy", Next(_SPARE, INSTALL)
     elif cut_off:
         why, step = _no_connection(record)
     else:
-        why = f"the copy on node {record.peer} is catching up"
+        why = f"the copy on node {behind} is catching up"
         step = Next("Wait for it. On either node, see how far it is", "cat /proc/drbd")
     if record.blank:
         if record.minor < 0 and record.peer:

@@ -249,8 +249,8 @@ class RebootController(Controller):
         return sorted(
             claim_key(volume)
             for volume, record in records
-            if record and node in (record.primary, record.peer) and not (record.whole or record.blank)
-            if node not in record.faults
+            if record and node in (record.primary, record.peer) and not record.blank
+            if record.needs(node) or not (record.whole or node in record.faults)
         )
 
     def _transfers(self) -> Iterator[str]:

@@ -80,7 +80,7 @@ def unsupported(claim: Item, kind: Item, nodes: Iterable[Node]) -> str:
     if any((claim.spec.get("selector") or {}).values()):
         return "provides new directories, which no spec.selector matches"
     if kind.provisioner == replication.PROVISIONER:
-        return replicated.unsupported(claim, kind, (node for node in nodes if allows(kind, node)))
+        return replicated.unsupported(claim, kind, nodes)
     return ""
 
 

@@ -143,10 +143,10 @@ class Device:
         A drbdsetup that waited for it instead would hold a lock that all other devices need, and WireGuard too.
         """
         for loop in await self._disks():
-            first, pauses = None, Backoff(base=0.01, cap=1.0)
+            finished, pauses = set[tuple[str, str]](), Backoff(base=0.01, cap=1.0)
             while counts := (await self._host.read(f"/sys/block/{loop}/stat")).split():
-                finished = counts[_READS], counts[_WRITES]
-                if counts[_IN_FLIGHT] == "0" or finished != (first := first or finished):
+                finished.add((counts[_READS], counts[_WRITES]))
+                if counts[_IN_FLIGHT] == "0" or len(finished) > 1:
                     break
                 await asyncio.sleep(pauses.next())
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 from enum import IntEnum, auto
+
+from msgspec.structs import replace
 
 from kybern.api.helpers.replication import INCOMPLETE, MAX_FAULT_LENGTH, UNCONNECTED, Fault, Replication, Standing
 from kybern.clock import Clock
@@ -14,8 +17,8 @@ log = logging.getLogger(__name__)
 
 # Seconds that two copies have to connect.
 CONNECT_TIMEOUT = 20.0
-HANGS = Fault("the disk of its copy does not answer", of_copy=True)
-_FAILED = Fault("the disk of its copy has failed", of_copy=True)
+HANGS = Fault("the disk of its copy does not answer", of_copy=True, of_disk=True)
+_FAILED = Fault("the disk of its copy has failed", of_copy=True, of_disk=True)
 
 
 class Source(IntEnum):
@@ -36,8 +39,11 @@ _DELAYS = {Source.STEP: 5.0, Source.WORK: 5.0, Source.LINK: CONNECT_TIMEOUT, Sou
 
 def fault_of(error: OSError, *, of_copy: bool) -> Fault:
     """An error as the record holds it."""
-    text = " ".join(str(error.strerror or error).split())[:MAX_FAULT_LENGTH]
-    return Fault(text, of_copy, no_room=error.errno == errno.ENOSPC)
+    text = " ".join(str(error.strerror or error).split())
+    # Programs give no number.
+    if of_copy and (said := next((one for one in map(os.strerror, (errno.EIO, errno.EROFS)) if one in text), "")):
+        return replace(_FAILED, message=f"{_FAILED.message} ({said})")
+    return Fault(text[:MAX_FAULT_LENGTH], of_copy, no_room=error.errno == errno.ENOSPC)
 
 
 def is_current(record: Replication, node: str, copy: Copy | None) -> bool:
@@ -82,8 +88,19 @@ class Faults:
             return INCOMPLETE
         return None if self._node == record.primary and record.standing is Standing.STALE else UNCONNECTED
 
-    def reported(self, record: Replication, copy: Copy | None) -> Fault | None:
-        """What the record should say. Until this agent knows better, what the last one has said stays."""
+    def added_to(self, record: Replication, copy: Copy | None) -> Replication:
+        """The record with what this node has to say."""
+        node, behind = self._node, record.catching_up
+        if copy and copy.disk is not Disk.NONE and node in (record.primary, record.peer) and not record.disputed:
+            if copy.disk is Disk.INCONSISTENT and copy.peer_disk is Disk.UP_TO_DATE:
+                behind = node
+            elif behind == node and copy.disk is not Disk.INCONSISTENT:
+                behind = ""
+        faults = {**record.faults, node: self._reported(record, copy)}
+        return replace(record, faults={n: f for n, f in faults.items() if f and n in record.nodes}, catching_up=behind)
+
+    def _reported(self, record: Replication, copy: Copy | None) -> Fault | None:
+        """Until this agent knows better, what the last one has said stays."""
         said, now = record.faults.get(self._node), self._clock.monotonic()
         if self._node not in record.nodes or record.disputed:
             return said

@@ -183,7 +183,7 @@ class Replica:
 
     async def _report(self) -> None:
         name = self._node.name
-        if name in self.record.nodes and self._faults.reported(self.record, self._copy) != self.record.faults.get(name):
+        if name in self.record.nodes and self._faults.added_to(self.record, self._copy) != self.record:
             volume, record = await self._read()
             if name in record.nodes:
                 await self._write(volume, record)
@@ -299,9 +299,7 @@ class Replica:
         return volume, record
 
     async def _write(self, volume: StorageObject, record: Replication) -> bool:
-        name, fault = self._node.name, self._faults.reported(record, self._copy)
-        faults = {node: one for node, one in {**record.faults, name: fault}.items() if one and node in record.nodes}
-        patch = replication.patch_for(volume, replace(record, faults=faults))
+        patch = replication.patch_for(volume, self._faults.added_to(record, self._copy))
         async with asyncio.timeout(_API_TIMEOUT):
             stored = decode(await self._node.client.patch(PERSISTENT_VOLUMES, volume.name, patch), StorageObject)
         self.volume, self.record = stored, replication.record_of(stored.metadata.annotations) or record

@@ -11,7 +11,6 @@ from kybern.api.helpers.replication import Replication
 from kybern.clock import Clock, is_from_the_future
 from node.volumes.replicated.drbd import Device, Status
 from node.volumes.replicated.files import CopyFiles
-from node.volumes.replicated.protocol import Link
 
 _GROW_INTERVAL = 2.0
 
@@ -29,7 +28,7 @@ class Upkeep:
 
     def news(self, record: Replication, node: str, status: Status) -> Replication | None:
         """The record with what has been done, if it lacks that."""
-        if node != record.primary or not record.whole or status.copy.link is not Link.CONNECTED:
+        if node != record.primary or not record.whole or status.activity not in ("Connected", "VerifyS"):
             self._verifying = False
             return None
         if self._grown > record.grown:

@@ -41,6 +41,7 @@ class WholeNode:
         provision.join_node(lab, name, name)
         config = yaml.safe_load(path.read_text())
         config |= {"data_dir": "/var/lib/kybern/node", "runtime": {"kind": "cri", "endpoint": f"unix://{_SOCKET}"}}
+        config["cluster"]["pod_transport"] = "wireguard"
         path.write_text(yaml.safe_dump(config))
         _write_units(own / "units", prefix)
         (own / "config.toml").write_text(_CONTAINERD)

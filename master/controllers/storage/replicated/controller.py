@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from kybern.api.helpers import replication, volume_binding
 from kybern.api.helpers.backups.volume_transfers import TRANSFER
 from kybern.api.helpers.replication import FINALIZER, MAX_SIZE, RECORD, Fault, Move, Replication, Standing
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.api.types import Node, Pod
 from kybern.client import kinds
@@ -125,6 +125,9 @@ class ReplicatedVolumeController(Controller):
             # Without a primary that works, an older copy may be the best that is left.
             keep = not (record.whole or record.blank or self._has_sound_primary(record))
             move = planning.move_for(record, self._around(record, users))
+            if move is Move.HANDOVER and volume.metadata.annotations.get(VOLUME_HOLD):
+                # A restore has stopped the pods, and works on the primary.
+                move = Move.NONE
             record = replace(record, move=move, keep_files=keep, hindrance=self._hindrance(record, users))
             self._tell_faults(key, record, claim)
         await self._store(volume, stored, record, claim)

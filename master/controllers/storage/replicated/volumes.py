@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from kybern.api import wellknown
 from kybern.api.helpers import replication, volume_binding
 from kybern.api.helpers.replication import MAX_SIZE, Replication
 from kybern.api.types import Node
 from kybern.document import Document
-from master.controllers.util.volumes import Item
+from master.controllers.util.volumes import Item, allows, has_drbd
 
 # The record says where pods can run; a volume's own affinity cannot change.
 ANYWHERE: Document = {
@@ -18,7 +18,7 @@ ANYWHERE: Document = {
 
 
 def unsupported(claim: Item, kind: Item, nodes: Iterable[Node]) -> str:
-    """Why a class cannot replicate a claim's volume; empty if it can. `nodes` are those that the class allows."""
+    """Why a class cannot replicate a claim's volume; empty if it can."""
     if {"ReadWriteMany", "ReadOnlyMany"} & set(claim.spec.get("accessModes") or ()):
         return "mounts a volume on one node at a time, so spec.accessModes must be ReadWriteOnce or ReadWriteOncePod"
     if volume_binding.requested(claim) > MAX_SIZE:
@@ -29,9 +29,16 @@ def unsupported(claim: Item, kind: Item, nodes: Iterable[Node]) -> str:
         replication.policy_of(kind.parameters)
     except ValueError as error:
         return f"has a wrong parameter: {error}"
-    if len(able := [node.name for node in nodes]) < 2:
-        found = f"only {able[0]} has" if able else "none has"
+    return _too_few(kind, list(filter(has_drbd, nodes)))
+
+
+def _too_few(kind: Item, able: Sequence[Node]) -> str:
+    if len(able) < 2:
+        found = f"only {able[0].name} has" if able else "none has"
         return f"needs two nodes with DRBD, and {found} it. On the nodes: {replication.INSTALL}"
+    if len(allowed := [node.name for node in able if allows(kind, node)]) < 2:
+        found = f"only {allowed[0]}" if allowed else "none"
+        return f"needs two nodes, and of the {len(able)} with DRBD its allowedTopologies allow {found}"
     return ""
 
 

@@ -59,6 +59,8 @@ class FakeMachine:
     holder: str = ""
     unreachable: set[str] = field(default_factory=set)
     reads: int = 0
+    # A resynchronization does not end.
+    slow: bool = False
 
     # --- the kernel
 
@@ -85,6 +87,8 @@ class FakeMachine:
     def tick(self) -> None:
         """The kernel goes on, and the applications write."""
         for minor, device in self.devices.items():
+            if self.slow and device.wire:
+                continue
             self._change(minor, lambda pair: kernel.acknowledge(next(kernel.by_itself(pair), pair)))
             side = self.side(minor)
             serves = side.mounted and not side.frozen and side.disk is not Disk.NONE

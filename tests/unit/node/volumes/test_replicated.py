@@ -238,7 +238,7 @@ async def test_a_copy_on_a_failed_disk_is_rebuilt_elsewhere(role):
         await site.until(lambda: site.record.peer == failed and site.runs_on(site.record.primary) and site.findings())
         assert f"node {failed} says" in site.findings()["VolumeDegraded"].cause
         await site.until(lambda: site.is_whole() and site.record.peer != failed)
-        await site.until(lambda: list(site.findings()) == ["VolumeCopyLeft"])
+        await site.until(lambda: list(site.findings()) == ["VolumeCopyLeft", "VolumeDiskFailing"])
         site.machines[failed].disk_fails = False
         await site.until(lambda: not site.record.retired)
         assert not site.machines[failed].sizes

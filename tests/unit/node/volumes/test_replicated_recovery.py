@@ -12,7 +12,8 @@ from kybern.api.field_errors import Causes
 from kybern.api.helpers import replication
 from kybern.api.helpers.replication import Standing
 from kybern.api.kinds.apps import STATEFUL_SETS
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
+from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.api.validation import storage
 from kybern.errors import UserError
 from kybern.host import drain
@@ -305,3 +306,49 @@ async def test_an_old_copy_stays_until_its_successor_is_current_and_its_node_can
         assert old.sizes
         await site.until(lambda: site.is_whole() and not site.record.retired, within=300)
         assert site.record.copies[old.name] != identity
+
+
+@virtual
+async def test_a_copy_that_is_catching_up_is_neither_offered_nor_promoted():
+    async with Site(nodes=2).working() as site:
+        first, second = site.record.primary, site.record.peer
+        site.power_off(second)
+        await asyncio.sleep(20)
+        site.machines[second].slow = True
+        site.power_on(second)
+        await asyncio.sleep(20)
+        site.kill_agent(first)
+        assert "promote" not in site.findings()["VolumeUnavailable"].next.command
+        with pytest.raises(UserError, match="incomplete"):
+            await site.promote(second)
+
+
+@virtual
+async def test_a_failed_disk_is_called_that_and_is_a_finding_of_its_node():
+    async with Site().working() as site:
+        site.machines[failed := site.record.peer].fail_disk()
+        await asyncio.sleep(60)
+        assert "disk of its copy has failed" in site.findings()["VolumeDegraded"].cause
+        assert site.findings()["VolumeDiskFailing"].object.name == failed
+
+
+@virtual
+async def test_a_class_that_allows_one_node_is_not_told_to_install_drbd():
+    site = Site(zones="abb")
+    terms = [{"matchLabelExpressions": [{"key": wellknown.LABEL_ZONE, "values": ["a"]}]}]
+    site.client.put(STORAGE_CLASSES, {**site.client.all(STORAGE_CLASSES)[0], "allowedTopologies": terms})
+    async with site.working(whole=False):
+        await asyncio.sleep(20)
+        assert site.events("ProvisioningFailed")[0].endswith("its allowedTopologies allow only n1")
+
+
+@virtual
+async def test_a_volume_stays_on_a_cordoned_node_while_it_is_restored():
+    async with Site().working() as site:
+        old, name = site.record.primary, site.client.all(PERSISTENT_VOLUMES)[0]["metadata"]["name"]
+        await site.client.patch(PERSISTENT_VOLUMES, name, {"metadata": {"annotations": {VOLUME_HOLD: "restored"}}})
+        await drain_primary(site)
+        await asyncio.sleep(60)
+        assert site.record.primary == old
+        await site.client.patch(PERSISTENT_VOLUMES, name, {"metadata": {"annotations": {VOLUME_HOLD: None}}})
+        await site.until(lambda: site.is_whole() and site.record.primary != old)

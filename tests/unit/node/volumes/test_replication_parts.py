@@ -5,8 +5,9 @@ from ipaddress import IPv4Address
 import pytest
 
 from kybern.api.field_errors import Causes
-from kybern.api.helpers.replication import Policy, Replication
+from kybern.api.helpers.replication import Policy, Replication, Standing
 from kybern.api.validation import storage
+from kybern.clock import SystemClock
 from kybern.explain import model
 from kybern.explain.dispatch import with_reported
 from kybern.explain.kinds.replication import findings
@@ -17,6 +18,7 @@ from node.volumes.replicated.drbd import Device, Endpoints, Status
 from node.volumes.replicated.files import CopyFiles
 from node.volumes.replicated.network import rules_for
 from node.volumes.replicated.protocol import Copy, Disk, Link
+from node.volumes.replicated.upkeep import Upkeep
 from tests.unit.node.volumes.fake_drbd import FakeMachine
 
 # As Linux 6.1 prints them. A device without a connection has no protocol.
@@ -99,3 +101,10 @@ def test_why_names_a_volume_without_a_usable_copy_before_the_lost_node_of_its_po
     first = with_reported(own, list(findings(record, claim, {"n2"}))).finding
     assert first is not None
     assert first.next.command == "kybern volume promote data --to n2 --accept-data-loss -n shop"
+
+
+def test_what_a_resynchronization_has_yet_to_copy_is_no_difference():
+    machine, record = FakeMachine("n1", {}), Replication("/v", 1, "", Policy(), "n1", "n2", standing=Standing.CURRENT)
+    files = CopyFiles(machine, "/v")
+    upkeep = Upkeep(Device(machine, "v", 1, files), files, SystemClock())
+    assert upkeep.news(record, "n1", Status(Copy(link=Link.CONNECTED), "SyncTarget", 4096)) is None

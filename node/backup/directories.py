@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from pathlib import Path
 
 from kybern import atomic_file
+from kybern.api.helpers.replication import is_replicated
 from kybern.backups.errors import BackupError
 from node.backup.contents import measure
 from node.volumes import identity
@@ -71,6 +73,8 @@ def finish_restore(path: Path, original: str, new_identity: str, size: int = 0) 
 
 def remove(path: Path, expected: str) -> None:
     """Remove what a restore has left, and the directory itself if it has this identity."""
+    if is_replicated(path) and not path.parent.is_dir():
+        raise OSError(errno.ENODEV, "its replicated volume is not mounted here", str(path))
     # With its staging directory it is of a restore that died before it could give it the identity.
     ours = staging_of(path).is_dir() or (expected and identity.read(path).identity == expected)
     if ours and not path.is_symlink():

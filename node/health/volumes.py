@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from stat import S_ISDIR
 
+from kybern.api.helpers.replication import is_replicated
 from kybern.api.types import Pod
 from kybern.api.types.pods import Volume
 from kybern.explain.formatting import sentence
@@ -38,7 +39,7 @@ class VolumeCheck:
             try:
                 space = await self._agent.context.volumes.probe(path, partial(_space_of_folder, path))
             except NotADirectoryError:
-                # It is a block device.
+                # It is a block device, or a replicated volume that is not mounted.
                 continue
             except FileNotFoundError:
                 # Unless its pod has just ended.
@@ -98,6 +99,9 @@ def claims_in_use(agent: Agent) -> dict[Ref, tuple[Path, bool]]:
 
 
 def _space_of_folder(path: Path) -> Space:
+    if is_replicated(path) and not path.parent.is_dir():
+        # Its record says why, and its data is not gone.
+        raise NotADirectoryError(path)
     # Unlike `is_dir`, this passes on why a file system fails.
     if not S_ISDIR(path.stat().st_mode):
         raise NotADirectoryError(path)

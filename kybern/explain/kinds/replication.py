@@ -50,7 +50,7 @@ def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator
             f"The last comparison of the copies of {claim.name} found {record.differed >> 10} KiB that differed. "
             "The primary's blocks have replaced the others."
         )
-        step = Next(f"Check the application's data, and the disks and memory of {record.primary} and {record.peer}")
+        step = Next("Check the application's data, and the disks and memory of the nodes that had the copies")
         yield Finding("VolumeCopiesDiffered", cause, step, claim, severity=Severity.WARNING)
 
 
@@ -138,7 +138,7 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
         elif record.standing is Standing.STALE:
             why += f", and the copy on node {node} is older"
         else:
-            why += f", and the copy on node {node} cannot know alone whether it has the last writes"
+            why += f", and the copy on node {node} may lack the last writes"
     needed = [record.primary] if record.standing is Standing.STALE else list(missing)
     text = f"Bring back node {' and node '.join(needed)}, with the disk. Only if that is gone for good"
     # One that has its own files comes first.
@@ -147,7 +147,7 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
         return why, Next(f"{text}, go on with the copy on node {left}", _promote(claim, left))
     if any(node not in ready for node in record.nodes if node != needed[0]):
         return why, Next(f"{text}, an older copy can be chosen once its node is ready", "kubectl get nodes")
-    return why, Next(f"{text}, delete the claim and restore a backup", "kubectl get nodes")
+    return why, Next(f"{text}, delete the claim and restore a backup")
 
 
 def _degraded(record: Replication, claim: Ref, ready: Container[str]) -> Finding | None:

@@ -232,7 +232,9 @@ class Device:
             if checked.returncode >= _FSCK_UNCORRECTED:
                 advice = f"its file system is damaged; run `e2fsck {self._path}` there, or restore a backup"
                 raise OSError(errno.EIO, f"{advice}: {checked.stdout} {checked.stderr}")
-        await run("mount", "-t", "ext4", "-o", "errors=remount-ro,X-mount.mkdir=0700", self._path, point)
+        # Not its parents: they are missing while their disk is not mounted.
+        await run("mkdir", "-m", "700", point, check=False)
+        await run("mount", "-t", "ext4", "-o", "errors=remount-ro", self._path, point)
         self._old_errors = await self._errors() or 0
         if blank:
             await run("mkdir", "-p", "-m", "700", f"{point}/{FILES}")

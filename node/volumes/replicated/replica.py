@@ -225,7 +225,13 @@ class Replica:
             self._memory = replace(memory, term=record.term, primary=record.primary)
             with contextlib.suppress(OSError):
                 async with asyncio.timeout(_INSPECTION_INTERVAL):
-                    await self._files.remember(self._memory)
+                    if await self._is_in_place():
+                        await self._files.remember(self._memory)
+
+    async def _is_in_place(self) -> bool:
+        """Whether the folder still leads to the copy that runs: its disk may have been unmounted, or covered."""
+        found = await self._files.memory()
+        return found is not None and self._memory is not None and found.identity == self._memory.identity
 
     async def _observe(self, record: Replication) -> Status | None:
         self._status = status = await self._device.status()
@@ -255,8 +261,12 @@ class Replica:
             damaged = self._mounted and await self._device.has_errors()
             self._faults.note(Source.FILE_SYSTEM, _DAMAGED if damaged else None)
         # It works for as long as it runs, so it is given up only for a copy that is as good.
-        gone = Fault("the files of its copy have been deleted", of_copy=record.whole and copy.primary)
-        self._faults.note(Source.FILES, None if copy.disk is Disk.NONE or await self._device.has_its_files() else gone)
+        gone = Fault(
+            "the files of its copy are deleted, or their disk is not mounted", of_copy=record.whole and copy.primary
+        )
+        with contextlib.suppress(OSError):
+            present = copy.disk is Disk.NONE or (await self._device.has_its_files() and await self._is_in_place())
+            self._faults.note(Source.FILES, None if present else gone)
 
     def _repair(self, record: Replication) -> Step | None:
         """Stop the device if its next start cures a fault. To the protocol that is a power cut."""

@@ -352,3 +352,12 @@ async def test_a_volume_stays_on_a_cordoned_node_while_it_is_restored():
         assert site.record.primary == old
         await site.client.patch(PERSISTENT_VOLUMES, name, {"metadata": {"annotations": {VOLUME_HOLD: None}}})
         await site.until(lambda: site.is_whole() and site.record.primary != old)
+
+
+@virtual
+async def test_a_primary_whose_disk_is_unmounted_under_it_gives_way():
+    async with Site().working() as site:
+        machine, new = site.machines[site.record.primary], site.record.peer
+        del machine.files[f"{site.record.folder}/copy.json"]
+        await site.until(lambda: site.record.primary == new)
+        await site.until(site.is_whole)

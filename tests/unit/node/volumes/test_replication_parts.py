@@ -1,6 +1,7 @@
 """Parts of replicated volumes: what is read from DRBD, the rules around its ports, parameters and advice."""
 
 from ipaddress import IPv4Address
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,8 @@ from kybern.explain.dispatch import with_reported
 from kybern.explain.kinds.replication import findings
 from kybern.explain.model import Explanation, State
 from kybern.findings import Finding, Next, Ref
+from node.backup import directories
+from node.health import volumes
 from node.volumes.replicated import drbd
 from node.volumes.replicated.drbd import Device, Endpoints, Status
 from node.volumes.replicated.files import CopyFiles
@@ -108,3 +111,28 @@ def test_what_a_resynchronization_has_yet_to_copy_is_no_difference():
     files = CopyFiles(machine, "/v")
     upkeep = Upkeep(Device(machine, "v", 1, files), files, SystemClock())
     assert upkeep.news(record, "n1", Status(Copy(link=Link.CONNECTED), "SyncTarget", 4096)) is None
+
+
+@pytest.fixture
+def unmounted(tmp_path):
+    (tmp_path / "pvc-1_replicated/mount").mkdir(parents=True)
+    (tmp_path / "pvc-1_replicated/files").symlink_to("mount/files")
+    return tmp_path / "pvc-1_replicated/files/pvc-1_shop_data"
+
+
+def test_a_leftover_in_a_volume_that_is_not_mounted_does_not_count_as_removed(unmounted):
+    with pytest.raises(OSError, match="not mounted"):
+        directories.remove(unmounted, "identity")
+
+
+async def test_the_folder_of_a_volume_that_is_not_mounted_is_not_gone(unmounted, monkeypatch):
+    async def probe(_, work):
+        return work()
+
+    monkeypatch.setattr(volumes, "claims_in_use", lambda _: {Ref("PersistentVolumeClaim", "data"): (unmounted, True)})
+    agent = Mock()
+    agent.context.volumes.probe = probe
+    check = volumes.VolumeCheck(agent, set)
+    assert not await check.look()
+    unmounted.parent.resolve().mkdir()
+    assert [finding.reason for finding in await check.look()] == ["VolumeFailing"]

@@ -248,8 +248,10 @@ class Device:
         if await self._errors() is not None:
             # A pod with a hostPath above them, such as a log collector, has copies of these mounts. Linux drops those
             # when their directories are removed.
-            ours = [point for point in points if "/pods/" in point or point.endswith(f"{FOLDER_SUFFIX}/mount")]
-            await self._host.run("rmdir", "--", *ours, check=False)
+            own = [point for point in points if point.endswith(f"{FOLDER_SUFFIX}/mount")]
+            await self._host.run("rmdir", "--", *(point for point in points if "/pods/" in point), *own, check=False)
+            # At once: the disk may be full by the next mount.
+            await self._host.run("mkdir", "-m", "700", *own, check=False)
         try:
             await self._setup("secondary")
         except OSError as error:

@@ -36,6 +36,7 @@ log = logging.getLogger(__name__)
 # Seconds between two looks at the kernel's state, and between two at the files and the mount.
 POLL_INTERVAL, _INSPECTION_INTERVAL = 0.5, 10.0
 _API_TIMEOUT = 5.0
+_GONE = Fault("the files of its copy are deleted, or their disk is not mounted")
 _DAMAGED = Fault("its file system has errors, so its containers are killed for a check")
 
 
@@ -261,9 +262,7 @@ class Replica:
             damaged = self._mounted and await self._device.has_errors()
             self._faults.note(Source.FILE_SYSTEM, _DAMAGED if damaged else None)
         # It works for as long as it runs, so it is given up only for a copy that is as good.
-        gone = Fault(
-            "the files of its copy are deleted, or their disk is not mounted", of_copy=record.whole and copy.primary
-        )
+        gone = replace(_GONE, of_copy=record.whole and copy.primary)
         with contextlib.suppress(OSError):
             present = copy.disk is Disk.NONE or (await self._device.has_its_files() and await self._is_in_place())
             self._faults.note(Source.FILES, None if present else gone)
@@ -425,7 +424,7 @@ class Replica:
         await self.shut_down()
         if record.holds_retired:
             return False
-        if not record.keep_files:
+        if record.primary or not record.keep_files:
             await self._files.remove()
             log.info("removed %s: this node no longer has a copy of volume %s", record.folder, volume.name)
         name = self._node.name

@@ -169,7 +169,7 @@ class FakeMachine:
         self.commands.append(" ".join(words))
         if words[1] == "secondary" and self.holder:
             raise CommandError(errno.EIO, "State change failed: (-12) Device is held open by someone")
-        if words[0] not in ("umount", "rmdir"):
+        if words[0] not in ("umount", "rmdir") and words[:2] != ("mkdir", "-m"):
             self._touch(words[-1] if words[0] != "mount" else "")
         output = self._drbdsetup(*words[1:]) if words[0] == "drbdsetup" else self._program(*words)
         if output is None and check:

@@ -94,10 +94,10 @@ def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Re
             step = Next("Add one: this prints the join command", "sudo kybern token create")
             return Finding("NoNodes", "The cluster has no node.", step)
         return _by_message(message, where)
-    return _funnel(pod, nodes, where) or _at_volumes(world, pod, nodes, where) or _by_message(message, where)
+    return _funnel(pod, nodes, where) or _at_volumes(world, pod, nodes, message, where) or _by_message(message, where)
 
 
-def _at_volumes(world: ClusterState, pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding | None:
+def _at_volumes(world: ClusterState, pod: Pod, nodes: Sequence[Node], message: str, where: Ref) -> Finding | None:
     """What rules out the nodes that have the pod's data."""
     left, places = list(nodes), []
     for claim in claims_of(world, pod):
@@ -116,8 +116,12 @@ def _at_volumes(world: ClusterState, pod: Pod, nodes: Sequence[Node], where: Ref
             return Finding("VolumeElsewhere", f"No node can run it: {said}.", step)
         cause = f"No node can run it: {said}, and its nodeSelector or nodeAffinity does not allow that."
         return Finding("VolumeElsewhere", cause, edit(where, "Let it run there"))
-    finding = _funnel(pod, left, where)
-    return replace(finding, cause=f"T{said[1:]}. {finding.cause}") if finding is not None else None
+    if (finding := _funnel(pod, left, where)) is not None:
+        return replace(finding, cause=f"T{said[1:]}. {finding.cause}")
+    # The scheduler's reasons are about all nodes, and a further one would not help.
+    cause = f"T{said[1:]}, and the pod does not fit there. The scheduler says: {_told(message)}."
+    step = Next("Move what is in its way there, or relax what it asks for", f"kubectl describe node {left[0].name}")
+    return Finding(_by_message(message, where).reason, cause, step)
 
 
 def _nodes_of(volume: AnyObject, nodes: Sequence[Node]) -> list[str]:

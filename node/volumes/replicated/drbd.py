@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -14,7 +15,7 @@ from dataclasses import dataclass, field
 from kybern.api.helpers.replication import FILES, FIRST_PORT, FOLDER_SUFFIX, INSTALL, Replication
 from kybern.backoff import Backoff
 from kybern.linux import mounts_in
-from node.volumes.replicated.files import CopyFiles
+from node.volumes.replicated.files import CopyFiles, DamagedCopyError
 from node.volumes.replicated.host import Host
 from node.volumes.replicated.protocol import Copy, Disk, Link
 
@@ -23,6 +24,7 @@ _DIRECT_SINCE = 6
 # DRBD calls one program for all events. Success lets a resynchronization begin, and leaves a frozen device frozen.
 _HELPER, _NO_HELPER = "/sys/module/drbd/parameters/usermode_helper", "/bin/true"
 _DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S+)\n.* oos:(\d+))?", re.M)
+_DAMAGE = re.compile(r"No valid meta.data|device too small|smaller than requested")
 _DISKS = {
     "Inconsistent": Disk.INCONSISTENT, "Negotiating": Disk.INCONSISTENT, "Attaching": Disk.INCONSISTENT,
     "Outdated": Disk.OUTDATED, "Consistent": Disk.CONSISTENT, "UpToDate": Disk.UP_TO_DATE,
@@ -185,6 +187,10 @@ class Device:
             await run("drbdmeta", str(self._minor), "v08", loops[1], "flex-external", "apply-al")
             rate = record.policy.rebuild_rate >> 10
             await self._setup("attach", *loops, "flexible", *_DISK, f"--c-max-rate={rate}", f"--c-min-rate={rate // 4}")
+        except OSError as error:
+            if (damage := _DAMAGE.search(str(error))) is None or os.strerror(errno.EIO) in str(error):
+                raise
+            raise DamagedCopyError(errno.EINVAL, f"the files in {record.folder} are damaged: {damage[0]}") from error
         finally:
             # One that is in use goes when DRBD closes it.
             for loop in loops:

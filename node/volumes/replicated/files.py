@@ -16,6 +16,10 @@ _RESERVE = 0.1
 _MIB = 1 << 20
 
 
+class DamagedCopyError(OSError):
+    """A copy's files can be read, but make no sense."""
+
+
 class Memory(msgspec.Struct, frozen=True):
     """Written last, so a copy without it was never complete."""
 
@@ -47,7 +51,7 @@ class CopyFiles:
         try:
             return msgspec.json.decode(text, type=Memory)
         except msgspec.DecodeError as error:
-            raise OSError(errno.EINVAL, f"{self._memory} is damaged: {error}") from error
+            raise DamagedCopyError(errno.EINVAL, f"{self._memory} is damaged: {error}") from error
 
     async def exist(self) -> bool:
         """Whether the data and the metadata do."""

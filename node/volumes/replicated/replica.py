@@ -26,7 +26,7 @@ from kybern.tasks import spawn
 from node.volumes.replicated import drbd, protocol
 from node.volumes.replicated.drbd import Device, Endpoints, Status
 from node.volumes.replicated.faults import CONNECT_TIMEOUT, HANGS, Faults, Source, fault_of, is_current
-from node.volumes.replicated.files import CopyFiles, Memory
+from node.volumes.replicated.files import CopyFiles, DamagedCopyError, Memory
 from node.volumes.replicated.host import Host
 from node.volumes.replicated.protocol import Action, Copy, Disk, Facts, Link, Step
 from node.volumes.replicated.upkeep import Upkeep
@@ -380,6 +380,15 @@ class Replica:
         self._start_at = self._node.clock.monotonic() + self._restarts.next()
         self._stopping = False
         await drbd.load_module(self._node.host)
+        try:
+            await self._attach(record)
+        except DamagedCopyError:
+            if self._node.name == record.peer and record.standing is Standing.STALE and not record.keep_files:
+                # The next start makes a new one.
+                await self._files.remove()
+            raise
+
+    async def _attach(self, record: Replication) -> None:
         self._memory = await self._files.memory()
         name, exists = self._node.name, self._memory is not None and await self._files.exist()
         if self._memory is not None and self._memory.term > record.term:

@@ -14,6 +14,7 @@ from tests.unit.kybern.explain.clusters import Cluster
         ({"unschedulable": True}, {}, "kubectl uncordon n9"),
         ({"taints": [{"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}]}, {}, "kybern why node/n9"),
         ({}, {"nodeSelector": {"name": "n8"}}, "db-0"),
+        ({}, {}, "kubectl describe node n9"),
     ],
 )
 async def test_why_names_what_is_wrong_with_the_node_of_the_volume(replicated, of_node, of_pod, command):

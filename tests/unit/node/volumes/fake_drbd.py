@@ -167,6 +167,8 @@ class FakeMachine:
 
     async def run(self, *words: str, check: bool = True) -> CommandResult:
         self.commands.append(" ".join(words))
+        if words[-1] == "apply-al" and not self.sizes[words[3]]:
+            raise CommandError(errno.EIO, "No valid meta data found")
         if words[1] == "secondary" and self.holder:
             raise CommandError(errno.EIO, "State change failed: (-12) Device is held open by someone")
         if words[0] not in ("umount", "rmdir") and words[:2] != ("mkdir", "-m"):

@@ -361,3 +361,15 @@ async def test_a_primary_whose_disk_is_unmounted_under_it_gives_way():
         del machine.files[f"{site.record.folder}/copy.json"]
         await site.until(lambda: site.record.primary == new)
         await site.until(site.is_whole)
+
+
+@pytest.mark.parametrize("name", ["metadata", "copy.json"])
+@virtual
+async def test_a_stale_copy_with_a_damaged_file_is_made_again(name):
+    async with Site(nodes=2).working() as site:
+        machine, path = site.machines[site.record.peer], f"{site.record.folder}/{name}"
+        site.power_off(machine.name)
+        machine.sizes[path], machine.files[path] = 0, "\0"
+        await asyncio.sleep(20)
+        site.power_on(machine.name)
+        await site.until(site.is_whole)

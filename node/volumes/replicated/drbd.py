@@ -19,6 +19,9 @@ from node.volumes.replicated.files import CopyFiles, DamagedCopyError
 from node.volumes.replicated.host import Host
 from node.volumes.replicated.protocol import Copy, Disk, Link
 
+# Sends SIGKILL to the processes that write to a device.
+Kill = Callable[[], Awaitable[None]]
+
 _MAJOR = 147
 _DIRECT_SINCE = 6
 # DRBD calls one program for all events. Success lets a resynchronization begin, and leaves a frozen device frozen.
@@ -139,8 +142,8 @@ class Device:
         self._loops = self._loops or re.findall(r'"/dev/(loop\d+)"', await self._settings())
         return self._loops
 
-    async def wait_for_disk(self) -> None:
-        """Return once it is idle or has finished a request.
+    async def wait_for_disk(self, *, idle: bool = False) -> None:
+        """Return once it is idle; unless `idle`, also once it has finished a request.
 
         A drbdsetup that waited for it instead would hold a lock that all other devices need, and WireGuard too.
         """
@@ -148,7 +151,7 @@ class Device:
             finished, pauses = set[tuple[str, str]](), Backoff(base=0.01, cap=1.0)
             while counts := (await self._host.read(f"/sys/block/{loop}/stat")).split():
                 finished.add((counts[_READS], counts[_WRITES]))
-                if counts[_IN_FLIGHT] == "0" or len(finished) > 1:
+                if counts[_IN_FLIGHT] == "0" or (len(finished) > 1 and not idle):
                     break
                 await asyncio.sleep(pauses.next())
 
@@ -265,24 +268,40 @@ class Device:
                 raise
             raise OSError(errno.EBUSY, f"a process keeps it open; `fuser -vm {self._path}` names it") from error
 
-    async def fail_writes(self, kill: Callable[[], Awaitable[None]]) -> None:
-        """Disconnect, and end whoever writes."""
+    async def stop(self, kill: Kill, work: asyncio.Task[None] | None = None) -> None:
+        """End whoever writes, wait for the `work` that uses the file system, and remove the device."""
+        await self._fail_writes(kill)
+        if work is not None:
+            await self.finish(asyncio.wait([work]), kill)
+        await self.finish(self.demote(), kill)
+        # The kernel crashes if the thread that calls the helper outlives the device.
+        while not (await self._host.run("pgrep", "-x", "drbd_async_h", check=False)).returncode:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        await self._host.run("drbdsetup", "down", self._name)
+
+    async def finish(self, work: Awaitable[object], kill: Kill) -> None:
+        """Wait for work on a device that is being given up. If that freezes meanwhile, nobody else would free it."""
+        task = asyncio.ensure_future(work)
+        try:
+            while not (await asyncio.wait([task], timeout=0.5))[0]:
+                if (status := await self.status()) is not None and status.copy.frozen:
+                    await self._fail_writes(kill)
+            task.result()
+        finally:
+            task.cancel()
+
+    async def _fail_writes(self, kill: Kill) -> None:
         await self.disconnect()
         if (status := await self.status()) is None or not status.copy.primary:
             return
         # First: a frozen write that has reached this disk is reported as done, even after the disk is detached.
         await kill()
         if status.copy.frozen:
+            if status.copy.disk is not Disk.NONE:
+                # The kernel panics if the disk finishes a request that the forced detach has given up.
+                await self.wait_for_disk(idle=True)
             await self._setup("detach", "--force")
             await self._setup("resume-io")
-
-    async def remove(self) -> None:
-        """Remove a device that is disconnected."""
-        await self.demote()
-        # The kernel crashes if the thread that calls the helper outlives the device.
-        while not (await self._host.run("pgrep", "-x", "drbd_async_h", check=False)).returncode:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
-        await self._host.run("drbdsetup", "down", self._name)
 
     async def size(self) -> int:
         """The device's bytes."""
@@ -318,5 +337,4 @@ async def remove_all(host: Host) -> None:
         pass
 
     for _, device in (await all_devices(host)).values():
-        await device.fail_writes(nobody)
-        await device.remove()
+        await device.stop(nobody)

@@ -155,8 +155,8 @@ class Replica:
         if (status := await self._device.status()) is not None and self._owns_device:
             if status.copy.primary and not status.copy.frozen:
                 with contextlib.suppress(OSError):
-                    await self._device.demote()
-            await self._stop(self.record)
+                    await self._device.finish(self._device.demote(), self._kill)
+            await self._stop()
 
     async def _sync(self) -> bool:
         """Take one step; returns whether the next may follow at once."""
@@ -340,7 +340,7 @@ class Replica:
             case Action.START:
                 await self._start(record)
             case Action.STOP:
-                await self._stop(record)
+                await self._stop()
             case Action.CONNECT | Action.CONNECT_AS_STALE:
                 ends = await self._node.surroundings.endpoints(record)
                 await device.connect(ends, stale=action is Action.CONNECT_AS_STALE)
@@ -418,12 +418,12 @@ class Replica:
         # A request to grow that does not fit must not leave the volume with one copy.
         return await self._files.create(record.minor, record.grown)
 
-    async def _stop(self, record: Replication) -> None:
+    async def _kill(self) -> None:
+        await self._node.surroundings.kill(self.record.folder)
+
+    async def _stop(self) -> None:
         self._mounted, self._copy, self._stopping = False, None, True
-        await self._device.fail_writes(lambda: self._node.surroundings.kill(record.folder))
-        if self._work is not None:
-            await asyncio.wait([self._work])
-        await self._device.remove()
+        await self._device.stop(self._kill, self._work)
         self._owns_device, self._stopping, self._inspect_at = False, False, -math.inf
         for source in (Source.FILES, Source.WORK):
             self._faults.note(source, None)

@@ -93,8 +93,7 @@ class Replicator:
             if (status := await device.status()) is None or status.peer_is_primary:
                 return
             if status.copy.frozen or not await around.in_use(folder):
-                await device.fail_writes(partial(around.kill, folder))
-                await device.remove()
+                await device.stop(partial(around.kill, folder))
                 log.info("removed the device of volume %s, of which this node should have no copy", name)
         except OSError as error:
             log.warning("cannot remove the device of volume %s yet: %s", name, error)

@@ -81,6 +81,8 @@ async def test_a_claim_is_converted_fails_over_grows_moves_and_is_restored(lab, 
         await fail_over(site)
         await heal(site)
         await use(site)
+        # Much to write for the unmount, while the peer goes.
+        await site.type("kubectl exec db-0 -- sh -c 'mkdir -p /data/many; cd /data/many; touch $(seq 2000)'")
         await site.type(
             "kubectl delete statefulset/db pvc/data-db-0 && kubectl wait --for=delete pv --all --timeout=2m"
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import re
 from dataclasses import dataclass, field
@@ -169,6 +170,11 @@ class FakeMachine:
         self.commands.append(" ".join(words))
         if words[-1] == "apply-al" and not self.sizes[words[3]]:
             raise CommandError(errno.EIO, "No valid meta data found")
+        if words[0] == "umount":
+            # It writes, and so hangs while the device is frozen.
+            await asyncio.sleep(1)
+            while self.sides[words[-1].removesuffix("/mount")].frozen:  # noqa: ASYNC110
+                await asyncio.sleep(1)
         if words[1] == "secondary" and self.holder:
             raise CommandError(errno.EIO, "State change failed: (-12) Device is held open by someone")
         if words[0] not in ("umount", "rmdir") and words[:2] != ("mkdir", "-m"):

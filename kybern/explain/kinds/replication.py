@@ -107,7 +107,7 @@ def _is_cut_off(record: Replication, node: str) -> bool:
 
 
 def _no_connection(record: Replication) -> tuple[str, Next]:
-    text = f"Let pod traffic pass between them, and TCP port {FIRST_PORT + record.minor}. On either, see what DRBD says"
+    text = f"Let pod traffic pass between them, and keep TCP port {FIRST_PORT + record.minor} free and open. On either"
     return f"nodes {record.primary} and {record.peer} cannot connect", Next(text, "sudo dmesg | grep drbd")
 
 

@@ -1,21 +1,32 @@
-"""Installs the programs of the system that are missing. Needs nothing but Python's own library: it runs first of all.
+"""Installs the system packages that are missing, and leaves their services disabled and stopped.
 
-python3 lab/system.py run|test|conformance|vm|arm64|emulation
+This runs before there is a virtual environment, so it uses only Python's standard library.
+
+    python3 lab/system.py [--if-possible] PURPOSE...
+
+With `--if-possible`, a machine that cannot install packages or run a lab is no error: the tests say what did not run.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
-# By what for: the program that must be there, and Debian's packages that have it.
+# For each purpose: the programs that must be there, and the Debian packages that have them.
 PACKAGES: dict[str, dict[str, str]] = {
+    # For the virtual environment alone.
+    "venv": {},
+    # For a lab: `make up`.
     "run": {
         "dockerd": "docker.io",
+        "docker": "docker-cli",
         "containerd": "containerd",
         "iptables-restore": "iptables",
         "conntrack": "conntrack",
@@ -28,9 +39,17 @@ PACKAGES: dict[str, dict[str, str]] = {
         "tail": "coreutils",
         "haproxy": "haproxy",
     },
-    # With its provider, without which it does not check the providers' settings.
+    # For `make test`.
     "test": {
         "etcd": "etcd-server",
+        "etcdctl": "etcd-client",
+        "haproxy": "haproxy",
+        "ip": "iproute2",
+        "curl": "curl",
+        "git": "git",
+    },
+    # For `make test-slow`.
+    "slow": {
         "faketime": "faketime",
         "dig": "bind9-dnsutils",
         "mkfs.ext4": "e2fsprogs",
@@ -49,10 +68,10 @@ PACKAGES: dict[str, dict[str, str]] = {
         "dmsetup": "dmsetup",
         "pgrep": "procps",
         "rsync": "rsync",
-        "curl": "curl",
         "systemd-analyze": "systemd",
         "systemd-nspawn": "systemd-container",
         "sshd": "openssh-server",
+        # Without its provider, Vagrant does not check the provider's settings.
         "vagrant": "vagrant vagrant-libvirt",
         "chromium": "chromium",
     },
@@ -85,51 +104,161 @@ PACKAGES: dict[str, dict[str, str]] = {
 ADMIN_PATH = "/usr/local/sbin:/usr/sbin:/sbin:/usr/lib/cni"
 # Read by Debian's invoke-rc.d and deb-systemd-invoke before they start what was just installed.
 POLICY = Path("/usr/sbin/policy-rc.d")
+ROOT = Path("/")
+# What a lab does first. It happens in namespaces that end with the command, so it leaves nothing.
+_LAB_PROBE = "mount -t tmpfs tmpfs /tmp && cd /tmp && mkdir a b c && mount -t overlay -o lowerdir=a:b overlay c"
+_CONTAINER_HINT = "a container needs --privileged"
+
+
+def find_program(name: str) -> str | None:
+    """The path of a program, which may be in a folder that only root has on its PATH."""
+    return shutil.which(name, path=os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH)
 
 
 def missing(purposes: list[str]) -> list[str]:
     """The packages whose programs are not there."""
-    path = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
     required = {program: package for p in purposes for program, package in PACKAGES[p].items()}
-    absent = (packages for program, packages in required.items() if shutil.which(program, path=path) is None)
+    absent = (packages for program, packages in required.items() if find_program(program) is None)
     missing_packages = {package for packages in absent for package in packages.split()}
-    if {"run", "arm64", "emulation"} & set(purposes) and not _has_venv():
+    if not _has_venv():
         missing_packages.add("python3-venv")
     return sorted(missing_packages)
 
 
-def install(packages: list[str]) -> int:
-    """Install packages with apt-get; returns its exit code. Engines that are installed are not started."""
-    if shutil.which("apt-get") is None:
-        print(f"these are missing, and there is no apt-get here: {' '.join(packages)}", file=sys.stderr)
-        return 1
+def lab_obstacle() -> str:
+    """Why no lab can run here, whatever is installed; empty if nothing is in the way."""
+    if sys.platform != "linux":
+        return "this system is not Linux"
     if os.geteuid() != 0:
-        print(f"installing {' '.join(packages)} needs root: run this with sudo", file=sys.stderr)
-        return 1
-    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    added_policy = not POLICY.exists()
-    if added_policy:
-        # The lab starts engines of its own; one that the package starts would be left behind by `make down`.
-        POLICY.write_text("#!/bin/sh\nexit 101\n")
-        POLICY.chmod(0o755)
+        return "this user is not root; use sudo"
+    probe = _run("unshare", "--net", "--mount", "--pid", "--fork", "sh", "-c", _LAB_PROBE)
+    if probe.returncode != 0:
+        reason = probe.stdout.strip().partition("\n")[0]
+        return f"root may not make namespaces and overlay mounts here ({reason}); {_CONTAINER_HINT}"
+    # The first path is that of cgroup v2, and the second that of cgroup v1.
+    if not any(os.access(ROOT / "sys/fs/cgroup" / name, os.W_OK) for name in ("cgroup.procs", "memory/cgroup.procs")):
+        return f"/sys/fs/cgroup is missing or read-only; {_CONTAINER_HINT}"
+    return ""
+
+
+def install_obstacle() -> str:
+    """Why packages cannot be installed here; empty if they can."""
+    if shutil.which("apt-get") is None:
+        return "this system has no apt-get"
+    return "" if os.geteuid() == 0 else "this user is not root"
+
+
+def install(packages: list[str]) -> int:
+    """Install packages with apt-get, and return its exit code."""
+    began = time.monotonic()
+    _say("... apt-get update")
+    # One broken source fails the update, although the others may have all that is needed.
+    update = _run("apt-get", "--quiet", "update")
+    if "docker-cli" in packages and "Package: docker-cli" not in _run("apt-cache", "show", "docker-cli").stdout:
+        # Before Debian 13, the client is in the package of the engine.
+        packages = sorted({*packages, "docker.io"} - {"docker-cli"})
+    _say(f"... installing these packages and what they depend on: {' '.join(packages)}")
+    # Without --no-remove, Debian's Docker would replace a containerd that the user has from elsewhere.
+    command = ["apt-get", "--quiet", "install", "--yes", "--no-install-recommends", "--no-remove", *packages]
+    result = _run(*command, "--download-only")
+    if result.returncode == 0:
+        with _finishing(), _new_services_disabled(), _no_service_starts():
+            result = _run(*command)
+    if result.returncode == 0:
+        _say(f"✓ system packages ({time.monotonic() - began:.0f} s)")
+    else:
+        _say(update.stdout + result.stdout)
+    return result.returncode
+
+
+@contextlib.contextmanager
+def _no_service_starts() -> Iterator[None]:
+    """Keep packages from starting their services, unless the machine has a policy of its own."""
+    if os.path.lexists(POLICY):
+        yield
+        return
+    POLICY.write_text("#!/bin/sh\nexit 101\n")
     try:
-        for command in (["update"], ["install", "--yes", "--no-install-recommends", *packages]):
-            began = time.monotonic()
-            print(f"... apt-get {' '.join(command)}", file=sys.stderr, flush=True)
-            code = subprocess.run(
-                ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0", *command],
-                env=environment,
-                check=False,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-            ).returncode
-            if code != 0 and command[0] == "install":
-                return code
-            print(f"✓ apt-get {command[0]} ({time.monotonic() - began:.1f} s)", file=sys.stderr, flush=True)
+        POLICY.chmod(0o755)
+        yield
     finally:
-        if added_policy:
-            POLICY.unlink()
-    return 0
+        POLICY.unlink()
+
+
+@contextlib.contextmanager
+def _new_services_disabled() -> Iterator[None]:
+    """Disable and stop the services that are installed meanwhile. Labs and tests start their own copies."""
+    before = _services()
+    try:
+        yield
+    finally:
+        new = _services() - before
+        # This is what `systemctl disable` does, but packages make these links also where there is no systemctl.
+        links = [link for link in (ROOT / "etc/systemd").rglob("*") if link.is_symlink()]
+        enabling = [link for link in links if link.readlink().name in new]
+        units = sorted({link.readlink().name for link in enabling})
+        for link in enabling:
+            link.unlink()
+        # For System V init, S means that a run level starts the service, and K that it does not.
+        for link in list(ROOT.glob("etc/rc?.d/S[0-9][0-9]*")):
+            if link.name[3:] in new:
+                link.rename(link.with_name(f"K{link.name[1:]}"))
+        if units:
+            if (ROOT / "run/systemd/system").is_dir():
+                _run("systemctl", "daemon-reload")
+                _run("systemctl", "stop", *units)
+            _say(f"    disabled, so that they do not start at the next boot: {' '.join(units)}")
+
+
+def _services() -> set[str]:
+    """The names of the installed systemd units and init scripts."""
+    patterns = ("lib/systemd/system/*", "usr/lib/systemd/system/*", "usr/lib/systemd/user/*", "etc/init.d/*")
+    return {path.name for pattern in patterns for path in ROOT.glob(pattern)}
+
+
+def _run(*command: str) -> subprocess.CompletedProcess[str]:
+    """Run a command to its end. Both of its outputs are in `stdout`."""
+    # Without NEEDRESTART_SUSPEND, Ubuntu restarts the user's services after an installation.
+    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
+    environment["PATH"] = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
+    try:
+        return subprocess.run(
+            command,
+            env=environment,
+            check=False,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            errors="replace",
+            # Ctrl-C must not reach dpkg: see `_finishing`.
+            start_new_session=True,
+        )
+    except OSError as error:
+        return subprocess.CompletedProcess(command, 127, str(error))
+
+
+@contextlib.contextmanager
+def _finishing() -> Iterator[None]:
+    """Put an interruption off. Half-installed packages would start their services at the user's next apt-get."""
+    received: list[int] = []
+
+    def note(number: int, _frame: object) -> None:
+        received.append(number)
+        with contextlib.suppress(OSError):
+            _say("    stopping as soon as dpkg has finished")
+
+    handlers = {number: signal.signal(number, note) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    if received:
+        sys.exit(128 + received[0])
+
+
+def _say(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
 
 
 def _has_venv() -> bool:
@@ -140,17 +269,34 @@ def _has_venv() -> bool:
     return True
 
 
-def main(purposes: list[str]) -> int:
+def main(arguments: list[str]) -> int:
     """The command: installs what is missing for the named purposes."""
+    optional = "--if-possible" in arguments
+    purposes = [argument for argument in arguments if argument != "--if-possible"]
     if not purposes or not set(purposes) <= set(PACKAGES):
-        print(f"usage: python3 lab/system.py {'|'.join(PACKAGES)}...", file=sys.stderr)
+        _say(f"usage: python3 lab/system.py [--if-possible] {'|'.join(PACKAGES)}...")
         return 2
     if sys.version_info < (3, 11):  # noqa: UP036 - whatever Python is there runs this first
-        print(f"Kybern needs Python 3.11 or later; this is {sys.version.split()[0]}: make PYTHON=...", file=sys.stderr)
+        _say(f"Kybern needs Python 3.11 or later; this is {sys.version.split()[0]}: make PYTHON=...")
         return 1
+    if "run" in purposes and (obstacle := lab_obstacle()):
+        _say(f"A lab cannot run: {obstacle}.")
+        if not optional:
+            return 1
+        purposes.remove("run")
     packages = missing(purposes)
-    return install(packages) if packages else 0
+    if not packages:
+        return 0
+    if obstacle := install_obstacle():
+        _say(f"These Debian packages are missing, and cannot be installed because {obstacle}: {' '.join(packages)}")
+        if not _has_venv():
+            _say("Nothing can run without python3-venv.")
+        return 0 if optional and _has_venv() else 1
+    return install(packages)
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except KeyboardInterrupt:
+        sys.exit(128 + signal.SIGINT)

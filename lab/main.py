@@ -56,12 +56,17 @@ def up(
             help="Restore the cluster onto one master, with these arguments of `kybern backup restore`.",
         ),
     ] = "",
+    settings: Annotated[
+        list[str] | None,
+        typer.Option("--set", metavar="FIELD=VALUE", help="A setting of a new cluster. Can be given several times."),
+    ] = None,
     name: NameOption = names.DEFAULT,
 ) -> None:
     """Bring a lab up, or start the stopped daemons of a running one."""
     _root("bringing a lab up")
     progress = Progress()
-    lab = lifecycle.up(names.check(name), masters, nodes, progress, store, runtime, shlex.split(from_backup))
+    restore = shlex.split(from_backup)
+    lab = lifecycle.up(names.check(name), masters, nodes, progress, store, runtime, restore, settings or ())
     typer.echo(f"The lab is up ({progress.seconds:.1f} s). kubectl: export KUBECONFIG={lab.kubeconfig}")
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -36,11 +38,13 @@ def up(
     store: str = "",
     runtime: str = "",
     restore: Sequence[str] = (),
+    settings: Sequence[str] = (),
 ) -> Lab:
     """Bring a lab up, or start its stopped daemons.
 
     `store` selects the masters' store and `runtime` the nodes' container runtime. Omitted options come from the running
     lab, or else the defaults. With `restore`, the arguments of `kybern backup restore`, a new lab comes from a backup.
+    `settings` are the cluster settings of a new lab, each as FIELD=VALUE.
 
     Raises:
         LabError: when the name is taken by another checkout's lab, or something does not start.
@@ -59,12 +63,14 @@ def up(
     lab = _existing(names, file, progress)
     if lab is not None and restore:
         raise LabError(f"the lab {names.lab} is up", "--from-backup needs empty hosts: choose another name with --name")
+    if settings and (lab is not None or restore):
+        raise LabError("--set is only for a new, empty cluster", "`kybern config set` changes a cluster that exists")
     if lab is None:
         with progress.step(f"{masters + nodes} hosts"):
             lab = _create(names, msgspec.structs.replace(file, store=store or KYBERN_STORE, runtime=runtime or DOCKER))
         first_command = "backup restore" if restore else "init"
         with progress.step(f"certificates and configuration (kybern {first_command}, kybern join)"):
-            provision.provision(lab, restore)
+            provision.provision(lab, restore, settings)
         lab.save()  # last: a lab that has this file is complete
     _start(lab, progress)
     return lab
@@ -212,6 +218,8 @@ def _run_parallel(actions: Iterable[Callable[[], None]]) -> None:
 def down(names: Names, progress: Progress) -> teardown.Removed:
     """Take a lab down, whatever is left of it.
 
+    If the variable KYBERN_LAB_KEEP_LOGS names a folder, the logs of the daemons are copied there first.
+
     Raises:
         LabError: when it belongs to another checkout that is still there, or something cannot be removed.
     """
@@ -220,6 +228,18 @@ def down(names: Names, progress: Progress) -> teardown.Removed:
     if claim is not None and claim.folder != str(folder) and Path(claim.folder).exists():
         raise LabError(f"the lab {names.lab} belongs to {claim.folder}", "take it down there")
     with progress.step(f"taking the lab {names.lab} down"):
+        if kept := os.environ.get("KYBERN_LAB_KEEP_LOGS"):
+            _keep_logs(folder, Path(kept) / names.lab, progress)
         removed = teardown.remove(names, folder, progress.say)
         state.release(names)
     return removed
+
+
+def _keep_logs(folder: Path, target: Path, progress: Progress) -> None:
+    """Copy the logs of a lab's daemons. A failure must not keep the lab up."""
+    try:
+        for log in folder.glob("hosts/*/log/*.log"):
+            target.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(log, target / f"{log.parents[1].name}-{log.name}")
+    except OSError as error:
+        progress.say(f"the logs cannot be kept: {error}")

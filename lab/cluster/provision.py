@@ -19,7 +19,7 @@ from lab.host import commands, network
 _RESTORE_TIMEOUT = 600.0
 
 
-def provision(lab: Lab, restore: Sequence[str] = ()) -> None:
+def provision(lab: Lab, restore: Sequence[str] = (), settings: Sequence[str] = ()) -> None:
     """Write every host's configuration, and the kubeconfig that names the balancer.
 
     With `restore`, the arguments of `kybern backup restore`, the only master is restored from a backup.
@@ -38,7 +38,7 @@ def provision(lab: Lab, restore: Sequence[str] = ()) -> None:
         line = network.enter(lab.names, first, daemons.program("kybern"), "backup", "restore", *restore, *named)
         print(commands.run(*line, "--no-start", timeout=_RESTORE_TIMEOUT).rpartition("Next: ")[0], end="")
     else:
-        kybern("init", *named, "--cluster-name", lab.file.name, *members)
+        kybern("init", *named, "--cluster-name", lab.file.name, *members, *(f"--set={one}" for one in settings))
     issuer = str(lab.etc(first))
     for master in others:
         bundle = str(bundles / f"{master}.tar")

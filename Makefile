@@ -1,4 +1,4 @@
-# Kybern. `make up` brings a cluster up on this machine, `make test` runs all that CI runs; `make help` lists the rest.
+# Kybern. `make up` brings a cluster up on this machine, `make test` runs the quick tests; `make help` lists the rest.
 SHELL := /bin/bash
 # The distribution's interpreter if it is new enough: it is built for speed, and kept secure with the rest of the system.
 ifndef PYTHON
@@ -7,35 +7,36 @@ PYTHON := $(shell /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (
 endif
 VENV := .venv
 BIN := $(VENV)/bin
-RESULTS := .kybern/results
+# pip splits this at spaces, so it is a URL.
+CONSTRAINTS = $(shell $(PYTHON) -c 'import pathlib; print(pathlib.Path("constraints.txt").absolute().as_uri())')
 # Both spellings: pip takes the versions for what it builds with from the first or, when it is newer, from the second.
-PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONSTRAINT=$(CURDIR)/constraints.txt \
-       PIP_BUILD_CONSTRAINT=$(CURDIR)/constraints.txt $(BIN)/python -m pip
+PIP = PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONSTRAINT=$(CONSTRAINTS) \
+       PIP_BUILD_CONSTRAINT=$(CONSTRAINTS) $(BIN)/python -m pip
 # A line per package, so that one sees that it goes on.
 SHORT := sed -unE 's/^ *((Collecting|Building|Installing|ERROR|error).{0,80}).*/    \1/p' >&2
 PROTO := $(shell find proto -name '*.proto')
 # Many container images set it. Each of the thousands of commands and daemons that tests start would compile its modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help up down test conformance fault-store fmt lint check coverage docs site serve proto compare bench venv system clean
+.PHONY: help up down test test-slow test-long conformance fault-store fmt lint check coverage docs site serve proto compare bench venv clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
-up: system $(VENV)/.run ## Bring up three masters and two nodes, run an example on them and ask it
+up: ## Bring up three masters and two nodes, run an example on them and ask it
+	@$(PYTHON) lab/system.py run
+	@$(MAKE) --silent $(VENV)/.run
 	@$(BIN)/kybern-lab demo
 
 down: ## Take the cluster down and remove all that it made
 	@if test -x $(BIN)/kybern-lab; then $(BIN)/kybern-lab down; \
 	else echo "nothing to do: there is no $(VENV), so nothing was brought up from here"; fi
 
-system:
-	@$(PYTHON) lab/system.py run
-
 # What is needed to run, and (second) to develop and test.
 $(VENV)/.run: pyproject.toml constraints.txt hatch_build.py $(PROTO)
-	@echo "... virtual environment ($(VENV))" >&2
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@$(PYTHON) lab/system.py venv
+	@echo "... virtual environment ($(VENV)), with Python's packages and restic" >&2
+	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	@set -e -o pipefail; began=$$SECONDS; $(PIP) install --editable . 2>&1 | $(SHORT); \
 	echo "✓ virtual environment ($$((SECONDS - began)) s)" >&2
 	@$(BIN)/python -m kybern.host.restic >/dev/null || echo "backups will not work in the lab" >&2
@@ -64,57 +65,39 @@ fmt: $(VENV)/.dev ## Format the code and sort its imports
 	@$(BIN)/ruff check --quiet --fix-only --select I .
 	@$(BIN)/ruff format --quiet .
 
+# tests/tiers/parts.py says what each tier holds. Many tests wait for daemons, so more parts run than there are cores.
+JOBS ?= 3
+RUN = exec $(BIN)/python -m tests.tiers --jobs $(JOBS)
+
 lint: $(VENV)/.dev ## Types, style, import rules
-	@$(BIN)/ruff check .
-	@$(BIN)/ruff format --check .
-	@$(BIN)/mypy
-	@$(BIN)/lint-imports
+	@$(RUN) lint
 
-# A network with loopback only: the made-up addresses of unit tests may be somebody's real ones. Without root it takes
-# a user namespace; where the system allows none, the tests run as they are.
-LOOPBACK = $(shell for how in --net '--net --map-current-user --keep-caps'; do unshare $$how true 2>/dev/null \
-             && echo "unshare $$how sh -c 'PATH=\$$PATH:/sbin ip link set lo up && exec \"\$$@\"' sh" && break; done)
+check: $(VENV)/.dev ## Lint, unit and property tests: a few minutes, no root
+	@$(RUN) check
 
-check: lint ## Lint, unit and property tests: a few minutes, no root
-	@$(LOOPBACK) $(BIN)/pytest -q --tb=short --numprocesses=auto --dist=worksteal tests/unit tests/property
+.PHONY: test-tools
+test-tools: $(VENV)/.dev
+	@echo "... kubectl (.kybern/bin)" >&2
+	@$(BIN)/python -m lab.kubectl >/dev/null
+
+test: ## The quick tests, with one real cluster (PARTS=names, JOBS=n parts at a time)
+	@$(PYTHON) lab/system.py --if-possible run test
+	@$(MAKE) --silent test-tools
+	@$(RUN) $(or $(PARTS),quick)
+
+test-slow: ## Hosts with systemd, upgrades, the guides, the browser, both runtimes, VMs (PARTS, JOBS)
+	@$(PYTHON) lab/system.py run test slow
+	@$(MAKE) --silent test-tools
+	@$(RUN) $(or $(PARTS),slow)
+
+test-long: test-tools ## The suites that take hours (SUITES=names, ARGS=--list or --smallest)
+	@exec $(BIN)/python -m tests.long $(ARGS) $(SUITES)
 
 # Daemons that tests start as processes are not measured, so code that only they run counts as missed.
-COVERED ?= tests/unit tests/property tests/integration --ignore=tests/integration/ui
-coverage: $(VENV)/.dev ## Branch coverage of the tests that need no lab (COVERED=paths)
-	@$(BIN)/python -m lab.kubectl
-	@$(LOOPBACK) $(BIN)/pytest -q --tb=short --numprocesses=auto --dist=loadfile --cov --cov-report=term --cov-report=html $(COVERED)
-
-# The parts mostly wait for daemons, so JOBS of them run side by side, the longest first. Each prints when it ends.
-JOBS ?= 3
-PARTS := $(addprefix test-,machines cluster nodes integration fault unit conformance ui etcd)
-.PHONY: $(PARTS)
-
-test: ## Everything that CI runs (JOBS=n parts at a time)
-	@$(PYTHON) lab/system.py run test
-	@$(MAKE) --no-print-directory venv
-	@$(BIN)/python -m lab.kubectl
-	@rm -rf $(RESULTS)
-	@echo "... lint $(PARTS) site, $(JOBS) at a time" >&2
-	@$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync --keep-going lint $(PARTS) site
-	@$(BIN)/python -m tests.behaviours.table $(RESULTS)/*.xml > $(RESULTS)/behaviours.md && head -n 1 $(RESULTS)/behaviours.md
-
-test-unit: TESTS := tests/unit tests/property
-test-integration: TESTS := tests/integration --ignore=tests/integration/ui
-test-conformance: TESTS := tests/conformance
-test-fault: TESTS := tests/fault
-test-machines: TESTS := tests/lab/machines
-test-cluster: TESTS := tests/lab/cluster
-test-nodes: TESTS := tests/lab --ignore=tests/lab/machines --ignore=tests/lab/cluster
-test-etcd: TESTS := tests/lab/cluster -k "example_runs or scaling or loss_of_a_leader"
-test-etcd: WITH := KYBERN_TEST_STORE=etcd
-test-ui: TESTS := tests/integration/ui
-# Chromium drops its connections whenever a lab adds a link to the machine.
-test-ui test-unit: WITH = $(LOOPBACK)
-# Sets in the same order in every run, so that tests on virtual time are repeatable.
-test-unit test-integration: export PYTHONHASHSEED := 1
-
-$(PARTS): test-%: $(VENV)/.dev
-	@echo "== $@"; $(WITH) $(BIN)/pytest -q --tb=short --junitxml=$(RESULTS)/$*.xml $(TESTS)
+COVERED ?= tests/unit tests/property tests/integration --ignore=tests/integration/ui -m 'not slow'
+coverage: test-tools ## Branch coverage of the quick tests that need no lab (COVERED=paths)
+	@$(BIN)/python -m tests.tiers.loopback $(BIN)/pytest -q --tb=short --numprocesses=auto --dist=loadfile \
+		--cov --cov-report=term --cov-report=html $(COVERED)
 
 .PHONY: test-cgroup2
 test-cgroup2: $(VENV)/.dev ## The node tests in a VM with cgroup v2 and systemd (E2E=folder adds NodeConformance)

@@ -6,9 +6,10 @@ import random
 import pytest
 
 from kybern.problems import PROBLEMS, Problems
+from tests.needs import pytest_runtest_setup
 from tests.task_guard import crashes, pytest_configure, pytest_runtest_teardown
 
-__all__ = ["crashes", "pytest_configure", "pytest_runtest_teardown"]
+__all__ = ["crashes", "pytest_configure", "pytest_runtest_setup", "pytest_runtest_teardown"]
 
 
 @pytest.fixture(autouse=True)

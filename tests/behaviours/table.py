@@ -1,7 +1,8 @@
 """The conformance tests that are newer than the suite that we can run, and whether our own tests of them passed.
 
-`list.txt` has an upstream test a line, with ours; pytest's `--junitxml` files have the results. `make test` writes the
-table to `.kybern/results/behaviours.md`.
+`list.txt` has an upstream test a line, with ours; pytest's `--junitxml` files have the results.
+
+    python -m tests.behaviours.table .kybern/results/*/*/junit.xml
 """
 
 from __future__ import annotations

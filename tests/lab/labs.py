@@ -15,6 +15,8 @@ from lab.cluster import state, teardown
 from lab.host import names
 
 ROOT = Path(__file__).parents[2]
+# Options of `up` for a lab that tests no failover: on a busy machine, a daemon may be silent for many seconds.
+PATIENT = ("--set=node_grace_period=120", "--set=leader_lease=30")
 
 
 @dataclass

@@ -31,7 +31,7 @@ uvloop.run(main())
 
 
 async def test_the_time_of_day_jumps_and_the_monotonic_clock_does_not(tmp_path: Path) -> None:
-    assert clocks.library() is not None, "Debian's package faketime is not installed: python3 lab/system.py test"
+    assert clocks.library() is not None, "Debian's package faketime is not installed: python3 lab/system.py slow"
     file = tmp_path / "clock"
     clocks.jump(file, 0)
     child = await asyncio.create_subprocess_exec(

@@ -37,7 +37,7 @@ async def cluster() -> AsyncIterator[Shown]:
 async def chromium() -> AsyncIterator[Browser]:
     """The browser."""
     program = shutil.which("chromium")
-    assert program is not None, "no chromium: python3 lab/system.py test"
+    assert program is not None, "no chromium: python3 lab/system.py slow"
     async with async_playwright() as playwright:
         # Root has no sandbox; the only site that is opened is our own.
         browser = await playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])

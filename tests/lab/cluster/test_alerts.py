@@ -10,6 +10,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 SUBJECT = "Crashes deployment/web in shop"
 
 
+@pytest.mark.failover
 def test_one_alert_and_its_end_across_a_change_of_sender(cluster, tmp_path):
     create, switch_on, test = session("docs/alerts.md", "Switch them on")
     silence, silences, unsilence = session("docs/alerts.md", "Silence an alert")

@@ -7,6 +7,7 @@ import pytest
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 
 
+@pytest.mark.failover
 def test_a_stopped_master_is_named(cluster):
     def lines():
         page = json.loads(cluster.kubectl("get", "--raw", "/kybern/v1/control-plane"))

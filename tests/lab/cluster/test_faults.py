@@ -39,6 +39,7 @@ def kept(cluster: Cluster) -> set[str]:
 
 
 @pytest.mark.parametrize("daemon", ["store", "master"])
+@pytest.mark.failover
 def test_the_loss_of_a_leader_loses_no_object(cluster: Cluster, kept: set[str], daemon: str) -> None:
     lost = cluster.kill_leader(daemon)
     cluster.until(lambda: write(cluster), f"writes after the loss of the {daemon}'s leader")
@@ -53,6 +54,7 @@ def test_the_loss_of_a_leader_loses_no_object(cluster: Cluster, kept: set[str], 
     assert names(cluster) == kept
 
 
+@pytest.mark.failover
 def test_all_stores_killed_at_once_lose_nothing(cluster: Cluster, kept: set[str]) -> None:
     for master in cluster.lab.file.masters:
         cluster.command("kill", master, "store")
@@ -61,6 +63,7 @@ def test_all_stores_killed_at_once_lose_nothing(cluster: Cluster, kept: set[str]
     assert names(cluster) == kept
 
 
+@pytest.mark.failover
 def test_a_node_that_is_cut_off_is_replaced_and_nothing_runs_twice(hello: Cluster) -> None:
     hello.command("cut", "n1")
     hello.until(lambda: list(hello.ready_nodes()) == ["n2"], "n1 is NotReady")
@@ -74,8 +77,10 @@ def test_a_node_that_is_cut_off_is_replaced_and_nothing_runs_twice(hello: Cluste
     assert hello.unanswered(20) == []
 
 
-@pytest.mark.usefixtures("never_evicted")
 def test_a_killed_agent_adopts_what_runs(hello: Cluster) -> None:
+    assert set(hello.placed("app=hello")) == {"n1", "n2"}
+    # A killed agent leaves the routes as they are.
+    hello.until_routed()
     before = sorted(hello.containers("kybern/hello:1"))
     hello.command("kill", "n1", "node")
     assert hello.unanswered(20) == []
@@ -85,6 +90,7 @@ def test_a_killed_agent_adopts_what_runs(hello: Cluster) -> None:
     assert {c["restartCount"] for p in hello.pods("app=hello") for c in p["status"]["containerStatuses"]} == {0}
 
 
+@pytest.mark.failover
 def test_a_paused_leader_is_fenced_when_it_resumes(hello: Cluster) -> None:
     stopped = hello.kill_leader("master", "--signal", "STOP")
     hello.until(lambda: write(hello), "writes while the leading master is stopped")

@@ -58,8 +58,8 @@ def test_a_master_whose_disk_is_lost_joins_anew(cluster: Cluster, kept: set[str]
     cluster.until(all_serve, "all members vote")
 
 
-@pytest.mark.usefixtures("never_evicted")
 def test_certificates_are_renewed_while_everything_runs(hello: Cluster, tmp_path: Path) -> None:
+    hello.until_routed()
     lab = hello.lab
     etc = lab.etc("m1")
     on(hello, "m1", "certs", "renew", "--dir", str(etc))

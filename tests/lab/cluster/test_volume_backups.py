@@ -62,6 +62,7 @@ def runs_on(cluster, node):
     cluster.until(lambda: cluster.placed("app=backed-up") == {node: 1} and in_database(cluster, "ls /data"), node)
 
 
+@pytest.mark.failover
 def test_a_claim_is_backed_up_moved_and_restored_after_its_node_is_lost(cluster, destination):
     cluster.kubectl("apply", "-f", "-", stdin=DATABASE)
     cluster.until(lambda: in_database(cluster, "echo rows > /data/rows; ls /data"), "the database runs")
@@ -118,6 +119,7 @@ def test_a_directory_is_imported_without_a_destination(cluster, destination):
         assert refusal in cluster.try_kubectl("replace", user, "--raw", piece, "-f", f"{destination}/photo").stderr
 
 
+@pytest.mark.failover
 def test_the_virtual_address_is_certified_and_leaves_a_master_that_hangs(cluster):
     address = cluster.lab.subnet.host("m1").rpartition(".")[0] + ".230"
     pki = cluster.lab.etc("m1") / "pki"

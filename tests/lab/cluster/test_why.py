@@ -77,6 +77,7 @@ def reason(told: Any) -> str:
     return str((told["finding"] or {"reason": ""})["reason"])
 
 
+@pytest.mark.failover
 def test_every_failure_is_named_with_its_cause_and_the_next_step(failing: Cluster) -> None:
     for expected in FAILURES:
         told: dict[str, Any] = {}

@@ -68,6 +68,7 @@ def test_the_pages_about_daily_use(cluster: Cluster, tmp_path: Path) -> None:
         cluster.kubectl("delete", *secrets, "--namespace=kube-system", "--ignore-not-found")
 
 
+@pytest.mark.failover
 def test_what_to_try_on_a_lab(hello: Cluster) -> None:
     try:
         _type(hello, session("docs/lab.md", "What to try")[1:], ROOT)

@@ -10,7 +10,7 @@ import pytest
 from lab.cluster import state
 from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
-from tests.lab.labs import LabCommand
+from tests.lab.labs import PATIENT, LabCommand
 from tests.lab.node.nodes import OneNode
 
 
@@ -18,7 +18,7 @@ from tests.lab.node.nodes import OneNode
 def node(request: pytest.FixtureRequest) -> Iterator[OneNode]:
     command = LabCommand(f"n{os.getpid()}")
     try:
-        command("up", "--masters", "1", "--nodes", "1", "--runtime", request.param, timeout=300)
+        command("up", "--masters", "1", "--nodes", "1", "--runtime", request.param, *PATIENT, timeout=300)
         one_node = OneNode(command, state.open_lab(Names(command.name)), ensure_kubectl())
         # Storage drivers put sockets into the kubelet's folder, so its path must be short.
         one_node.configure(

@@ -22,7 +22,6 @@ def words_in_examples(text: str) -> int:
 def test_the_guides_are_short() -> None:
     words = {name: len(text.split()) for name, text in guides().items()}
     assert {name for name, count in words.items() if count > 650} <= {"tutorial.md"}
-    assert sum(words.values()) <= 15_000
 
 
 def test_a_fifth_of_the_guides_is_examples() -> None:

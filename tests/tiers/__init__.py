@@ -1,0 +1,1 @@
+"""Runs a tier of the tests: `make check`, `make test` and `make test-slow`."""

@@ -1,0 +1,56 @@
+"""Runs tiers or parts of the tests: `python -m tests.tiers quick`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+import time
+from dataclasses import replace
+
+from lab.paths import kybern_home
+from tests.needs import obstacle
+from tests.tiers.parts import PARTS, TIERS
+from tests.tiers.report import succeeded, summary
+from tests.tiers.running import Run
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.tiers", description=__doc__)
+    parser.add_argument("names", nargs="+", choices=[*TIERS, *PARTS], metavar="TIER|PART", help="%(choices)s")
+    parser.add_argument("--jobs", type=int, default=3, help="how many parts run at a time")
+    parser.add_argument("--only", metavar="TEST", help="run this test alone, in the surroundings of the named part")
+    options = parser.parse_args()
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
+    parts = {part.name: part for name in options.names for part in TIERS.get(name) or [PARTS[name]]}
+    if options.only:
+        if len(parts) != 1 or not all(part.is_pytest for part in parts.values()):
+            parser.error("--only takes one part that runs pytest")
+        parts = {name: replace(part, command=("pytest", options.only)) for name, part in parts.items()}
+    in_ci = os.environ.get("CI", "").lower() not in ("", "0", "false")
+
+    # Each run has a folder of its own, so that repeating a failure does not overwrite its logs.
+    folder = kybern_home() / "results" / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
+    folder.mkdir(parents=True)
+    run = Run(list(parts.values()), options.jobs, folder)
+    run.say(f"running {options.jobs} at a time: {', '.join(parts)}")
+    for need in sorted({need for part in parts.values() for need in part.needs}):
+        if reason := obstacle(need):
+            affected = ", ".join(part.name for part in parts.values() if need in part.needs)
+            run.say(f"tests in {affected} will not run, because {reason}")
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        # Under nohup, SIGHUP is ignored and must stay so.
+        if number == signal.SIGINT or signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda *_: run.interrupt())
+    run.run()
+    run.say("interrupted: the results are incomplete\n" if run.interrupted else "finished\n")
+    text = summary(run.reports, in_ci=in_ci)
+    (folder / "summary.txt").write_text(text + "\n")
+    print(text)
+    return 0 if succeeded(run.reports, in_ci=in_ci) and not run.interrupted else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

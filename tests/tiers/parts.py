@@ -1,0 +1,98 @@
+"""The parts of each tier. A part is one process: pytest on some paths, or a checker such as mypy.
+
+A test file belongs to the part with the longest path that holds it. One part has the path `tests`, so no file is left
+out. A test that is marked `slow` moves from a quick part to the part `marked-slow`.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+
+
+@dataclass(frozen=True)
+class Part:
+    """A process of a tier. The first word of its command is a program of the virtual environment."""
+
+    name: str
+    command: tuple[str, ...]
+    environment: Mapping[str, str] = field(default_factory=dict)
+    # Whether it gets a network with only loopback. The made-up addresses of unit tests may be somebody's real ones,
+    # and Chromium drops its connections whenever a lab adds a link to the machine.
+    loopback: bool = False
+    # What its tests need (tests/needs.py), as far as that is worth saying before the run begins.
+    needs: tuple[str, ...] = ()
+
+    @property
+    def is_pytest(self) -> bool:
+        return self.command[0] == "pytest"
+
+    def repeating(self, test: str) -> str:
+        """The command that repeats a test, or the whole part if `test` is empty."""
+        words = [".venv/bin/python", "-m", "tests.tiers", self.name]
+        return shlex.join([*words, "--only", test] if test else words)
+
+
+# Parts start in these orders. The quick tier begins with what reports soonest, the slow tier with what takes longest.
+_UNIT = {
+    "unit-node": ["tests/unit/node"],
+    "unit-kybern": ["tests/unit/kybern"],
+    "unit": ["tests/unit"],
+    "property": ["tests/property"],
+}
+_QUICK = {
+    "cluster": [f"tests/lab/cluster/test_{name}.py" for name in ("kubectl", "faults", "volume_backups")],
+    "store": ["tests/integration/store", "tests/conformance"],
+    "control-plane": ["tests/integration/apiserver", "tests/integration/control"],
+    "integration": ["tests"],
+}
+_SLOW = {
+    "machines": ["tests/lab/machines"],
+    "faults": ["tests/fault"],
+    "cluster-features": ["tests/lab/cluster"],
+    "guides": ["tests/lab/guides"],
+    "nodes": ["tests/lab"],
+    "network": ["tests/lab/network"],
+    "browser": ["tests/integration/ui"],
+}
+_PATHS = _UNIT | _QUICK | _SLOW
+# Sets have the same order in every run, so that tests on virtual time are repeatable.
+_REPEATABLE = {"PYTHONHASHSEED": "1"}
+
+
+def _ignoring(own: list[str], others: Mapping[str, list[str]]) -> list[str]:
+    """The arguments of pytest for the paths `own`, without what lies in them and belongs to other parts."""
+    inner = [path for paths in others.values() for path in paths if any(path.startswith(f"{o}/") for o in own)]
+    return [*own, *(f"--ignore={path}" for path in inner)]
+
+
+def _tests(name: str) -> Part:
+    paths = _PATHS[name]
+    command = ("pytest", *_ignoring(paths, _PATHS), *([] if name in _SLOW else ["-m", "not slow"]))
+    if paths[0].startswith(("tests/lab", "tests/fault")):
+        return Part(name, command, needs=("lab", "history") if paths[0].startswith("tests/lab/machines") else ("lab",))
+    return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name == "browser")
+
+
+_STYLE = [Part("ruff", ("ruff", "check", ".")), Part("format", ("ruff", "format", "--check", "."))]
+_TYPES = [Part("imports", ("lint-imports",)), Part("mypy", ("mypy",))]
+_SITE = Part("site", ("zensical", "build", "--clean", "--strict"))
+_MARKED_SLOW = Part("marked-slow", ("pytest", *_ignoring(["tests"], _SLOW), "-m", "slow"), _REPEATABLE, loopback=True)
+_ON_ETCD = Part(
+    "on-etcd",
+    ("pytest", *_QUICK["cluster"], "-k", "example_runs or test_scaling or loss_of_a_leader"),
+    {"KYBERN_TEST_STORE": "etcd"},
+    needs=("lab", "etcd"),
+)
+
+TIERS = {
+    "lint": [*_STYLE, *_TYPES],
+    "check": [*_STYLE, *map(_tests, _UNIT), *_TYPES],
+    "quick": [*_STYLE, *map(_tests, _UNIT), *_TYPES, *map(_tests, _QUICK), _SITE],
+    "slow": [*map(_tests, _SLOW), _MARKED_SLOW, _ON_ETCD],
+}
+PARTS = {part.name: part for tier in TIERS.values() for part in tier}

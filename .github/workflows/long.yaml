@@ -1,0 +1,63 @@
+# The suites that take too long for every change (CONTRIBUTING.md), each on a machine of its own.
+name: Long suites
+
+on:
+  schedule:
+    - cron: "17 1 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  suite:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        # Every suite that needs no outside input, and no program but those installed below.
+        suite:
+          - workloads
+          - requests
+          - mutants
+          - store-faults
+          - isolation
+          - endurance
+          - kubectl
+          - helm
+          - alerts
+          - quiet-alerts
+          - backup-faults
+          - cluster-faults
+          - providers
+          - compare-control-plane
+          - compare-node
+          - reboots
+          - fresh-install
+          - from-laptop
+          - replication-faults
+          - replication-guide
+          - conformance
+          - cgroup2
+          - arm64
+          - vagrant
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/tools/micromamba
+      - run: '"$RUNNER_TEMP/tools/micromamba" create --yes --prefix "$RUNNER_TEMP/helm" -c conda-forge kubernetes-helm'
+      # The suites install Debian's packages and need root over the kernel's namespaces.
+      - run: >
+          docker run --privileged --cgroupns=host --volume "$PWD:/src" --volume /tmp --volume /var/lib --workdir /src
+          --volume "$RUNNER_TEMP/tools/micromamba:/usr/local/bin/micromamba:ro"
+          --volume "$RUNNER_TEMP/helm/bin/helm:/usr/local/bin/helm:ro" debian:12
+          sh -c 'apt-get update && apt-get install --yes bubblewrap git make python3 python3-venv && chown -R root /src
+          && make test-long SUITES=${{ matrix.suite }}'
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: ${{ matrix.suite }}
+          path: .kybern/long
+          include-hidden-files: true

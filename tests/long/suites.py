@@ -1,0 +1,259 @@
+"""The table of the long suites, roughly the cheapest first."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Suite:
+    """A long suite. Its commands run in bash, in the checkout, with the virtual environment first on the PATH."""
+
+    name: str
+    covers: str
+    full: str
+    # The command that only shows that the suite still works. It is empty if the suite has one size.
+    smallest: str = ""
+    # The purposes of `lab/system.py` whose packages the suite needs.
+    purposes: tuple[str, ...] = ()
+    # Keys of PROGRAMS.
+    programs: tuple[str, ...] = ()
+    root: bool = True
+
+    def size(self, *, smallest: bool) -> str:
+        """The name of the size that runs: `smallest` or `full`."""
+        return "smallest" if smallest and self.smallest else "full"
+
+    def command(self, *, smallest: bool) -> str:
+        return self.smallest if smallest and self.smallest else self.full
+
+    def inputs(self, *, smallest: bool) -> list[str]:
+        """The variables of INPUTS that the command reads."""
+        return [name for name in INPUTS if f"${name}" in self.command(smallest=smallest)]
+
+
+# The programs that `lab/system.py` does not install, and where to get each.
+PROGRAMS = {
+    "ansible-playbook": "PyPI's ansible",
+    "bwrap": "Debian's bubblewrap",
+    "docker-compose": "conda-forge's docker-compose",
+    "helm": "conda-forge's kubernetes-helm",
+    "java": "Debian's default-jdk-headless",
+    "micromamba": "conda-forge's micromamba",
+    "node": "conda-forge's nodejs",
+}
+
+# The environment variables that name outside inputs, and what each names.
+INPUTS = {
+    "COMPOSE_PROJECTS": "a folder of Compose files",
+    "FABRIC8_JARS": "a folder with the jars of fabric8's kubernetes-client and its dependencies",
+    "JAVASCRIPT_CLIENT": "a folder in which npm has installed @kubernetes/client-node",
+    "MANIFESTS": "a folder of Kubernetes manifests",
+}
+
+_LAB = ("run", "test")
+_LAB_WITH_TOOLS = (*_LAB, "slow")
+
+SUITES = (
+    Suite(
+        "compose",
+        "any Compose files, against `docker compose config`",
+        full='python -m tests.compose "$COMPOSE_PROJECTS"',
+        smallest="python -m tests.compose tests/unit/kybern/compose/files examples",
+        programs=("docker-compose",),
+        root=False,
+    ),
+    Suite(
+        "workloads",
+        "the controllers under random faults",
+        full="python -m tests.property.master.workloads 0 100",
+        smallest="python -m tests.property.master.workloads 0 0",
+        root=False,
+    ),
+    Suite(
+        "requests",
+        "random requests from the OpenAPI document",
+        full="KYBERN_REQUESTS=20000 pytest tests/integration/rest/test_any_request.py",
+        smallest="pytest tests/integration/rest/test_any_request.py",
+        root=False,
+    ),
+    Suite(
+        "mutants",
+        "whether the tests notice mutants of the code that deletes data or grants access",
+        full="python -m tests.mutants",
+        smallest="python -m tests.mutants garbage-collection --sample 1",
+        programs=("bwrap",),
+        root=False,
+    ),
+    Suite(
+        "store-faults",
+        "the store's answers under load and faults",
+        full="python -m tests.fault.store --rounds 20",
+        smallest="python -m tests.fault.store --rounds 1 --seed 1",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "isolation",
+        "isolation of tenants, and event-loop stalls",
+        full="python -m tests.fault.isolation --seed 1 --objects 500",
+        smallest="python -m tests.fault.isolation --seed 1 --objects 3",
+        purposes=_LAB,
+    ),
+    Suite(
+        "manifests",
+        "any manifests: applied twice, run with stand-in images, deleted",
+        full='python -m tests.manifests "$MANIFESTS"',
+        smallest="python -m tests.manifests tests/manifests",
+        purposes=_LAB,
+    ),
+    Suite(
+        "endurance",
+        "a node through restarts and churn, on both runtimes",
+        full="KYBERN_TEST_SIZE=50,200,10 pytest -s tests/lab/node/test_endurance.py",
+        smallest="pytest -s tests/lab/node/test_endurance.py",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "kubectl",
+        "every verb of kubectl",
+        full="python -m tests.clients tests/clients/kubectl.sh",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "helm",
+        "a chart with a CRD, hooks and a test",
+        full="python -m tests.clients tests/clients/helm.sh",
+        purposes=_LAB,
+        programs=("helm",),
+    ),
+    Suite(
+        "ansible",
+        "the modules of Ansible's kubernetes.core",
+        full="python -m tests.clients ansible-playbook tests/clients/ansible.yaml",
+        purposes=_LAB,
+        programs=("ansible-playbook", "helm"),
+    ),
+    Suite(
+        "javascript",
+        "the JavaScript client",
+        full='python -m tests.clients env --chdir="$JAVASCRIPT_CLIENT" node "$PWD/tests/clients/javascript.mjs"',
+        purposes=_LAB,
+        programs=("node",),
+    ),
+    Suite(
+        "java",
+        "the Java client fabric8",
+        full='python -m tests.clients java --class-path "$FABRIC8_JARS/*" tests/clients/Fabric8.java',
+        purposes=_LAB,
+        programs=("java",),
+    ),
+    Suite(
+        "alerts",
+        "a catalogue of faults that must each send one true alert",
+        full="python -m tests.fault.alerts",
+        smallest="python -m tests.fault.alerts node-loses-power",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "quiet-alerts",
+        "ordinary work that must send no alert",
+        full="python -m tests.fault.alerts --quiet 1h",
+        smallest="python -m tests.fault.alerts --quiet 1s",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "backup-faults",
+        "backups, restores and moves while daemons and hosts die, disks fill and the destination vanishes",
+        full="python -m tests.fault.backups --faults 200",
+        smallest="python -m tests.fault.backups --faults 1 --seed 1",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "cluster-faults",
+        "workloads while hosts are cut, paused, killed, rebooted and cloned, and the store is restored",
+        full="python -m tests.fault.cluster --faults 200",
+        smallest="python -m tests.fault.cluster --faults 1 --seed 1 --nodes 2 --longest 10",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "providers",
+        "real daemons at a provider and behind two NATs",
+        full="pytest -s tests/lab/network/whole_cluster.py",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "compare-control-plane",
+        "the API server, scheduler and controllers against those of Kubernetes",
+        full="python -m tests.compare",
+        smallest="python -m tests.compare --area deployment --count 1 --seed 1",
+        purposes=_LAB_WITH_TOOLS,
+        programs=("micromamba",),
+    ),
+    Suite(
+        "compare-node",
+        "the agent against the real kubelet",
+        full="python -m tests.compare.node",
+        smallest="python -m tests.compare.node --count 1 --seed 1",
+        purposes=_LAB_WITH_TOOLS,
+        programs=("micromamba",),
+    ),
+    Suite(
+        "reboots",
+        "reboots of three hosts with systemd, under load",
+        full="pytest -s tests/lab/machines/reboots.py",
+        smallest="pytest -s tests/lab/machines/reboots.py -k rolling_reboot",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "fresh-install",
+        "installing on a bare Debian 13",
+        full="python -m tests.lab.machines.fresh --suite trixie",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
+        "from-laptop",
+        "`kybern cluster` on bare systems with apt, sudo and a jump host, while `up` is killed at random points",
+        full="python -m tests.lab.machines.from_laptop",
+        smallest="python -m tests.lab.machines.from_laptop --rounds 1 --kills 0",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
+        "replication-faults",
+        "PostgreSQL on real DRBD under faults, in emulated machines",
+        full="python -m tests.fault.replication --faults 200",
+        smallest="python -m tests.fault.replication --faults 1 --seed 1 --masters 1",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "replication-guide",
+        "the guide on replicated volumes, with the real agent in emulated machines",
+        full="pytest -s tests/fault/replication/whole_nodes.py",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "conformance",
+        "Kubernetes' own end-to-end suite, which is built first",
+        full="python -m tests.e2e",
+        smallest="python -m tests.e2e --focus 'Pods should be submitted and removed'",
+        purposes=("run", "conformance"),
+    ),
+    Suite(
+        "cgroup2",
+        "the node on cgroup v2 with the systemd driver, in an emulated machine",
+        full="tests/vm/run.sh",
+        smallest="tests/vm/run.sh tests/lab/runtime/test_cni.py",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
+        "arm64",
+        "installing, the example and a volume backup on arm64, in an emulated machine",
+        full="tests/vm/arm64.sh",
+        purposes=("arm64",),
+    ),
+    Suite(
+        "vagrant",
+        "the Vagrantfile, with emulated machines",
+        full="vagrant/emulate.sh",
+        purposes=("emulation",),
+    ),
+)

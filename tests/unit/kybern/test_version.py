@@ -19,18 +19,13 @@ def sources(tmp_path):
     return tmp_path
 
 
-def test_a_checkout_is_named_by_its_commit(sources):
-    def git(*words):
-        command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *words]
-        return subprocess.run(command, cwd=sources, check=True, capture_output=True, text=True).stdout
-
-    git("init")
-    git("add", ".")
-    git("commit", "--message=first")
-    commit = git("rev-parse", "HEAD")[:10]
-    assert build_of(sources) == f"g{commit}"
-    (sources / "kybern/module.py").write_text("a = 2")
-    assert build_of(sources) == f"g{commit}.dirty"
+def test_a_checkout_is_named_by_what_git_says_or_by_its_digest_if_git_is_missing(sources, monkeypatch):
+    (sources / ".git").mkdir()
+    monkeypatch.setenv("PATH", str(sources))
+    assert build_of(sources).startswith("src.")
+    (sources / "git").write_text("#!/bin/sh\necho 1a2b3c4d5e.dirty\n")
+    (sources / "git").chmod(0o755)
+    assert build_of(sources) == "g1a2b3c4d5e.dirty"
 
 
 def test_sources_without_git_are_named_by_their_digest(sources):

@@ -1,0 +1,1 @@
+"""Writes the archive of a release, with the daemons and commands of that release."""

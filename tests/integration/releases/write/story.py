@@ -1,0 +1,131 @@
+"""Uses a lab that runs a release, as a user would, and collects the files that the release has written."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import shutil
+import signal
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+import yaml
+
+from lab.cluster import daemons
+from lab.cluster.state import Lab
+from lab.environment import environment
+from tests import image_archives
+from tests.integration.releases.catalog import DESTINATION, HOME, LAYER, Format
+
+_STOP_TIMEOUT = 60
+_COMMAND_TIMEOUT = 900
+
+
+@dataclass
+class Story:
+    """The lab has one master and one node. The release's commands are on the PATH."""
+
+    lab: Lab
+    formats: set[Format]
+    output: Path
+
+    def play(self) -> None:
+        self._snapshot_often()
+        if Format.ENCRYPTION in self.formats:
+            self._encrypt()
+        self._shell('kubectl apply -f "$HERE/objects.yaml"; kubectl rollout status deployment/shop')
+        if Format.SETTINGS in self.formats:
+            self._shell("kybern config set node_grace_period=90 volume_backup.keep_monthly=2")
+        if Format.LOCAL_VOLUMES in self.formats:
+            self._shell("""kubectl apply -f "$HERE/volume.yaml"
+                kubectl wait pod/writer --for=jsonpath={.status.phase}=Succeeded --timeout=5m
+                kubectl delete pod/writer""")
+        if Format.IMAGES in self.formats:
+            (HOME / "shop.tar").write_bytes(image_archives.saved("shop:1", LAYER))
+            self._shell(f"kybern image push --archive {HOME}/shop.tar")
+        if Format.VOLUME_BACKUPS in self.formats:
+            DESTINATION.mkdir()
+            self._shell(f"kybern config set volume_backup.destination={DESTINATION}; kybern volume backup data")
+        if Format.CLUSTER_BACKUPS in self.formats:
+            self._shell("kybern backup run")
+        self._stop("m1", "master")
+        self._stop("n1", "node")
+        self._collect_store()
+        self._collect_files()
+        if Format.REPLICATION in self.formats:
+            self._shell('python "$HERE/without_lab.py" replication replication.json')
+        if Format.CLUSTER_FILE in self.formats:
+            self._shell('python "$HERE/without_lab.py" cluster-file machines.yaml')
+
+    def _snapshot_often(self) -> None:
+        """With the default settings, so small a store would have only a log."""
+        path = self.lab.etc("m1") / "store.yaml"
+        original = path.read_text()
+        path.write_text(yaml.safe_dump(yaml.safe_load(original) | {"snapshot_entries": 20}))
+        self._restart("store")
+        path.write_text(original)
+
+    def _encrypt(self) -> None:
+        """Use each algorithm for one resource. The command chooses the algorithm for Secrets."""
+        self._shell('kybern encryption enable --dir "$KYBERN_DIR"')
+        path = self.lab.etc("m1") / "pki/encryption.key"
+        keys = yaml.safe_load(path.read_text())
+        for resource, algorithm in (
+            ("configmaps", "aescbc"),
+            ("services", "secretbox"),
+            ("deployments.apps", "aesgcm"),
+        ):
+            key = {"name": resource, "secret": base64.b64encode(os.urandom(32)).decode()}
+            providers = [{algorithm: {"keys": [key]}}, {"identity": {}}]
+            keys["resources"].append({"resources": [resource], "providers": providers})
+        path.write_text(yaml.safe_dump(keys))
+        self._restart("master")
+
+    def _collect_store(self) -> None:
+        # With its original settings the store takes no more snapshots, so the last writes are only in the log.
+        self._restart("store")
+        self._shell("""export ETCDCTL_DIAL_TIMEOUT=60s ETCDCTL_COMMAND_TIMEOUT=60s
+            etcdctl put /test/changed first; etcdctl put /test/changed second
+            etcdctl put /test/deleted gone; etcdctl del /test/deleted
+            etcdctl put /test/leased held --lease "$(etcdctl lease grant 86400 | cut -d ' ' -f 2)"
+            etcdctl get --prefix / --write-out json >keys.json
+            kybern store snapshot save store.snapshot""")
+        self._stop("m1", "store", signal.SIGKILL)
+        shutil.copytree(self._data_dir("m1", "store"), self.output / "store")
+
+    def _collect_files(self) -> None:
+        (self.output / "etc").mkdir()
+        for host, pattern in (("m1", "*.yaml"), ("m1", "pki/encryption.key"), ("n1", "node.yaml")):
+            for path in self.lab.etc(host).glob(pattern):
+                shutil.copy(path, self.output / "etc")
+        transient = shutil.ignore_patterns("pods", "restic-cache", "*.sock")
+        shutil.copytree(self._data_dir("n1", "node"), self.output / "node", ignore=transient)
+        if Format.LOCAL_VOLUMES in self.formats:
+            volumes = self.lab.folder / "volumes/n1"
+            shutil.copytree(volumes, self.output / "volumes", symlinks=True)
+            attributes = {
+                path.name: {name: os.getxattr(path, name).decode() for name in os.listxattr(path)}
+                for path in volumes.iterdir()
+            }
+            (self.output / "attributes.json").write_text(json.dumps(attributes))
+        if Format.VOLUME_BACKUPS in self.formats:
+            # The reserve is megabytes of padding for a full disk.
+            shutil.copytree(DESTINATION, self.output / "backups", ignore=shutil.ignore_patterns("*reserve*"))
+
+    def _data_dir(self, host: str, daemon: str) -> Path:
+        return Path(yaml.safe_load((self.lab.etc(host) / f"{daemon}.yaml").read_text())["data_dir"])
+
+    def _stop(self, host: str, daemon: str, ending: signal.Signals = signal.SIGTERM) -> None:
+        survivor = daemons.stop(self.lab, host, daemon, ending, _STOP_TIMEOUT)
+        assert survivor is None, f"{daemon} on {host} did not stop"
+
+    def _restart(self, daemon: str) -> None:
+        self._stop("m1", daemon)
+        daemons.start(self.lab, "m1", daemon)
+        daemons.wait_ready(self.lab, "m1", daemon)
+
+    def _shell(self, script: str) -> None:
+        variables = {**os.environ, **environment(self.lab), "HERE": str(Path(__file__).parent)}
+        subprocess.run(["bash", "-exc", script], cwd=self.output, env=variables, check=True, timeout=_COMMAND_TIMEOUT)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import base64
+import io
 import json
 import lzma
 import subprocess
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -27,9 +29,7 @@ class Stored:
     """The files are in `folder`. `pairs` are the keys that the release's store had at `revision`."""
 
     def __init__(self, release: str, folder: Path) -> None:
-        # A bare system has no xz program, and Debian 12's tarfile lacks the filter that later Pythons ask for.
-        archive = lzma.decompress(archive_of(release).read_bytes())
-        subprocess.run(["tar", "--extract", "--no-same-owner", "--file=-"], input=archive, cwd=folder, check=True)
+        _unpack(release, folder)
         self.release = release
         self.folder = folder
         answer = json.loads((folder / "keys.json").read_bytes())
@@ -56,3 +56,12 @@ class Stored:
         for key, value in self.values.items():
             await store.txn([], [Put(key, value)])
         return store
+
+
+def _unpack(release: str, folder: Path) -> None:
+    # A bare system has no xz program, and Debian 12's tarfile lacks the extraction filter that later Pythons ask for.
+    content = lzma.decompress(archive_of(release).read_bytes())
+    with tarfile.open(fileobj=io.BytesIO(content)) as archive:
+        # Each restic repository has 256 directories, mostly empty, which would take longer than the test.
+        files = [member.name for member in archive if not member.isdir()]
+    subprocess.run(["tar", "--extract", "--no-same-owner", "--file=-", *files], input=content, cwd=folder, check=True)

@@ -172,7 +172,7 @@ SUITES = (
         "cluster-faults",
         "workloads while hosts are cut, paused, killed, rebooted and cloned, and the store is restored",
         full="python -m tests.fault.cluster --faults 200",
-        smallest="python -m tests.fault.cluster --faults 1 --seed 1 --nodes 2 --longest 10",
+        smallest="python -m tests.fault.cluster --faults 2 --seed 1 --nodes 2 --longest 10",
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(
@@ -193,7 +193,7 @@ SUITES = (
         "compare-node",
         "the agent against the real kubelet",
         full="python -m tests.compare.node",
-        smallest="python -m tests.compare.node --count 1 --seed 1",
+        smallest="python -m tests.compare.node --area environment --count 1 --seed 1",
         purposes=_LAB_WITH_TOOLS,
         programs=("micromamba",),
     ),

@@ -158,9 +158,12 @@ ok response:200 k logs deployment/web
 ok created k run reader --image=$BOX --restart=Never --stdin --attach=false -- sh -c 'read -r a; echo got $a'
 ok 'condition met' k wait --for=condition=Ready pod/reader $WAIT
 ok 'got typed' k attach -i reader <<<typed
-ok 'sleep 3600' k debug box -i --image=$BOX --target=box --profile=general -- sh -c 'read -r a; ps' <<<go
+# A debug container has no stdinOnce, so the end of the input would detach before the output comes. This pipe stays open.
+mkfifo keyboard
+typing() { { echo go >&0; "$@"; } <>keyboard; }
+ok 'sleep 3600' typing k debug box -i --image=$BOX --target=box --profile=general -- sh -c 'read -r a; ps'
 ok '' k debug box --image=$BOX --copy-to=copy --profile=general -- true
-ok '^etc' k debug "node/$NODE" -i --image=$BOX --profile=general -- sh -c 'read -r a; ls -1 /host' <<<go
+ok '^etc' typing k debug "node/$NODE" -i --image=$BOX --profile=general -- sh -c 'read -r a; ls -1 /host'
 ok "$NODE +[0-9]+m" k top node
 ok 'box +[0-9]+m' k top pod
 

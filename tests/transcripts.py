@@ -4,7 +4,8 @@ A page that begins with `MARK` is typed on a lab by tests/lab/guides. It is made
 
 - a fenced block with `title="NAME"` is a file that the reader saves;
 - a `console` block has commands after `$ `, each followed by what it prints. A line `...` stands for any lines;
-- a comment `<!-- $ COMMAND -->` is what the reader has done already, or waits for. It is repeated until it succeeds.
+- a comment `<!-- $ COMMAND -->` is what the reader has done already. It runs once, and must succeed;
+- a comment `<!-- until: COMMAND -->` is what the reader waits for. It changes nothing, and runs until it succeeds.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ MARK = "<!-- A test types this page: see tests/transcripts.py. -->"
 
 _PARTS = re.compile(
     r'^```\w+ title="(?P<name>[\w.-]+)"\n(?P<file>.*?)^```$|^```console\n(?P<console>.*?)^```$'
-    r"|^<!-- \$ (?P<hidden>[^\n]*) -->$",
+    r"|^<!-- \$ (?P<hidden>[^\n]*) -->$|^<!-- until: (?P<until>[^\n]*) -->$",
     re.MULTILINE | re.DOTALL,
 )
 _COMMAND = re.compile(r"^\$ (?P<line>(?:.*\\\n)*.*)\n(?P<output>(?:(?!\$ ).*\n)*)", re.MULTILINE)
@@ -49,6 +50,10 @@ class Hidden(NamedTuple):
     line: str
 
 
+class Until(NamedTuple):
+    line: str
+
+
 class Command(NamedTuple):
     line: str
     output: str
@@ -56,12 +61,14 @@ class Command(NamedTuple):
     offset: int
 
 
-def steps(page: str) -> Iterator[File | Hidden | Command]:
+def steps(page: str) -> Iterator[File | Hidden | Until | Command]:
     for part in _PARTS.finditer(page):
         if part["name"]:
             yield File(part["name"], part["file"])
         elif part["hidden"]:
             yield Hidden(part["hidden"])
+        elif part["until"]:
+            yield Until(part["until"])
         else:
             for command in _COMMAND.finditer(part["console"]):
                 yield Command(command["line"], command["output"], part.start("console") + command.start("output"))

@@ -16,20 +16,26 @@ from lab.cluster.state import Lab
 from lab.environment import environment
 from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
-from tests.transcripts import Command, File, Hidden, shows, steps, with_outputs
+from tests.transcripts import Command, File, Hidden, Until, shows, steps, with_outputs
 from tests.waiting import eventually
 
 TIMEOUT = 120.0
-# A reader types these again until the cluster has got there.
-_LOOKS = re.compile(
-    r"kubectl (?:\S+ )*?(?:get|logs|top|auth|exec)\b|kybern (?:why|status|logs|simulate|\w+ (?:list|get))\b|curl "
-)
+POLL_INTERVAL = 0.5
+# These show a state that the cluster reaches by itself, a moment after the command before.
+_LISTINGS = re.compile(r"kubectl (?:-\S+ \S+ )*(?:get|top)\b|kybern \w+ (?:list|get)\b")
+# So do these, and their exit code is a part of the answer: not healthy, not allowed, or not reachable.
+_PROBES = re.compile(r"kybern (?:why|status)\b|kubectl .*\bauth can-i |curl |kubectl exec .* wget ")
 _TIDY = (
     "kubectl delete deploy,sts,cronjob,job,hpa,pdb,rolebinding,secret,ingress,networkpolicy,pvc,pod --all"
     " --grace-period=1 --wait=false"
     " && kubectl delete service --field-selector metadata.name!=kubernetes"
-    ' && test -z "$(kubectl get pod,pvc --all-namespaces --output name)"'
 )
+_IS_TIDY = 'left=$(kubectl get pod,pvc --all-namespaces --output name) && echo "$left" && test -z "$left"'
+
+
+def is_worth_waiting(line: str, exit_code: int) -> bool:
+    """Whether a reader types a command again when it has printed something else than the page shows."""
+    return bool(_PROBES.match(line) or (exit_code == 0 and _LISTINGS.match(line)))
 
 
 class Reader:
@@ -61,13 +67,16 @@ class Reader:
                     case File(name, text):
                         (self._folder / name).write_text(text)
                     case Hidden(line):
-                        self._insist(line)
+                        self._run_checked(line)
+                    case Until(line):
+                        self._wait_until(line)
                     case Command() if (printed := self._type(step, patience or TIMEOUT)) is not None:
                         different[step] = printed
                         if patience is None:
                             break
         finally:
-            self._insist(_TIDY)
+            self._run_checked(_TIDY)
+            self._wait_until(_IS_TIDY)
         return different
 
     def _type(self, command: Command, seconds: float) -> str | None:
@@ -77,17 +86,20 @@ class Reader:
             # `kybern why` and refusals fail on purpose, and say so.
             if shows(command.output, printed) and (code == 0 or printed):
                 return None
-            if not _LOOKS.match(command.line) or time.monotonic() > deadline:
+            if not is_worth_waiting(command.line, code) or time.monotonic() > deadline:
                 return printed
-            time.sleep(0.3)
+            time.sleep(POLL_INTERVAL)
 
-    def _insist(self, line: str) -> None:
+    def _run_checked(self, line: str) -> None:
+        code, printed = self._run(line)
+        assert code == 0, f"$ {line}\n{printed}"
+
+    def _wait_until(self, line: str) -> None:
         def succeeds() -> bool:
-            code, printed = self._run(line)
-            assert code == 0, printed
+            self._run_checked(line)
             return True
 
-        eventually(succeeds, timeout=TIMEOUT, interval=0.3, retry_on=(AssertionError,))
+        eventually(succeeds, timeout=TIMEOUT, interval=POLL_INTERVAL, retry_on=(AssertionError,))
 
     def _run(self, line: str) -> tuple[int, str]:
         done = subprocess.run(

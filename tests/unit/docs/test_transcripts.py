@@ -4,9 +4,30 @@ from __future__ import annotations
 
 import pytest
 
-from tests.transcripts import Command, File, Hidden, shows, steps, with_outputs
+from tests.lab.guides.reader import is_worth_waiting
+from tests.transcripts import Command, File, Hidden, Until, shows, steps, with_outputs
 
 PAGE = '```yaml title="a.yaml"\na: 1\n```\n<!-- $ wait -->\n```console\n$ one \\\n  more\n$ two\nold\n\ntext\n```\n'
+
+
+def test_a_hidden_step_is_a_wait_only_if_it_says_so():
+    assert list(steps("<!-- $ one -->\n<!-- until: two -->\n")) == [Hidden("one"), Until("two")]
+
+
+@pytest.mark.parametrize(
+    ("line", "exit_code", "repeated"),
+    [
+        ("kubectl -n shop get deployments", 0, True),
+        ("curl -s http://$NODE:8000", 7, True),
+        ("kybern why deployment/web", 1, True),
+        ("kubectl get pod db-0", 1, False),
+        ("kubectl logs job/trial", 1, False),
+        ("kubectl exec db-0 -- sh -c 'echo hello > /data/note'", 1, False),
+        ("kubectl create role reader --verb get", 0, False),
+    ],
+)
+def test_the_reader_waits_for_a_state_but_repeats_no_change_and_no_error(line, exit_code, repeated):
+    assert is_worth_waiting(line, exit_code) == repeated
 
 
 def test_a_page_is_files_hidden_steps_and_commands_whose_output_can_be_replaced():

@@ -295,7 +295,7 @@ class IngressServer:
             snapshot.ingresses,
             snapshot.services,
             snapshot.secrets,
-            folder=str(self._folder.path),
+            folder=self._folder.path_in_config,
             ports=self._ports,
             passwords=snapshot.passwords,
             cluster=snapshot.cluster,

@@ -17,7 +17,7 @@ async def validate(folder: ConfigDirectory, text: str) -> str:
     """Why HAProxy refuses a configuration; empty if it accepts it."""
     path = await asyncio.to_thread(folder.trial, text)
     try:
-        await run_tool("", PROGRAM, "-c", "-f", str(path), package=PROGRAM)
+        await run_tool("", PROGRAM, "-C", str(folder.path), "-c", "-f", str(path), package=PROGRAM)
     except RoutingError as error:
         return str(error)
     return ""

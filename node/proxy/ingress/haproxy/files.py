@@ -19,6 +19,7 @@ from node.proxy.ingress.config.certificates import file_prefix
 from node.proxy.ingress.config.compiler import CONFIG, JAIL, Files
 
 DEFAULT_CERTIFICATE = "default.pem"
+_PLAIN_PATH = re.compile(r"[\w./-]+", re.ASCII)
 
 
 @dataclass(frozen=True)
@@ -34,6 +35,8 @@ class ConfigDirectory:
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
+        # A list of certificates has no way to quote a space. HAProxy runs in this directory, so /proc leads here too.
+        self.path_in_config = str(self.path) if _PLAIN_PATH.fullmatch(str(self.path)) else "/proc/self/cwd"
 
     def prepare(self, now: datetime) -> None:
         """Make the directory, the workers' root, and the certificate for hosts without one."""
@@ -53,9 +56,9 @@ class ConfigDirectory:
         for name, text in contents.items():
             if not (self.path / name).exists():
                 atomic_file.write(self.path / name, text.encode())
-        mention = re.compile(rf"{re.escape(str(self.path))}/([a-z0-9]+\.(?:map|list|lua))")
+        mention = re.compile(rf"{re.escape(self.path_in_config)}/([a-z0-9]+\.(?:map|list|lua))")
         # A user's regular expression or rewrite may look like one of these paths.
-        text = mention.sub(lambda match: f"{self.path}/{names.get(match[1], match[1])}", files.texts[CONFIG])
+        text = mention.sub(lambda match: f"{self.path_in_config}/{names.get(match[1], match[1])}", files.texts[CONFIG])
         return Staged(text, frozenset(contents))
 
     def trial(self, text: str) -> Path:
@@ -70,7 +73,10 @@ class ConfigDirectory:
         for path, pem in zip(paths, pems, strict=True):
             path.touch(mode=0o600)
             path.write_text(pem)
-        binds = [f"  bind :{1 + number % 65535} ssl crt {path}\n" for number, path in enumerate(paths)]
+        binds = [
+            f"  bind :{1 + number % 65535} ssl crt {self.path_in_config}/{path.name}\n"
+            for number, path in enumerate(paths)
+        ]
         return "".join(["frontend trial\n  timeout client 1s\n  bind :1\n", *binds])
 
     def current(self) -> str:

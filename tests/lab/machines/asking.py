@@ -9,6 +9,7 @@ from tests.lab.machines.hosts import CHECKOUT, Host
 from tests.manual import typed
 
 ADMIN = "export KUBECONFIG=/etc/kybern/admin.kubeconfig; "
+WAIT = ADMIN + "kubectl wait --timeout=4m"
 # Written by the system, the engines (whose settings stay, as the manual says), kubectl, apt and the tests themselves.
 _OF_OTHERS = re.compile(
     rf"{CHECKOUT}|etc/docker|var/lib/(docker|containerd|dpkg|apt)|var/(cache|backups|tmp)|root/\.kube|.*__pycache__"
@@ -32,13 +33,19 @@ def containers(host: Host, name: str = "kyb") -> list[str]:
     return sorted(host(f"docker ps --quiet --no-trunc --filter name={name}").split())
 
 
-def until_serving(host: Host, daemons: int) -> None:
-    """Wait until the cluster has that many daemons, and all of them serve."""
-    serving, down = '$(grep -c " Serving " <<<$said)', 'grep -E ":[0-9]+ +(Down|NotServing|NotReady) " <<<$said'
-    # Its exit code also follows the workloads.
-    host.insist(
-        f'said=$({typed("sudo kybern status")} || true) && echo "$said" && [ {serving} = {daemons} ] && ! {down}'
-    )
+def until_serving(host: Host, daemons: int, *, down: int = 0) -> None:
+    """Wait until that many daemons serve, only `down` others do not, and the store has a leader."""
+    # The exit code of `kybern status` also follows the findings.
+    host.wait_until(f"""set -e; table=$({typed("sudo kybern status")} || true); echo "$table"
+        [ $(grep -c " Serving " <<<$table) = {daemons} ]
+        [ $(grep -cE ":[0-9]+ +(Down|NotServing|NotReady) " <<<$table) = {down} ]
+        grep -qE "^store .* Serving +yes " <<<$table""")
+
+
+def until_ready(master: Host, pod: str) -> None:
+    """Wait until a pod exists and is ready."""
+    for condition in ("create", "condition=Ready"):
+        master(f"{WAIT} pod/{pod} --for={condition}")
 
 
 def assert_installed(host: Host, *daemons: str) -> None:

@@ -13,12 +13,30 @@ from kybern.host.installer import COMMANDS
 from tests.lab.machines.hosts import CHECKOUT, ROOT, Host
 from tests.lab.machines.packages import build, copy_program, prepare
 
-# The oldest commit that can be upgraded from, the last one of version 0.1.0, and the latest release.
-OLDEST, PREVIOUS, LATEST = "c6ea0a7", "8ec0250", "240dd752"
+# The oldest commit that can be upgraded from.
+OLDEST = "c6ea0a7"
+# The last commit of version 0.1.0, which has no backups of volumes and allows every sysctl.
+VERSION_0_1 = "8ec0250"
+# Its backups do not name their cluster, and it has no setting `trusted_networks`.
+VERSION_0_2 = "240dd752"
+LATEST = "603144f2"
+RELEASES = (OLDEST, VERSION_0_1, VERSION_0_2, LATEST)
 
 
 class MissingCommitError(Exception):
     """The repository lacks the commit to upgrade from."""
+
+
+def missing_commits() -> list[str]:
+    """The releases that this checkout's history lacks: all of them in a tarball, or without git."""
+    if shutil.which("git") is None:
+        return list(RELEASES)
+    return [commit for commit in RELEASES if _git("cat-file", "-e", f"{commit}^{{commit}}").returncode != 0]
+
+
+def _git(*arguments: str) -> subprocess.CompletedProcess[bytes]:
+    # Without --git-dir, git would use any repository in which a tarball was unpacked.
+    return subprocess.run(["git", f"--git-dir={ROOT}/.git", *arguments], cwd=ROOT, capture_output=True, check=False)
 
 
 def export(commit: str, folder: Path) -> None:
@@ -27,7 +45,7 @@ def export(commit: str, folder: Path) -> None:
     Raises:
         MissingCommitError: when the repository does not have it, as in a shallow clone.
     """
-    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=False)
+    archive = _git("archive", commit)
     if archive.returncode != 0:
         reason = archive.stderr.decode().strip()
         raise MissingCommitError(f"cannot upgrade from {commit}: {reason}; `git fetch --unshallow` fetches the history")
@@ -68,4 +86,4 @@ def begin(hosts: Mapping[str, Host]) -> None:
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(join, ("m1", "m2", "m3", "n1")))
-    m1.insist("kybern status")
+    m1.wait_until("kybern status")

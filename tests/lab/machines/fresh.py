@@ -13,6 +13,7 @@ import json
 import os
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -39,9 +40,9 @@ OFFERED = (
 INSTALLED = "systemd-sysv,dbus,python3,iproute2,busybox,needrestart,openssh-server,sudo"
 KUBECTL = "kubectl --kubeconfig /etc/kybern/admin.kubeconfig"
 # Not wget by name: before glibc 2.34 that needs libraries which the example's image lacks.
-FROM_A_POD = f"""set -e; ip=$({KUBECTL} get service hello --output jsonpath={{.spec.clusterIP}})
+ANSWERS_A_POD = f"""set -e; ip=$({KUBECTL} get service hello --output jsonpath={{.spec.clusterIP}})
     {KUBECTL} exec deployment/hello -- nslookup hello.default.svc.cluster.local | grep $ip
-    {KUBECTL} exec deployment/hello -- wget -qO- http://$ip"""
+    {KUBECTL} exec deployment/hello -- wget -qO- http://$ip | grep 'hello 1'"""
 DENY = (
     '{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"},'
     ' "spec": {"podSelector": {}}}'
@@ -107,7 +108,9 @@ def provide(given: Path, source: str, python: Path) -> str:
     """Fill the folder that the hosts get, which is not a checkout; returns the SOURCE to install from it."""
     checkout = packages.checkout(given.with_name("source"))
     if source == "bundle":
-        subprocess.run(typed("deploy/bundle.sh FOLDER", FOLDER=str(given)).split(), cwd=checkout, check=True)
+        subprocess.run(
+            shlex.split(typed("deploy/bundle.sh FOLDER", FOLDER=shlex.quote(str(given)))), cwd=checkout, check=True
+        )
         return ""
     shutil.copytree(ROOT / "deploy", given / "deploy")
     download(python.resolve().name.removeprefix("python"), given / "wheels")
@@ -145,7 +148,7 @@ def run_the_example(host: Host, prefix: str) -> None:
     host.timed(f"{prefix}/bin/{typed('sudo kybern up').removeprefix('sudo ')}")
     print(host(f"for p in {prefix}/bin/python docker iptables nft systemctl; do $p --version | head -n 1; done"))
     print(host("docker info --format '{{.Driver}}'; docker version --format 'API from {{.Server.MinAPIVersion}}'"))
-    assert "hello 1" in host.insist(FROM_A_POD)
+    host.wait_until(ANSWERS_A_POD)
     host(f"{KUBECTL} logs deployment/hello && kybern why deployment/hello && kybern timeline deployment/hello")
     shutil.copy(ROOT / "examples/hello.yaml", host.root / "root")
     host(f"{KUBECTL} apply --filename /root/hello.yaml")
@@ -174,7 +177,7 @@ def grow_behind_a_firewall(m1: Host, m2: Host, prefix: str) -> None:
     m2(f"{prefix}/bin/kybern install")
     m2.timed(join_line(m1("kybern token create --master"), "master"))
     until_serving(m2, 5)
-    assert "hello 1" in m2.insist(FROM_A_POD)
+    m2.wait_until(ANSWERS_A_POD)
     wait_for(lambda: answers(m1))
 
 

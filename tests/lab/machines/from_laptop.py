@@ -107,7 +107,7 @@ def kill(laptop: Laptop, unit: str, whom: str) -> str:
 
 def finish(laptop: Laptop, command: str = UP) -> str:
     output = laptop(command, timeout=1800)
-    laptop.insist("kybern cluster status" + OPTIONS)
+    laptop.wait_until("kybern cluster status" + OPTIONS)
     assert laptop("kubectl get nodes --output name").split() == ["node/m1", "node/m2", "node/m3"]
     return output
 
@@ -163,7 +163,7 @@ def next_version(wheel: Path, folder: Path) -> None:
 
 
 def maintain(laptop: Laptop, site: dict[str, Host], wheel: Path) -> None:
-    print(laptop.insist(typed("kybern cluster status") + OPTIONS))
+    laptop.wait_until(typed("kybern cluster status") + OPTIONS)
     print(laptop(f"{typed('kybern cluster remove m3')}{OPTIONS} <<<m3", 900))
     assert not (site["m3"].root / "etc/kybern/cluster.yaml").exists()
     add = typed("kybern cluster add root@203.0.113.4").replace("root@203.0.113.4", "third --masters 2")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -22,12 +23,14 @@ from tests.waiting import eventually
 ROOT = Path(__file__).parents[3]
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TIMEOUT = 300.0
+# A check such as `kybern status` costs a second of CPU time, which the daemons need.
+CHECK_INTERVAL = 2.0
 # Where commands are typed, below a host's root.
 CHECKOUT = "usr/local/src/kybern"
 # Where hosts see the virtual environment of the tests: daemons cannot read its own path if that is in /home or /tmp.
 ENVIRONMENT = Path("/usr/local/lib/test-environment")
-# Of the units that are enabled on this machine, the hosts start only these.
-ENABLED = ("docker", "containerd")
+# Hosts start these units if they are installed, and no others, whatever is enabled on this machine.
+ENABLED = ("docker.service", "containerd.service")
 
 
 @dataclass
@@ -82,14 +85,12 @@ class Host:
         assert done.returncode == 0, self._failure(command, done)
         return done.stdout
 
-    def insist(self, command: str) -> str:
-        """The output of a command that is repeated until it succeeds: the cluster may not be that far yet."""
+    def wait_until(self, check: str) -> None:
+        """Wait until a shell condition holds. The condition must change nothing, since it runs many times."""
         deadline = time.monotonic() + TIMEOUT
-        while (done := self.run(command)).returncode != 0:
-            assert time.monotonic() < deadline, self._failure(command, done)
-            print(f"{self.name}: trying again after: {' '.join(done.stderr.split())[-200:]}")
-            time.sleep(3)
-        return done.stdout
+        while (done := self.run(check)).returncode != 0:
+            assert time.monotonic() < deadline, self._failure(check, done)
+            time.sleep(CHECK_INTERVAL)
 
     def timed(self, command: str, timeout: float = TIMEOUT) -> str:
         """The output of a command that must succeed; prints how long it took."""
@@ -109,7 +110,7 @@ class Host:
     def switch_on(self, *, new: bool = False) -> None:
         """Give it power; as another machine in its place when it is `new`. It boots meanwhile."""
         if new:
-            _sh(f"umount -l {self.root}; rm -rf {self.folder}")
+            _sh('umount -l "$1"; rm -rf "$2"', self.root, self.folder)
         if not self.folder.exists():
             self._make()
         # What was in the kernel's memory of the network went with the power.
@@ -121,15 +122,17 @@ class Host:
             ip -n {self.space} addr add {self.address}/24 dev eth0; ip -n {self.space} link set eth0 up"""
         )
         enter = "; ".join(f"mkdir -p {group} && echo $$ >{group}/cgroup.procs" for group in self._groups())
-        options = f"-q --boot --register=no --keep-unit -M {self.name} -D {self.root} --resolv-conf=off --timezone=off"
-        options += f" --network-namespace-path=/run/netns/{self.space} --link-journal=no --capability=all"
-        options += " --console=pipe --system-call-filter='add_key keyctl bpf perf_event_open'"
-        options += f" --bind={self.folder}/docker:/var/lib/docker --bind-ro={sys.prefix}:{ENVIRONMENT}"
-        options += "".join(f" --bind={folder}:{place}" for folder, place in self.binds.items())
+        # The machine name is unique, since systemd-nspawn keeps files in /run under it.
+        options = ["-q", "--boot", "--register=no", "--keep-unit", f"--machine={self.space}", f"--hostname={self.name}"]
+        options += [f"--directory={self.root}", "--resolv-conf=off", "--timezone=off", "--link-journal=no"]
+        options += [f"--network-namespace-path=/run/netns/{self.space}", "--capability=all", "--console=pipe"]
+        options += ["--system-call-filter=add_key keyctl bpf perf_event_open"]
+        options += [f"--bind={self.folder}/docker:/var/lib/docker", f"--bind-ro={sys.prefix}:{ENVIRONMENT}"]
+        options += [f"--bind={folder}:{place}" for folder, place in self.binds.items()]
         unified = {"SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1", "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"}
         with (self.folder / "console").open("ab") as console:
             self.process = subprocess.Popen(
-                ["bash", "-c", f"{enter}; exec systemd-nspawn {options}"],
+                ["bash", "-c", f"{enter}; exec systemd-nspawn {shlex.join(options)}"],
                 stdin=subprocess.DEVNULL,
                 stdout=console,
                 stderr=console,
@@ -160,7 +163,7 @@ class Host:
     def remove(self) -> None:
         """Take away all that was made for it."""
         self.switch_off()
-        _sh(f"umount -l {self.root}; ip netns del {self.space}")
+        _sh(f'umount -l "$1"; ip netns del {self.space}', self.root)
 
     @property
     def space(self) -> str:
@@ -168,23 +171,32 @@ class Host:
         return f"{self.prefix}-{self.name}"
 
     def _make(self) -> None:
-        place = self.folder
+        self.folder.mkdir()
         _sh(
-            f"""mkdir -p {place}/up/etc/systemd/system {place}/work {place}/root {place}/docker
-            echo {self.name} >{place}/up/etc/hostname
-            printf '127.0.0.1 localhost\\n{self.address} {self.name}\\n' >{place}/up/etc/hosts
-            : >{place}/up/etc/fstab; : >{place}/up/etc/machine-id
-            mkdir -p {place}/up/{CHECKOUT}; cp -a {self.source}/. {place}/up/{CHECKOUT}
-            mount -t overlay overlay -o lowerdir={self.system},upperdir={place}/up,workdir={place}/work {place}/root"""
+            f"""cd "$1"; mkdir -p up/etc/systemd/system/multi-user.target.wants work root docker
+            echo {self.name} >up/etc/hostname
+            printf '127.0.0.1 localhost\\n{self.address} {self.name}\\n' >up/etc/hosts
+            : >up/etc/fstab; : >up/etc/machine-id
+            mkdir -p up/{CHECKOUT}; cp -a "$2/." up/{CHECKOUT}
+            mount -t overlay overlay -o "lowerdir=$3,upperdir=up,workdir=work" root""",
+            self.folder,
+            self.source,
+            self.system,
         )
         for link in self.root.glob("etc/systemd/system/*.wants/*"):
-            if link.stem not in ENABLED:
-                link.unlink()
+            link.unlink()
+        for unit in ENABLED:
+            # systemd ignores a link to a unit that is not installed.
+            (self.root / "etc/systemd/system/multi-user.target.wants" / unit).symlink_to(f"/lib/systemd/system/{unit}")
 
     def _groups(self) -> list[Path]:
         roots = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines() if " cgroup2 " in line]
         places = (*roots, "/sys/fs/cgroup/systemd")
         return [Path(root) / self.space for root in places if (Path(root) / "cgroup.procs").exists()]
+
+
+# The hosts of a test, by name.
+Site = dict[str, Host]
 
 
 @contextlib.contextmanager
@@ -198,8 +210,8 @@ def hosts(
     """Boot hosts, and take them away with all that was made for them."""
     prefix = f"kt{os.getpid()}"
     with contextlib.ExitStack() as stack:
-        _sh(f"mount -t tmpfs tmpfs {folder}")
-        stack.callback(_sh, f"umount -l {folder}")
+        _sh('mount -t tmpfs tmpfs "$1"', folder)
+        stack.callback(_sh, 'umount -l "$1"', folder)
         bridge = f"{prefix}-br"
         _sh(f"ip netns add {bridge}; ip -n {bridge} link add br0 type bridge; ip -n {bridge} link set br0 up")
         stack.callback(_sh, f"ip netns del {bridge}")
@@ -210,8 +222,8 @@ def hosts(
             if n != "outside"
         }
         for host in by_name.values():
-            host.switch_on()
             stack.callback(host.remove)
+            host.switch_on()
         for host in by_name.values():
             wait_for(host.booted)
         yield by_name
@@ -248,6 +260,7 @@ def _removed(group: Path) -> bool:
     return not group.exists()
 
 
-def _sh(script: str) -> None:
-    done = subprocess.run(["bash", "-e", "-c", script], capture_output=True, text=True, check=False)
+def _sh(script: str, *paths: Path) -> None:
+    """Run a script on this machine. It gets paths as $1, $2 and so on, since they may contain spaces."""
+    done = subprocess.run(["bash", "-e", "-c", script, "bash", *paths], capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{script}: {done.stderr}"

@@ -1,17 +1,4 @@
 # What test_tutorial.py has besides the guest book: a custom resource, and a release as Helm stores it.
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: guests.example.org}
-spec:
-  group: example.org
-  scope: Namespaced
-  names: {kind: Guest, plural: guests}
-  versions:
-  - name: v1
-    served: true
-    storage: true
-    schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
----
 apiVersion: example.org/v1
 kind: Guest
 metadata: {name: first}

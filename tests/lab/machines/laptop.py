@@ -31,7 +31,7 @@ class Laptop:
     def install(self) -> None:
         """Install the checkout's wheel as pipx does, but with the libraries of the tests' environment."""
         library = ENVIRONMENT / packages.LIBRARY.relative_to(sys.prefix)
-        self(f"""set -e; {Path(sys.executable).resolve()} -m venv --without-pip .local
+        self(f"""set -e; {packages.PYTHON} -m venv --without-pip .local
             echo {library} >$(echo .local/lib/python3.*/site-packages)/tested.pth
             .local/bin/python -m pip -qq install --no-index --no-deps --ignore-installed --no-compile kybern-*.whl
             rm kybern-*.whl""")
@@ -53,6 +53,6 @@ class Laptop:
         """The output of a command that must succeed."""
         return self.host(self.line(command), timeout)
 
-    def insist(self, command: str) -> str:
-        """The output of a command that is repeated until it succeeds."""
-        return self.host.insist(self.line(command))
+    def wait_until(self, check: str) -> None:
+        """Wait until a shell condition holds for the user."""
+        self.host.wait_until(self.line(check))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import subprocess
 import sys
@@ -14,12 +15,15 @@ from lab.kubectl import ensure_kubectl
 from tests.lab.machines.hosts import ENVIRONMENT, ROOT, Host
 
 LIBRARY = Path(sysconfig.get_path("purelib"))
+PYTHON = shlex.quote(str(Path(sys.executable).resolve()))
+# Where `build` puts the wheel, in a checkout.
+WHEEL = "dist/kybern-*.whl"
 
 
 def prepare(host: Host) -> None:
     """Give a host an environment with everything that Kybern needs to be built and to run, but not Kybern."""
     host(f"""set -e
-        {Path(sys.executable).resolve()} -m venv --without-pip /opt/kybern
+        {PYTHON} -m venv --without-pip /opt/kybern
         echo {ENVIRONMENT / LIBRARY.relative_to(sys.prefix)} \
             >$(echo /opt/kybern/lib/python3.*/site-packages)/tested.pth
         cp {ENVIRONMENT}/bin/protoc-gen-* {ENVIRONMENT}/bin/restic /opt/kybern/bin/
@@ -48,7 +52,7 @@ def build(source: Path) -> Path:
     """The wheel of a checkout."""
     wheel = [sys.executable, "-m", "pip", "--quiet", "wheel", "--no-deps", "--no-build-isolation"]
     subprocess.run([*wheel, "--wheel-dir", source / "dist", source], check=True)
-    return next(source.glob("dist/kybern-*.whl"))
+    return next(source.glob(WHEEL))
 
 
 def broken(wheel: Path, folder: Path) -> None:

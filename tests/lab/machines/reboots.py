@@ -22,7 +22,7 @@ import pytest
 
 from tests.lab.machines import packages
 from tests.lab.machines.asking import ADMIN, join_line, until_serving
-from tests.lab.machines.hosts import CHECKOUT, Host, hosts, wait_for
+from tests.lab.machines.hosts import CHECKOUT, Host, Site, hosts
 from tests.manual import session, typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(2400)]
@@ -31,7 +31,6 @@ ADDRESSES = {"outside": "192.168.1.1", "m1": "192.168.1.11", "m2": "192.168.1.12
 BALANCER = "192.168.1.240"
 # Of systemd-nspawn with --keep-unit, when its host reboots.
 REBOOT_EXIT_CODE = 133
-Site = dict[str, Host]
 
 
 @pytest.fixture(scope="module")
@@ -53,8 +52,8 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         m2(join)
         m3(join)
         shutil.copy(Path(__file__).with_name("rebooted.yaml"), m1.root / CHECKOUT)
-        m1.insist(ADMIN + "kubectl apply --filename rebooted.yaml && kubectl rollout status deployment/hello")
         until_serving(m1, 9)
+        m1(ADMIN + "kubectl apply --filename rebooted.yaml && kubectl rollout status deployment/hello")
         with powered(by_name):
             yield by_name
 
@@ -105,30 +104,30 @@ def laptop(site: Site, folder: Path, command: str) -> str:
     return output
 
 
-def test_a_rolling_reboot_of_all_machines_fails_no_request(site: Site, tmp_path: Path) -> None:
-    m1, before = site["m1"], boot_ids(site)
+def test_a_rolling_reboot_of_all_machines_fails_no_request(machines: Site, tmp_path: Path) -> None:
+    m1, before = machines["m1"], boot_ids(machines)
     (command,) = session("docs/reboots.md", "Reboot now")
-    assert "outage" not in laptop(site, tmp_path, typed("kybern cluster reboot --dry-run"))
+    assert "outage" not in laptop(machines, tmp_path, typed("kybern cluster reboot --dry-run"))
     visitor = m1.outside(sys.executable, str(Path(__file__).with_name("visiting.py")), BALANCER)
     with subprocess.Popen(visitor, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as visiting:
         assert visiting.stdout is not None
         assert visiting.stdout.readline() == "answered\n"
-        output = laptop(site, tmp_path, command)
+        output = laptop(machines, tmp_path, command)
         visits = json.loads(visiting.communicate()[0])
     print(visits)
     assert output.endswith("Rebooted 3 machines.\n")
-    assert not set(before.values()) & set(boot_ids(site).values())
+    assert not set(before.values()) & set(boot_ids(machines).values())
     assert visits["failures"] == []
-    assert "SchedulingDisabled" not in m1.insist(ADMIN + "kubectl get nodes")
+    assert "SchedulingDisabled" not in m1(ADMIN + "kubectl get nodes")
 
 
-def test_only_the_machine_that_asks_for_it_reboots_in_the_window(site: Site, tmp_path: Path) -> None:
-    before = boot_ids(site)
-    site["m3"]("touch /run/reboot-required")
+def test_only_the_machine_that_asks_for_it_reboots_in_the_window(machines: Site, tmp_path: Path) -> None:
+    before = boot_ids(machines)
+    machines["m3"]("touch /run/reboot-required")
     (setting,) = session("docs/reboots.md", "Reboot in a time window")
     for command in (setting, typed("kybern config unset reboots"), "kybern config set reboots.hours=00:00-24:00"):
-        laptop(site, tmp_path, command)
+        laptop(machines, tmp_path, command)
     record = ADMIN + "kubectl --namespace kube-system get configmap kybern-reboots --output yaml"
-    wait_for(lambda: '"automatic":true' in site["m1"].insist(record))
-    assert laptop(site, tmp_path, typed("kybern cluster reboot --watch")).endswith("Rebooted 1 machine.\n")
-    assert [name for name, boot_id in boot_ids(site).items() if boot_id != before[name]] == ["m3"]
+    machines["m1"].wait_until(record + """ | grep '"automatic":true'""")
+    assert laptop(machines, tmp_path, typed("kybern cluster reboot --watch")).endswith("Rebooted 1 machine.\n")
+    assert [name for name, boot_id in boot_ids(machines).items() if boot_id != before[name]] == ["m3"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 import shutil
 import subprocess
@@ -130,8 +129,11 @@ def test_from_an_image_to_https_an_update_a_restored_database_and_a_restored_clu
         assert set(answers) == {"Guest book 1\nfirst entry\n", "Guest book 2\nfirst entry\n"}
         print(f"{len(answers)} requests during the update")
 
-        shutil.copy(Path(__file__).with_name("installed.yaml"), laptop.home)
-        laptop.insist("kubectl apply --filename installed.yaml")
+        for name in ("definition.yaml", "installed.yaml"):
+            shutil.copy(Path(__file__).with_name(name), laptop.home)
+        laptop("kubectl apply --filename definition.yaml")
+        laptop.wait_until("kubectl get guests.example.org")
+        laptop("kubectl apply --filename installed.yaml")
         laptop(" && ".join(session("docs/tutorial.md", "Back the data up")))
         lost = site[laptop("kubectl get pod db-0 --output jsonpath={.spec.nodeName}")]
         lost.switch_off()
@@ -141,13 +143,13 @@ def test_from_an_image_to_https_an_update_a_restored_database_and_a_restored_clu
             for line in session("docs/tutorial.md", "Lose a machine")
         )
         laptop(switch)
-        wait_for(lambda: re.search(f"{restore}$", laptop.run(why).stdout, re.MULTILINE))
+        laptop.wait_until(f"{why} | grep -- '{restore}$'")
         laptop(restore)
         wait_for(lambda: curl(survivor) == "Guest book 2\nfirst entry\n")
         print(laptop(f"{remove} <<<{lost.name}"))
-        assert f"node/{lost.name}" not in laptop.insist("kubectl get nodes --output name")
+        assert f"node/{lost.name}" not in laptop("kubectl get nodes --output name")
         assert f"{lost.name}:" not in (laptop.home / "kybern-cluster.yaml").read_text()
-        installed = laptop.insist(INSTALLED)
+        installed = laptop(INSTALLED)
 
     # Pebble is gone, so the certificate can only come from the backup.
     first, second = lose_all_machines(laptop, site, equip)
@@ -158,18 +160,19 @@ def test_from_an_image_to_https_an_update_a_restored_database_and_a_restored_clu
 
 def lose_all_machines(laptop, site, equip):
     """Returns two new machines with other addresses."""
-    password = laptop.insist(PASSWORD)
+    password = laptop(PASSWORD)
     for host in site.values():
         host.switch_off()
     first, second = site["m2"], site["m3"]
     first.address, second.address = "192.168.1.22", "192.168.1.23"
     for host in (first, second):
         host.switch_on(new=True)
-        wait_for(host.booted)
+    wait_for(lambda: first.booted() and second.booted())
     equip([first, second])
     packages.add_clients(first)
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda host: host("deploy/install.sh --node dist/kybern-*.whl", timeout=900), (first, second)))
+    first(f"deploy/install.sh --node {packages.WHEEL}", timeout=900)
+    packages.copy_program(first, second)
+    second("kybern install --node")
     (restore,) = session("docs/tutorial.md", "Lose all machines")
     output = first.timed(f"{restore} <<<{shlex.quote(password)}")
     print(output)
@@ -191,7 +194,7 @@ def while_asking(laptop, update, site, curl):
         asking = pool.submit(ask)
         try:
             laptop(update)
-            wait_for(lambda: "guestbook:1" not in laptop.insist("kubectl get pods --output yaml"))
+            wait_for(lambda: "guestbook:1" not in laptop("kubectl get pods --output yaml"))
         finally:
             done.set()
         asking.result()

@@ -1,4 +1,4 @@
-# What test_upgrade.py runs to see that the units allow all that the daemons do.
+# What test_units.py runs to see that the units allow all that the daemons do.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: web}

@@ -69,6 +69,7 @@ spec:
       containers:
       - name: main
         image: kybern/busybox:1
-        command: [sh, -c, "until [ -e /data/finish ]; do sleep 1; done"]
+        # The container's end would kill the exec that creates the file, so it waits for that process too.
+        command: [sh, -c, "until [ -s /data/finish ] && [ ! -e /proc/`cat /data/finish` ]; do sleep 1; done"]
         volumeMounts: [{name: data, mountPath: /data}]
       volumes: [{name: data, emptyDir: {}}]

@@ -121,5 +121,7 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
         shell("database-0", "echo damaged >/data/sub/rows")
         origin = "version 0.2.0" if release == earlier.VERSION_0_2 else "this cluster"
         assert origin in m1("kybern volume restore data-database-0 --overwrite 2>&1")
+        # The restore has replaced the pod.
+        until_ready(m1, "database-0")
         assert shell("database-0", DESCRIBE) == data["database-0"]
     sites.assert_holds_virtual_address(m1)

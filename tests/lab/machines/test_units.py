@@ -152,11 +152,11 @@ def test_a_slow_restart_of_an_agent_costs_no_pod(machines: Site) -> None:
 
 def test_an_agent_that_is_stopped_asks_for_time_to_come_back(machines: Site) -> None:
     m1, n1 = machines["m1"], machines["n1"]
-    lease = ADMIN + "kubectl --namespace kube-node-lease get lease n1 --output jsonpath={.spec.leaseDurationSeconds}"
-    # An agent that has fully started replaces the duration that the agent before it asked for.
-    wait_for(lambda: int(m1(lease)) < 60)
+    lease = ADMIN + "kubectl --namespace kube-node-lease get lease n1"
+    # An agent that has fully started replaces the grace period that the agent before it asked for.
+    m1.wait_until(lease + " --output yaml | grep 'grace-period: 8s'")
     n1("systemctl stop kybern-node")
-    seconds = m1(lease)
+    seconds = m1(lease + " --output jsonpath={.spec.leaseDurationSeconds}")
     n1("systemctl start kybern-node")
     assert seconds == "60"
 

@@ -38,7 +38,8 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 def test_an_upgrade_costs_no_write_and_no_container(site: Site) -> None:
     m1, n1 = site["m1"], site["n1"]
-    sites.load_images(n1)
+    # This runs the module of the checkout: that of the oldest release is not a command.
+    n1(typed("sudo /opt/kybern/bin/python -m lab.images"))
     m1(ADMIN + "kubectl apply --filename examples/hello.yaml")
     wait_for(lambda: answers(n1) and len(containers(n1)) == 8)
     before = containers(n1)

@@ -37,7 +37,7 @@ class AgentReplication(Surroundings):
         self._pods = pods
         self._pleg = node.pleg
         self._events = node.events
-        self.replicator = Replicator(NodeParts(config.name, client, clock, ThisHost(), self))
+        self.replicator = Replicator(NodeParts(config.name, client, clock, ThisHost(), self, config.data_dir))
         self._network = ReplicationNetwork(config, nodes, clock, lambda: [r for _, r in self.replicator.records()])
         self.replicator.volumes.on_change(lambda *_: self._network.changed())
 

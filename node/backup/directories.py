@@ -13,6 +13,7 @@ from kybern.backups.errors import BackupError
 from node.backup.contents import measure
 from node.volumes import identity
 from node.volumes.fs import tree
+from node.volumes.trash import Removal, Trash
 
 
 def missing(path: Path, expected: str) -> str:
@@ -53,7 +54,7 @@ def make_open(path: Path) -> None:
     path.chmod(0o777)
 
 
-def finish_restore(path: Path, original: str, new_identity: str, size: int = 0) -> None:
+def finish_restore(trash: Trash, path: Path, original: str, new_identity: str, size: int = 0) -> None:
     """Give the restored copy of the directory `original` its place and its identity.
 
     Raises:
@@ -66,18 +67,30 @@ def finish_restore(path: Path, original: str, new_identity: str, size: int = 0) 
         raise BackupError(f"the backup does not hold the directory {original}")
     if size and not measure(restored).settled_files:
         raise BackupError(f"the backup has no files, although the volume had {size} bytes")
+    identity.mark_unconfirmed(path)
     restored.rename(path)
     identity.write(path, new_identity)
-    tree.remove(staging)
+    _discard_staging(trash, path)
 
 
-def remove(path: Path, expected: str) -> None:
+def is_unmounted(path: Path) -> bool:
+    """Whether a path is in a replicated file system that is not mounted here."""
+    return is_replicated(path) and not path.parent.is_dir()
+
+
+def remove(trash: Trash, path: Path, expected: str, reason: Removal) -> None:
     """Remove what a restore has left, and the directory itself if it has this identity."""
-    if is_replicated(path) and not path.parent.is_dir():
+    if is_unmounted(path):
         raise OSError(errno.ENODEV, "its replicated volume is not mounted here", str(path))
-    # With its staging directory it is of a restore that died before it could give it the identity.
-    ours = staging_of(path).is_dir() or (expected and identity.read(path).identity == expected)
-    if ours and not path.is_symlink():
-        tree.remove(path)
-        identity.marker_of(path).unlink(missing_ok=True)
-    tree.remove(staging_of(path))
+    if not path.is_symlink():
+        actual = identity.read(path).identity
+        if expected and actual == expected:
+            trash.discard(path, reason)
+        elif not actual and staging_of(path).is_dir():
+            # The restore died before it could give the directory its identity.
+            trash.discard(path, Removal.UNUSED)
+    _discard_staging(trash, path)
+
+
+def _discard_staging(trash: Trash, path: Path) -> None:
+    trash.discard(staging_of(path), Removal.UNUSED)

@@ -13,6 +13,7 @@ from kybern.backups.errors import BackupError, to_status
 from kybern.backups.marks import PARTIAL
 from kybern.backups.restic import Restic
 from kybern.backups.steps import RepositorySteps
+from kybern.clock import SystemClock
 from kybern.config.rules.volume_backup import is_directory
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
@@ -22,8 +23,10 @@ from node.backup.reading import ROOM, SIZE, Reader
 from node.runtime.interface import ContainerRuntimeError, Runtime
 from node.volumes.fs.confinement import Confinement, confined
 from node.volumes.fs.prober import PROBE_TIMEOUT, PathProber
+from node.volumes.identity import confirm, is_confirmed
 from node.volumes.interface import VolumeError, run_in_thread
 from node.volumes.placement import read_uses
+from node.volumes.trash import Removal, Trash
 
 # In the staging directory.
 _IMPORTED = "imported"
@@ -36,6 +39,7 @@ class VolumeSteps:
         self._data_dir = data_dir
         self.reader = Reader(data_dir / STATE, runtime, pauses or Pauses())
         self._imports = Imports()
+        self._trash = Trash(data_dir, SystemClock())
         self._prober = PathProber(run_in_thread)
         self._cache = data_dir / "restic-cache"
         self._repository_steps = RepositorySteps(self._cache)
@@ -43,7 +47,7 @@ class VolumeSteps:
         self._steps: Mapping[int, Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse | None]]] = {
             step.INSPECT: self._inspect, step.BACK_UP: self._back_up, step.RESTORE: self._restore,
             step.REMOVE: self._remove, step.DIGEST: self._digest, step.IMPORT: self._import,
-            step.RECEIVE: self._receive,
+            step.RECEIVE: self._receive, step.SET_ASIDE: self._remove,
         }  # fmt: skip
 
     async def run(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
@@ -64,9 +68,14 @@ class VolumeSteps:
         path = _path(request)
 
         def inspect() -> pb.VolumeResponse:
+            missing = directories.missing(path, request.directory.identity)
+            if request.confirm and not missing:
+                confirm(path)
             return pb.VolumeResponse(
                 has_files=directories.has_files(path),
-                missing=directories.missing(path, request.directory.identity),
+                missing=missing,
+                confirmed=is_confirmed(path),
+                unmounted=directories.is_unmounted(path),
                 in_use=self._in_use(path),
                 has_digests=True,
             )
@@ -135,19 +144,20 @@ class VolumeSteps:
         staging = await self._prober.run(path, lambda: directories.begin_restore(path, room))
         try:
             yield staging
-            await run_in_thread(lambda: directories.finish_restore(path, inner, identity, size))
+            await run_in_thread(lambda: directories.finish_restore(self._trash, path, inner, identity, size))
             # The old directory may be removed next, and neither restic nor tar syncs.
             await command.run_async(["sync", "--file-system", path], timeout=None)
         except BaseException:
             # The master has it removed as well, so a disk that hangs need not be waited for.
             with contextlib.suppress(OSError, VolumeError):
-                await self._prober.run(staging, lambda: directories.remove(path, identity))
+                await self._prober.run(staging, lambda: directories.remove(self._trash, path, identity, Removal.UNUSED))
             raise
 
     async def _remove(self, request: pb.VolumeRequest) -> None:
         if (await self._inspect(request)).in_use:
             raise BackupError(f"a pod still uses {request.directory.path}")
-        await run_in_thread(lambda: directories.remove(_path(request), request.directory.identity))
+        reason = Removal.SURPLUS if request.step == pb.VolumeRequest.REMOVE else Removal.UNVERIFIED
+        await run_in_thread(lambda: directories.remove(self._trash, _path(request), request.directory.identity, reason))
 
 
 @contextlib.asynccontextmanager

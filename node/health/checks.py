@@ -23,6 +23,7 @@ from node.health.copies import StrayCopyCheck
 from node.health.disks import DiskCheck
 from node.health.masters import MasterCheck
 from node.health.pod_network import PodNetworkCheck
+from node.health.trash import TrashCheck
 from node.health.volumes import VolumeCheck
 from node.netstack import NetworkStack
 
@@ -55,6 +56,8 @@ def checks_of(
         Check("pulls", partial(pods.pulls, agent), 30),
         Check("devices", partial(devices.look, config.name, agent.devices.counts), 10, after=30),
     ]
+    volumes, root = agent.context.volumes, Path(config.cluster.volumes_dir)
+    replicator = volumes.persistent.replicator
     # Simulated nodes share one host.
     if not isinstance(config.runtime, FakeRuntime):
         disks = DiskCheck(agent)
@@ -64,9 +67,10 @@ def checks_of(
             Check("disk space", disks.shortages, 10, after=25),
             Check("volumes", VolumeCheck(agent, lambda: disks.devices).look, 30),
             Check("claim sizes", ClaimSizeCheck(agent).look, 30),
+            Check("trash", TrashCheck(volumes.placement.trash, root, replicator, agent.context.blocking).look, 30),
         ]
-    if (replicator := agent.context.volumes.persistent.replicator) is not None:
-        strays = StrayCopyCheck(replicator, Path(config.cluster.volumes_dir), agent.context.blocking)
+    if replicator is not None:
+        strays = StrayCopyCheck(replicator, root, agent.context.blocking)
         # By then their devices are gone.
         checks.append(Check("copies of volumes", strays.look, 30, after=75))
     if stack is not None:

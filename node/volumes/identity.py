@@ -2,7 +2,10 @@
 
 The directory itself holds only the pods' files. Its identity is in an extended attribute that containers cannot see,
 and in a marker file next to it. The marker serves where the attribute cannot: on file systems without extended
-attributes, and after all volumes were copied with a tool that drops them. `decide` is pure; the rest blocks.
+attributes, and after all volumes were copied with a tool that drops them.
+
+A directory also remembers what a restored store may have forgotten: whether the transfer that made it took effect,
+and which claims have used it. `decide` and `with_claim` are pure; the rest blocks.
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ from kybern import atomic_file
 from node.volumes.fs import tree
 
 _ATTRIBUTE = "trusted.kybern.volume"
+_CLAIMS_ATTRIBUTE = "trusted.kybern.claims"
+_MAX_CLAIMS = 16
 _NO_ATTRIBUTES = (errno.ENOTSUP, errno.EPERM)
 # Stands in for the identity of a volume that was used before it had one.
 UNKNOWN = "unknown"
@@ -129,6 +134,59 @@ def marker_of(path: Path) -> Path:
     return path.with_name(f".{path.name[:200]}.identity")
 
 
+def _unconfirmed_mark(path: Path) -> Path:
+    # The directories of one volume differ in the last characters of their names.
+    return path.with_name(f".{path.name[-200:]}.unconfirmed")
+
+
+def marks_of(path: Path) -> tuple[Path, ...]:
+    """The files next to a directory that belong to it. They need not exist."""
+    return marker_of(path), _unconfirmed_mark(path)
+
+
+def mark_unconfirmed(path: Path) -> None:
+    """Note that a directory is the target of a transfer that has not taken effect."""
+    atomic_file.write(_unconfirmed_mark(path), b"")
+
+
+def is_confirmed(path: Path) -> bool:
+    """Whether a directory is or was its volume's own, so that pods may have written to it."""
+    return not _unconfirmed_mark(path).exists()
+
+
+def confirm(path: Path) -> None:
+    """Note durably that a directory has become its volume's own. This needs no free room on the disk."""
+    if not is_confirmed(path):
+        _unconfirmed_mark(path).unlink(missing_ok=True)
+        atomic_file.sync_directory(path.parent)
+
+
+def with_claim(claims: tuple[str, ...], uid: str) -> tuple[str, ...]:
+    """The uids of the claims that have had some data, the newest last. One that a restore brings back stays old."""
+    return claims if uid in claims else (*claims, uid)[-_MAX_CLAIMS:]
+
+
+def claims_of(path: Path, identity: str) -> tuple[str, ...]:
+    """The claims whose pods have used a directory, as far as they are noted."""
+    noted_for, *claims = _read_attribute(path, _CLAIMS_ATTRIBUTE).split(" ")
+    # A backup carries the attribute into a directory with another identity.
+    return tuple(claims) if noted_for == identity else ()
+
+
+def note_use(path: Path, identity: str, claim_uid: str) -> None:
+    """Note that a pod of a claim gets a directory.
+
+    Raises:
+        OSError: when the directory cannot be confirmed.
+    """
+    confirm(path)
+    # A disk that is full, read-only or without extended attributes must not keep the volume from its pod.
+    with suppress(OSError):
+        if claim_uid not in (claims := claims_of(path, identity)):
+            os.setxattr(path, _CLAIMS_ATTRIBUTE, " ".join((identity, *with_claim(claims, claim_uid))).encode())
+            atomic_file.sync_directory(path)
+
+
 def looks_unmounted(path: Path) -> bool:
     """Whether the nearest existing directory above a path is empty, as the mount point of an absent disk is."""
     return tree.is_empty(next(parent for parent in path.parents if parent.is_dir()))
@@ -173,9 +231,9 @@ def check_blank(record: Path, claim_uid: str, accepted: str) -> DataLoss | None:
     return None
 
 
-def _read_attribute(path: Path) -> str:
+def _read_attribute(path: Path, name: str = _ATTRIBUTE) -> str:
     try:
-        return os.fsdecode(os.getxattr(path, _ATTRIBUTE))
+        return os.fsdecode(os.getxattr(path, name))
     except OSError as error:
         if error.errno in (errno.ENODATA, *_NO_ATTRIBUTES):
             return ""

@@ -38,6 +38,7 @@ from kybern.clock import Clock
 from node.volumes import identity
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, Sources, VolumeError
+from node.volumes.trash import Trash
 
 log = logging.getLogger(__name__)
 
@@ -73,6 +74,7 @@ class Placement:
         self._clock = clock
         self._blocking = blocking
         self.prober = PathProber(blocking)
+        self.trash = Trash(data_dir, clock)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def admit(self, pod: Pod, name: str, claim: StorageObject, volume: StorageObject) -> None:
@@ -183,6 +185,7 @@ class Placement:
         if isinstance(verdict, identity.DataLoss):
             raise self._missing(volume, verdict, "what is there" if disk.exists else "an empty directory")
         await self._establish(volume, disk, verdict)
+        await self.prober.run(path, lambda: identity.note_use(path, verdict, claim.uid))
         return verdict
 
     async def _may_have_been_used(self, pod: Pod, claim: StorageObject, volume: StorageObject) -> bool:

@@ -24,10 +24,10 @@ from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.client.kinds import Kind
 from node.volumes import identity
-from node.volumes.fs import tree
 from node.volumes.interface import Blocking, VolumeError
 from node.volumes.persistent import claim_of
 from node.volumes.placement import Placement, has_started
+from node.volumes.trash import Removal, Trash
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +67,7 @@ def directory_of(volume: StorageObject, others: Collection[StorageObject]) -> Pa
     return path if ours and not kept and not shared and replication.of_volume(volume) is None else None
 
 
-def remove_directory(path: Path, recorded: str) -> str:
+def remove_directory(trash: Trash, path: Path, recorded: str, claim_uid: str) -> str:
     """Remove a volume's directory if it is the one that was made for it; otherwise say why it stays. Blocks.
 
     Raises:
@@ -80,8 +80,12 @@ def remove_directory(path: Path, recorded: str) -> str:
         verdict = identity.decide(disk, recorded=recorded, accepted="", used=True, fresh="")
         if isinstance(verdict, identity.DataLoss):
             return f"it {verdict.reason}"
-        tree.remove(path)
-    identity.marker_of(path).unlink(missing_ok=True)
+        claims = identity.claims_of(path, disk.identity)
+        # A restored store may have forgotten that the volume was rescued and bound to another claim.
+        if claims and claims[-1] != claim_uid:
+            return f"another claim has used it last, so it is set aside in {trash.discard(path, Removal.UNKNOWN)}"
+    if disk.exists or not path.exists():
+        trash.discard(path, Removal.DELETED)
     if recorded and not disk.exists and not disk.marked:
         return "it does not exist; if its disk is not mounted, the data is still there"
     return ""
@@ -174,7 +178,8 @@ class Reclaimer:
             if any(used.is_relative_to(path) for used in await self._paths_in_use()):
                 raise OSError(errno.EBUSY, "a pod still uses it", str(path))
             recorded = volume.metadata.annotations.get(VOLUME_IDENTITY, "")
-            if reason := await self._blocking(lambda: remove_directory(path, recorded)):
+            trash, claim_uid = self._placement.trash, (volume.spec.get("claimRef") or {}).get("uid", "")
+            if reason := await self._blocking(lambda: remove_directory(trash, path, recorded, claim_uid)):
                 log.warning("%s is not removed: %s", path, reason)
                 self._events.record(volume, "VolumeFailedDelete", f"{path} is not removed: {reason}", type=WARNING)
             else:

@@ -38,7 +38,7 @@ def promoted(record: Replication, claim: Ref, node: str, ready: Container[str]) 
         raise UserError(f"--to: node {node} says: {record.faults.get(node, INCOMPLETE).message}", hint)
     peer = record.peer if node == record.primary else record.primary
     # Whatever files the node has are meant.
-    copies = {name: identity for name, identity in record.copies.items() if name == peer}
+    copies = {name: identity for name, identity in record.copies.items() if name != node}
     return replace(
         record, primary=node, peer=peer, standing=Standing.STALE, waiting=False, move=Move.NONE, term=record.term + 1,
         disputed="", faults={}, copies=copies, retired=tuple({*record.nodes} - {node, peer}),

@@ -23,6 +23,8 @@ from master.controllers.util.volumes import Item
 # Seconds that a command has to write the requests of a group, and to read the result before its claim is deleted.
 _GROUP_TIMEOUT, _RESULT_TIMEOUT = 20.0, 20.0
 _POLL_INTERVAL = 0.1
+# A new epoch of the store skips a revision for each microsecond since the last epoch began.
+_MIN_EPOCH_JUMP = 1_000_000
 
 
 def _request_of(claim: Item) -> Request | None:
@@ -30,6 +32,14 @@ def _request_of(claim: Item) -> Request | None:
     request = volume_transfers.request_of(claim.metadata.annotations)
     uids = (claim.uid, "") if PROVISIONAL in claim.metadata.annotations else (claim.uid,)
     return request if request is not None and request.claim_uid in uids else None
+
+
+def _is_from_earlier_epoch(claim: Item, request: Request, revision: int) -> bool:
+    """Whether the work on a request with `overwrite` began before the store's revision jumped to `revision`."""
+    result = volume_transfers.result_of(claim.metadata.annotations)
+    if result is None or result.id != request.id or not result.revision:
+        return False
+    return abs(revision - result.revision) >= _MIN_EPOCH_JUMP
 
 
 class Requests:
@@ -152,12 +162,25 @@ class Requests:
 
     async def _perform(self, asked: Asked, absent: str) -> Sequence[Outcome]:
         first, request = asked[0]
+        revision = 0
+        if any(own.overwrite for _, own in asked):
+            revision = (await self._controller.client.list(PERSISTENT_VOLUME_CLAIMS, first.namespace)).revision
 
         async def progress(claim: Item, message: str) -> None:
-            await self._annotate(claim, {RESULT: volume_backups.encode(Result(request.id, "Running", message))})
+            result = Result(request.id, "Running", message, revision=revision)
+            await self._annotate(claim, {RESULT: volume_backups.encode(result)})
 
-        if request.action != "backup" and (done := await self._end(asked)):
-            return done
+        if request.action != "backup":
+            for claim, _ in asked:
+                await self._transfers.end_earlier(claim)
+            if done := await self._end(asked):
+                return done
+        if any(_is_from_earlier_epoch(claim, own, revision) for claim, own in asked):
+            # Its user may have cancelled it in a history that the store has lost, and have gone on with the old files.
+            raise BackupError(
+                "the store was restored, or its only machine has booted, since this was asked for, so the claim may "
+                "have newer files. Repeat the command if they are still to be replaced"
+            )
         if absent:
             raise BackupError(f"claim {absent} was to be part of it, and is not: the command was interrupted")
         for claim, _ in asked:

@@ -3,6 +3,8 @@
 Each volume first notes its new directory and the other volumes, and gets a hold that keeps pods away. One conditional
 write then changes the first volume. From there on, whoever leads changes the others too; until then, whoever leads
 can call it off, with a write to that same volume. The holds go last, so no pod sees a mixture.
+
+The nodes are asked before another leader's transfer is called off, and before any directory is removed.
 """
 
 from __future__ import annotations
@@ -43,14 +45,16 @@ from kybern.client.events import WARNING
 from kybern.document import Document
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
-from master.controllers.backups import planning
+from master.controllers.backups import evidence, planning
 from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
+from master.controllers.backups.evidence import Disposal, Ending, Seen
 from master.controllers.storage.persistent_volumes import NO_SOURCE, node_affinity_of, source_on
 from master.controllers.storage.replicated.volumes import ANYWHERE
 from master.controllers.util.volumes import Item, claims_of
 
 _REMOVE_TIMEOUT = 600.0
+_INSPECT_TIMEOUT = 60.0
 _MAX_CONFLICTS = 5
 
 
@@ -82,6 +86,9 @@ class Switching:
         self._events = backups.controller.events
         self._client = backups.controller.client
         self._nodes = backups.caches.nodes
+        # By volume, the target of the open transfer that was begun here. Controllers start anew in each epoch of the
+        # store, so the record of such a transfer is not older than the disks.
+        self._begun: dict[str, Directory] = {}
 
     async def find(self, name: str) -> Item | None:
         """A volume, by a live read."""
@@ -118,6 +125,7 @@ class Switching:
                 self._give_up(volume, _leftover(volume, earlier))
             return {"metadata": {"annotations": {TRANSFER: encode(transfer), **notes}}}
 
+        self._begun[name] = transfer.target
         await self._update(name, change)
 
     async def commit(self, begun: Mapping[str, Transfer], obsolete: Mapping[str, Directory | None]) -> None:
@@ -154,10 +162,14 @@ class Switching:
             meta["finalizers"] = list(dict.fromkeys((*volume.metadata.finalizers, LOCAL_FINALIZER)))
         return {"metadata": meta, "spec": spec}
 
-    async def end(self, name: str) -> None:
-        """Complete a volume's transfer if it has taken effect, or else call it off; and let pods start again."""
+    async def end(self, name: str) -> bool:
+        """Complete a volume's transfer if it has taken effect, or else call it off; and let pods start again.
+
+        Returns False while a node that does not answer leaves it open whether the transfer has taken effect.
+        """
         if (volume := await self.find(name)) is None or (own := transfer_in(volume)) is None or own.ended:
-            return
+            self._begun.pop(name, None)
+            return True
         members = []
         for other, identity in (own.volumes or {name: own.target.identity}).items():
             member = await self.find(other)
@@ -165,7 +177,33 @@ class Switching:
                 members.append((member, transfer))
         if any(is_switched(member) for member, _ in members):
             await self._complete(members)
-            return
+            return True
+        ending = Ending.CALL_OFF if self._begun.get(name) == own.target else await self._ending_of(members)
+        if ending is Ending.COMPLETE:
+            await self._catch_up(members)
+        elif ending is Ending.CALL_OFF:
+            await self._call_off(members)
+        else:
+            self._events.record(volume, LEFTOVER_EVENT, undecided(own), type=WARNING)
+        return ending is not Ending.WAIT
+
+    async def _ending_of(self, members: Sequence[tuple[Item, Transfer]]) -> Ending:
+        targets = [await self._look(member, transfer.target) for member, transfer in members]
+        remain = all(member.spec.get("persistentVolumeReclaimPolicy") == "Delete" for member, _ in members)
+        for member, _ in members:
+            remain = remain and (source := await self._look_at_source(member)) is not None and source.exists
+        return evidence.ending_of(targets, sources_remain=remain)
+
+    async def _catch_up(self, members: Sequence[tuple[Item, Transfer]]) -> None:
+        """Complete a transfer that has taken effect in a history which the store has lost."""
+        for member, _ in members:
+            # The store may have brought back pods that use the old directory.
+            for pod in await self._pods_with(member):
+                if pod.controller:
+                    await self.delete_pod(pod)
+        await self._complete(members)
+
+    async def _call_off(self, members: Sequence[tuple[Item, Transfer]]) -> None:
         for member, transfer in members:
             # Not read again: a change of the first volume whose answer was lost must make this fail.
             hold = {} if transfer.new_for else {VOLUME_HOLD: None}
@@ -192,14 +230,15 @@ class Switching:
 
     async def settle(self, name: str) -> bool:
         """End a volume's transfer, however far it got; returns False while a directory is left to remove."""
-        await self.end(name)
+        if not await self.end(name):
+            return False
         if (volume := await self.find(name)) is None or TRANSFER not in volume.metadata.annotations:
             return True
         if (transfer := transfer_in(volume)) is not None:
             pending_new = bool(transfer.new_for) and not is_switched(volume)
             if not pending_new:
                 await self._remove_leftovers(volume)
-            if not await self._remove(volume, _leftover(volume, transfer)):
+            if not await self._dispose(volume, transfer):
                 return False
             if pending_new:
                 with unless_gone():
@@ -221,11 +260,15 @@ class Switching:
             with unless_gone():
                 await self._client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid)
 
+    async def _pods_with(self, volume: Item) -> list[Pod]:
+        owner = volume.spec.get("claimRef") or {}
+        claim = Key(owner.get("namespace", ""), owner.get("name", ""))
+        return await self.bound_pods(claim.namespace, [claim])
+
     async def _remove_leftovers(self, volume: Item) -> None:
         """A scheduler that had not seen the hold yet may have sent a pod to the old node, where it would wait."""
-        owner, directory = volume.spec.get("claimRef") or {}, planning.directory_of(volume)
-        claim = Key(owner.get("namespace", ""), owner.get("name", ""))
-        for pod in await self.bound_pods(claim.namespace, [claim]):
+        directory = planning.directory_of(volume)
+        for pod in await self._pods_with(volume):
             if (
                 directory
                 and not replication.of_volume(volume)
@@ -234,19 +277,66 @@ class Switching:
             ):
                 await self.delete_pod(pod)
 
-    async def _remove(self, volume: Item, directory: Directory | None) -> bool:
+    def _node_with(self, volume: Item, directory: Directory) -> Node | None:
+        """The node that has a directory; None if it is fenced. A replicated file system is where its primary is."""
+        record = _record_of(volume, directory)
+        node = self._nodes.get(Key("", directory.node if record is None else record.disputed or record.primary))
+        return None if planning.is_fenced(node) else node
+
+    async def _look(self, volume: Item, directory: Directory, *, confirm: bool = False) -> Seen:
+        if (node := self._node_with(volume, directory)) is None:
+            return Seen.FENCED
+        if not node.ready:
+            return Seen.NO_ANSWER
+        request = pb.VolumeRequest(step=pb.VolumeRequest.INSPECT, directory=message_of(directory), confirm=confirm)
+        try:
+            async with asyncio.timeout(_INSPECT_TIMEOUT):
+                response = await ask_node(self._ask, node, request)
+        except (BackupError, TimeoutError):
+            return Seen.NO_ANSWER
+        if response.unmounted and (record := _record_of(volume, directory)) is not None and record.blank:
+            # The file system may never be made. If the record is wrong, the nodes set their copies aside.
+            return Seen.MISSING
+        return evidence.seen_in(response)
+
+    async def _look_at_source(self, volume: Item) -> Seen | None:
+        """Look at the directory of a volume that is not switched; None if no pod has ever had it."""
+        source = planning.directory_of(volume)
+        return await self._look(volume, source) if source is not None and source.identity else None
+
+    async def _dispose(self, volume: Item, transfer: Transfer) -> bool:
+        """Remove the directory that a volume does not name after its transfer; returns False while that has to wait."""
+        directory = _leftover(volume, transfer)
+        # A target is confirmed before its source goes, so a missing source always has a confirmed target.
+        target = await self._look(volume, transfer.target, confirm=is_switched(volume))
         if directory is None:
-            return True
-        # A replicated file system is wherever its primary is now. One that the volume has never had goes as a whole.
-        record = replication.in_force(volume.metadata.annotations, {"local": {"path": directory.path}})
-        if record is not None and replication.of_volume(volume) is None:
-            return True
-        node = self._nodes.get(Key("", record.primary if record is not None else directory.node))
-        if node is None or planning.is_fenced(node):
+            return target is not Seen.NO_ANSWER
+        if is_switched(volume):
+            disposal = evidence.disposal_of_source(target)
+        else:
+            source = await self._look_at_source(volume)
+            if _record_of(volume, directory) is not None and replication.of_volume(volume) is None:
+                # The copies of a conversion go as a whole, with the transfer. Nodes keep those that a claim has had.
+                if target is Seen.MISSING or source is None or source.exists:
+                    return True
+                disposal = Disposal.WAIT
+            else:
+                disposal = evidence.disposal_of_target(target, source)
+            if target is Seen.MISSING:
+                # Without an identity, the node spares a directory whose disk has been mounted since it looked.
+                directory = replace(directory, identity="")
+        return await self._remove(volume, directory, disposal)
+
+    async def _remove(self, volume: Item, directory: Directory, disposal: Disposal) -> bool:
+        if (node := self._node_with(volume, directory)) is None:
             self._give_up(volume, directory)
             return True
-        if node.ready:
-            request = pb.VolumeRequest(step=pb.VolumeRequest.REMOVE, directory=message_of(directory))
+        if node.ready and disposal is Disposal.WAIT:
+            text = f"{directory.path} stays until both the old and the new directory have been seen"
+            self._events.record(volume, LEFTOVER_EVENT, text, type=WARNING)
+        elif node.ready:
+            step = pb.VolumeRequest.REMOVE if disposal is Disposal.DELETE else pb.VolumeRequest.SET_ASIDE
+            request = pb.VolumeRequest(step=step, directory=message_of(directory))
             try:
                 async with asyncio.timeout(_REMOVE_TIMEOUT):
                     await ask_node(self._ask, node, request)
@@ -259,8 +349,21 @@ class Switching:
 
     def _give_up(self, about: Item, directory: Directory | None) -> None:
         if directory is not None:
-            text = f"{directory.path} on node {directory.node} is not needed, and could not be removed"
+            text = f"{directory.path} on node {directory.node} is left over from a transfer, and stays there"
             self._events.record(about, "VolumeFailedDelete", text, type=WARNING)
+
+
+def undecided(transfer: Transfer) -> str:
+    """The message about a transfer that `Switching.end` cannot end yet."""
+    return (
+        f"an interrupted transfer may have left the claim's newest data on node {transfer.target.node}, "
+        "which cannot be checked now. Bring that node back, or fence it"
+    )
+
+
+def _record_of(volume: Item, directory: Directory) -> replication.Replication | None:
+    """The record of the replicated file system that a directory is in."""
+    return replication.in_force(volume.metadata.annotations, {"local": {"path": directory.path}})
 
 
 def _leftover(volume: Item, transfer: Transfer) -> Directory | None:

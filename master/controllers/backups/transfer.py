@@ -33,7 +33,7 @@ from master.controllers.backups import placement, planning
 from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
 from master.controllers.backups.sources import Sources
-from master.controllers.backups.switching import Switching, is_switched, transfer_in
+from master.controllers.backups.switching import Switching, is_switched, transfer_in, undecided
 from master.controllers.storage.persistent_volumes import BUILT_IN, new_volume, unsupported, volume_name
 from master.controllers.storage.replicated.volumes import new_record
 from master.controllers.util.volumes import Item, allows, claims_of
@@ -47,6 +47,9 @@ _BIND_TIMEOUT, _COPIES_TIMEOUT = 30.0, 120.0
 # Seconds that pods have to go, beyond their grace period.
 _STOP_TIMEOUT = 120.0
 _MAX_GRACE = 3600
+# Seconds that nodes have to reach a new leader, and between two attempts to ask them.
+_RECONNECT_TIMEOUT = 60.0
+_RECONNECT_INTERVAL = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +182,17 @@ class Transfers:
         for part in parts:
             await self._copy(part, homes[part.claim.name], progress)
         await self._commit(parts, [await self._state(part) for part in parts])
+
+    async def end_earlier(self, claim: Item) -> None:
+        """End the transfer that a claim is still part of. No other may begin before that."""
+        if (found := await self._transfer_of(claim)) is None:
+            return
+        name, transfer = found
+        deadline = self._controller.clock.monotonic() + _RECONNECT_TIMEOUT
+        while not await self._switching.end(name):
+            if self._controller.clock.monotonic() > deadline:
+                raise BackupError(undecided(transfer))
+            await asyncio.sleep(_RECONNECT_INTERVAL)
 
     async def end(self, claim: Item, request: Request) -> Outcome | None:
         """Complete or call off the transfer that a claim is part of. Returns an outcome if the request took effect."""

@@ -21,12 +21,18 @@ class DamagedCopyError(OSError):
 
 
 class Memory(msgspec.Struct, frozen=True):
-    """Written last, so a copy without it was never complete."""
+    """What a node remembers of a copy. It is written once the copy's other files are complete."""
 
     identity: str
     # The latest term that the node has seen, and its primary.
     term: int = 0
     primary: str = ""
+    # The uid of the PersistentVolume. Older agents did not note it.
+    volume: str = ""
+    # The uids of the claims whose data the copy has held, the newest last.
+    claims: tuple[str, ...] = ()
+    # The entries of the trash that hold earlier copies, and are deleted once this copy is up to date.
+    supersedes: tuple[str, ...] = ()
 
 
 def metadata_size(size: int) -> int:
@@ -43,6 +49,8 @@ class CopyFiles:
         self.folder = folder
         self.data, self.metadata, self.mount_point = (f"{folder}/{name}" for name in ("data", "metadata", "mount"))
         self._memory = f"{folder}/copy.json"
+        # This file has text while a copy is being made. That tells an interrupted attempt from a lost memory.
+        self._creating = f"{folder}/creating"
 
     async def memory(self) -> Memory | None:
         """None if there is no copy."""
@@ -54,25 +62,36 @@ class CopyFiles:
             raise DamagedCopyError(errno.EINVAL, f"{self._memory} is damaged: {error}") from error
 
     async def exist(self) -> bool:
-        """Whether the data and the metadata do."""
+        """Whether the data and the metadata do, and `create` has finished."""
+        if await self._host.read(self._creating):
+            return False
         return not (await self._host.run("test", "-f", self.data, "-a", "-f", self.metadata, check=False)).returncode
+
+    async def may_hold_data(self) -> bool:
+        """Whether there is a data file, other than that of an interrupted `create`."""
+        if await self._host.read(self._creating):
+            return False
+        return not (await self._host.run("test", "-e", self.data, check=False)).returncode
 
     async def remember(self, memory: Memory) -> None:
         """Replace what is remembered."""
         await self._host.write(self._memory, msgspec.json.encode(memory).decode())
 
-    async def create(self, minor: int, size: int) -> Memory:
-        """Make an empty copy, in place of what an interrupted attempt has left."""
+    async def create(self, minor: int, size: int, volume_uid: str = "", supersedes: tuple[str, ...] = ()) -> Memory:
+        """Make an empty copy. An earlier copy must have been discarded."""
+        if await self.may_hold_data():
+            raise FileExistsError(errno.EEXIST, f"{self.data} exists already")
         run = self._host.run
         # The parent keeps the host's users out, as it does for other volumes.
         await run("mkdir", "-p", "-m", "700", self.folder.rpartition("/")[0], self.folder, self.mount_point)
         await run("ln", "-sfn", f"mount/{FILES}", f"{self.folder}/{FILES}")
-        await run("rm", "-f", self._memory, self.data, self.metadata)
+        await self._host.write(self._creating, "yes")
         await self._allocate(size, size)
         await run("drbdmeta", "--force", str(minor), "v08", self.metadata, "flex-external", "create-md")
         await run("sync", "--file-system", self.folder)
-        memory = Memory(secrets.token_hex(8))
+        memory = Memory(secrets.token_hex(8), volume=volume_uid, supersedes=supersedes)
         await self.remember(memory)
+        await self._host.write(self._creating, "")
         return memory
 
     async def grow(self, size: int) -> None:
@@ -99,8 +118,3 @@ class CopyFiles:
     async def loops_of(self, file: str) -> list[str]:
         """The loop devices of a file."""
         return (await self._host.run("losetup", "--noheadings", "--output=NAME", "--associated", file)).stdout.split()
-
-    async def remove(self) -> None:
-        """Delete the copy, whose device is stopped."""
-        await self._host.run("rm", "-f", self._memory)
-        await self._host.run("rm", "-rf", "--one-file-system", self.folder)

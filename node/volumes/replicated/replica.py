@@ -9,6 +9,7 @@ import errno
 import logging
 import math
 from collections.abc import Awaitable, Callable, Coroutine
+from pathlib import Path
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -23,13 +24,14 @@ from kybern.backoff import Backoff
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.tasks import spawn
-from node.volumes.replicated import drbd, protocol
+from node.volumes.replicated import drbd, lineage, protocol
 from node.volumes.replicated.drbd import Device, Endpoints, Status
 from node.volumes.replicated.faults import CONNECT_TIMEOUT, HANGS, Faults, Source, fault_of, is_current
 from node.volumes.replicated.files import CopyFiles, DamagedCopyError, Memory
 from node.volumes.replicated.host import Host
 from node.volumes.replicated.protocol import Action, Copy, Disk, Facts, Link, Step
 from node.volumes.replicated.upkeep import Upkeep
+from node.volumes.trash import Removal, Trash
 
 log = logging.getLogger(__name__)
 
@@ -69,6 +71,7 @@ class NodeParts:
     clock: Clock
     host: Host
     surroundings: Surroundings
+    data_dir: Path
     # By the parent of the copies' folders.
     allocating: dict[str, asyncio.Lock] = dataclasses.field(default_factory=dict)
 
@@ -83,7 +86,10 @@ class Replica:
         self._files = CopyFiles(node.host, record.folder, allocating)
         self._device = Device(node.host, volume.name, record.minor, self._files)
         self._upkeep = Upkeep(self._device, self._files, node.clock)
+        self._trash = Trash(node.data_dir, node.clock)
         self._memory: Memory | None = None
+        # The entries of the trash that the next new copy supersedes.
+        self._superseded: tuple[str, ...] = ()
         self._owns_device = False
         # A stop takes several attempts while containers end. In between, the device must not be used again.
         self._stopping = False
@@ -196,7 +202,7 @@ class Replica:
         if name not in record.nodes or record.disputed:
             return None
         status = await self._observe(record)
-        if (memory := self._memory) is not None and memory.term > record.term:
+        if (memory := self._memory) is not None and memory.term > record.term and not self._is_foreign(record):
             return lambda: self._write(volume, replace(record, term=memory.term, disputed=memory.primary))
         if name in record.retired:
             waits = record.holds_retired and status is None
@@ -204,9 +210,9 @@ class Replica:
         step = protocol.decide(record, name, self._copy, await self._facts(volume, record)) or self._repair(record)
         # A node that was retired and chosen again while it was cut off starts over like any new peer.
         is_new = name == record.peer and record.standing is Standing.STALE and name not in record.copies
-        if status is not None and (self._stopping or is_new):
+        if status is not None and (self._stopping or is_new or (record.blank and self._is_foreign(record))):
             step = Step(action=Action.STOP)
-        await self._remember(record)
+        await self._remember(volume, record)
         if step is not None:
             return (lambda: self._take(volume, record, step)) if self._is_due(step.action) else None
         self._faults.note(Source.STEP, None)
@@ -220,14 +226,22 @@ class Replica:
                 self._at_rest = record.whole and not record.move and status.copy.link is Link.CONNECTED
         return None
 
-    async def _remember(self, record: Replication) -> None:
-        """A disk that fails or hangs must not keep its node from stepping down."""
-        if (memory := self._memory) is not None and memory.term < record.term and self._is_expected(record):
-            self._memory = replace(memory, term=record.term, primary=record.primary)
-            with contextlib.suppress(OSError):
-                async with asyncio.timeout(_INSPECTION_INTERVAL):
-                    if await self._is_in_place():
-                        await self._files.remember(self._memory)
+    async def _remember(self, volume: StorageObject, record: Replication) -> None:
+        """Bring the copy's memory up to date. A disk that fails or hangs must not keep its node from stepping down."""
+        if (before := self._memory) is None or not self._is_expected(record) or self._is_foreign(record):
+            return
+        memory = replace(before, term=record.term, primary=record.primary) if before.term < record.term else before
+        if self._copy is not None and self._copy.disk is Disk.UP_TO_DATE and self._node.name in record.copies:
+            memory = replace(lineage.with_claim(memory, volume, record), supersedes=())
+        if memory == before:
+            return
+        self._memory = memory
+        with contextlib.suppress(OSError):
+            async with asyncio.timeout(_INSPECTION_INTERVAL):
+                if await self._is_in_place():
+                    await self._files.remember(memory)
+                    if not memory.supersedes:
+                        await self._purge(before.supersedes)
 
     async def _is_in_place(self) -> bool:
         """Whether the folder still leads to the copy that runs: its disk may have been unmounted, or covered."""
@@ -295,6 +309,9 @@ class Replica:
     def _is_expected(self, record: Replication) -> bool:
         """Whether the files are those that the record means, and not older ones on a disk that was mounted since."""
         return self._memory is not None and record.copies.get(self._node.name) in (None, self._memory.identity)
+
+    def _is_foreign(self, record: Replication) -> bool:
+        return self._memory is not None and lineage.is_foreign(self._memory, self.volume, record, self._node.name)
 
     # --- the record
 
@@ -385,19 +402,19 @@ class Replica:
         except DamagedCopyError:
             if self._node.name == record.peer and record.standing is Standing.STALE and not record.keep_files:
                 # The next start makes a new one.
-                await self._files.remove()
+                await self._discard(record)
             raise
 
     async def _attach(self, record: Replication) -> None:
         self._memory = await self._files.memory()
         name, exists = self._node.name, self._memory is not None and await self._files.exist()
-        if self._memory is not None and self._memory.term > record.term:
+        if self._memory is not None and self._memory.term > record.term and not self._is_foreign(record):
             return
         if name == record.peer and (record.blank or record.standing is Standing.STALE):
             # Files from an earlier time as the peer may be too old for DRBD to relate them to the primary's.
             creates = not (name in record.copies and exists and self._is_expected(record))
         else:
-            creates = record.blank and not exists
+            creates = record.blank and (not exists or self._is_foreign(record))
         if creates and not record.keep_files:
             self._memory = await self._create(record)
             volume, latest = await self._read()
@@ -411,12 +428,41 @@ class Replica:
     async def _create(self, record: Replication) -> Memory:
         self._upkeep = Upkeep(self._device, self._files, self._node.clock)
         try:
-            return await self._files.create(record.minor, record.size)
+            return await self._replace_files(record, record.size)
         except OSError as error:
             if error.errno != errno.ENOSPC or not 0 < record.grown < record.size:
                 raise
         # A request to grow that does not fit must not leave the volume with one copy.
-        return await self._files.create(record.minor, record.grown)
+        return await self._replace_files(record, record.grown)
+
+    async def _replace_files(self, record: Replication, size: int) -> Memory:
+        await self._discard(record)
+        memory = await self._files.create(record.minor, size, self.volume.uid, self._superseded)
+        self._superseded = ()
+        return memory
+
+    async def _discard(self, record: Replication) -> None:
+        """Clear the copy's folder. The files decide how, because they may be newer than the record."""
+        memory, reason = None, Removal.UNUSED
+        with contextlib.suppress(DamagedCopyError):
+            memory = await self._files.memory()
+        if memory is not None and self._memory is not None and memory.identity == self._memory.identity:
+            # The disk may have refused the last change.
+            memory = self._memory
+        if await self._files.may_hold_data():
+            reason = lineage.removal_of(memory, self.volume, record, self._node.name)
+        entry = await self._trash.discard_copy(
+            self._node.host, record.folder, reason, memory.identity if memory else ""
+        )
+        self._memory = None
+        if memory is not None and memory.volume == self.volume.uid and reason is not Removal.UNKNOWN:
+            self._superseded += memory.supersedes
+        if entry is not None and reason is Removal.SUPERSEDED:
+            self._superseded += (entry.name,)
+
+    async def _purge(self, entries: tuple[str, ...]) -> None:
+        for entry in entries:
+            await self._trash.purge_copy(self._node.host, self.record.folder, entry)
 
     async def _kill(self) -> None:
         await self._node.surroundings.kill(self.record.folder)
@@ -434,7 +480,9 @@ class Replica:
         if record.holds_retired:
             return False
         if record.primary or not record.keep_files:
-            await self._files.remove()
+            await self._discard(record)
+            if replication.of_volume(volume) is not None and not record.blank:
+                await self._purge(self._superseded)
             log.info("removed %s: this node no longer has a copy of volume %s", record.folder, volume.name)
         name = self._node.name
         copies = {node: identity for node, identity in record.copies.items() if node != name}

@@ -11,6 +11,7 @@ import contextlib
 import shlex
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 from kybern.api import errors, resources, wellknown
@@ -108,7 +109,7 @@ class DrivenNode:
         await self._client.close()
 
     async def _run(self) -> None:
-        replicator = Replicator(NodeParts(self.name, self._cable, SystemClock(), self.machine, self))
+        replicator = Replicator(NodeParts(self.name, self._cable, SystemClock(), self.machine, self, Path("/run/node")))
         self._pods = Informer(self._cable, kinds.PODS, fields=f"spec.nodeName={self.name}")
         async with asyncio.TaskGroup() as tasks:
             for part in (replicator.run(), self._pods.run(), self._live(), self._run_pods(replicator)):

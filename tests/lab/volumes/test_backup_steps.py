@@ -39,7 +39,11 @@ async def test_owners_modes_and_links_survive_and_retention_keeps_other_claims(s
     assert identity.read(tmp_path / "volumes/new").identity == "two"
     await step(Step.REMOVE, "new", "another")
     await step(Step.REMOVE)
-    assert sorted(path.name for path in (tmp_path / "volumes").iterdir()) == [".new.identity", "new"]
+    assert sorted(path.name for path in (tmp_path / "volumes").iterdir()) == [
+        ".new.identity",
+        ".new.unconfirmed",
+        "new",
+    ]
 
 
 async def test_a_missing_volume_writes_no_backup(step, tmp_path):

@@ -89,6 +89,8 @@ class Result(Record, frozen=True):
     phase: Literal["Running", "Succeeded", "Failed"]
     message: str = ""
     warnings: tuple[str, ...] = ()
+    # The store's revision when the work began, while a request with `overwrite` is running.
+    revision: int = 0
 
 
 class Directory(Record, frozen=True):

@@ -187,7 +187,8 @@ class ReplicatedVolumeController(Controller):
         self._tried[key] = [*tried, record.peer]
         retired = (*(node for node in record.retired if node != chosen), *([record.peer] if peer is not None else []))
         faults = {node: fault for node, fault in record.faults.items() if node in (record.primary, *retired)}
-        copies = {node: identity for node, identity in record.copies.items() if node == record.primary}
+        # A retired node deletes only the copy that is named here.
+        copies = {node: identity for node, identity in record.copies.items() if node in (record.primary, *retired)}
         new = replace(record, peer=chosen, standing=Standing.STALE, waiting=False)
         return replace(new, retired=retired, faults=faults, copies=copies), None
 

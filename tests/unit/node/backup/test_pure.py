@@ -6,8 +6,10 @@ import pytest
 
 from kybern.backups import restic
 from kybern.backups.errors import BackupError, NoRepositoryError
+from kybern.clock import SystemClock
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.backup import directories, processes
+from node.volumes.trash import Removal, Trash
 
 
 def test_restic_gets_explicit_credentials_for_a_bucket_and_nothing_of_the_agents():
@@ -60,8 +62,8 @@ def test_a_link_in_a_snapshot_does_not_make_a_host_directory_a_volume(tmp_path):
     (tmp_path / "host/data").mkdir(parents=True)
     (directories.begin_restore(tmp_path / "new", 0) / "volumes").symlink_to(tmp_path / "host")
     with pytest.raises(BackupError, match="does not hold"):
-        directories.finish_restore(tmp_path / "new", "/volumes/data", "id")
-    directories.remove(tmp_path / "new", "id")
+        directories.finish_restore(Trash(tmp_path, SystemClock()), tmp_path / "new", "/volumes/data", "id")
+    directories.remove(Trash(tmp_path, SystemClock()), tmp_path / "new", "id", Removal.SURPLUS)
     assert [path.name for path in sorted(tmp_path.rglob("*"))] == ["host", "data"]
 
 
@@ -73,5 +75,5 @@ def test_a_restore_that_does_not_fit_is_refused(tmp_path):
 def test_a_restore_that_died_before_its_directory_had_an_identity_is_removed(tmp_path):
     directories.begin_restore(tmp_path / "new", 0)
     (tmp_path / "new/rows").mkdir(parents=True)
-    directories.remove(tmp_path / "new", "id")
+    directories.remove(Trash(tmp_path, SystemClock()), tmp_path / "new", "id", Removal.SURPLUS)
     assert list(tmp_path.iterdir()) == []

@@ -2,8 +2,10 @@
 
 import pytest
 
+from kybern.clock import SystemClock
 from node.backup import directories
 from node.volumes import identity
+from node.volumes.trash import Removal, Trash
 
 
 @pytest.mark.parametrize(("actual", "expected", "kept"), [("a", "a", False), ("a", "b", True), ("", "", True)])
@@ -13,6 +15,6 @@ def test_only_the_expected_directory_is_removed(tmp_path, actual, expected, kept
     (path / "rows").touch()
     if actual:
         identity.write(path, actual)
-    directories.remove(path, expected)
+    directories.remove(Trash(tmp_path, SystemClock()), path, expected, Removal.SURPLUS)
     assert (path / "rows").exists() is kept
     assert any(tmp_path.iterdir()) is kept

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import json
 import re
 from dataclasses import dataclass, field
+from typing import Any
 
 from kybern.command import CommandError, CommandResult
 from node.volumes.replicated.protocol import Action, Disk, Link
@@ -197,6 +199,8 @@ class FakeMachine:
                 self.sizes[last] = int(words[1])
             case "rm", _:
                 self._remove(words[1:])
+            case "mv", _:
+                self._move(words[-2], last)
             case "drbdmeta", "--force":
                 self.sides[words[3].rpartition("/")[0]] = Side(complete=self._is_new(words[3]))
             case "losetup", "--find":
@@ -227,6 +231,17 @@ class FakeMachine:
         for table in (self.files, self.sizes, self.sides):
             for path in [path for path in table if path.startswith(paths)]:
                 del table[path]
+
+    def _move(self, old: str, new: str) -> None:
+        tables: tuple[dict[str, Any], ...] = (self.files, self.sizes, self.sides)
+        for table in tables:
+            for path in [path for path in table if path.startswith(old)]:
+                table[new + path.removeprefix(old)] = table.pop(path)
+
+    def set_aside(self) -> list[str]:
+        """The reasons of the copies in the trash."""
+        entries = (path.rsplit("/", 2)[0] for path in self.sizes if "/.trash/" in path and path.endswith("/data"))
+        return [json.loads(self.files[f"{entry}/record.json"])["reason"] for entry in entries]
 
     def _is_new(self, path: str) -> bool:
         """An empty copy has every write only if there has been none."""

@@ -10,9 +10,11 @@ import pytest
 
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER
+from kybern.clock import SystemClock
 from node.volumes import identity
 from node.volumes.fs import tree
 from node.volumes.reclaimer import directory_of, is_reclaimable, remove_directory
+from node.volumes.trash import Trash
 
 DIRECTORY = "/volumes/pv_default_data"
 
@@ -51,14 +53,15 @@ def test_a_symlink_or_a_directory_of_another_identity_is_not_removed(tmp_path: P
     identity.write(data, "one")
     (data / "rows").touch()
     link.symlink_to(data)
-    assert remove_directory(link, "one") == "it is a symbolic link"
+    trash = Trash(tmp_path, SystemClock())
+    assert remove_directory(trash, link, "one", "claim") == "it is a symbolic link"
     with pytest.raises(NotADirectoryError):
         tree.remove(link)
-    assert "not the directory that held its data" in remove_directory(data, "two")
+    assert "not the directory that held its data" in remove_directory(trash, data, "two", "claim")
     assert (data / "rows").exists()
-    assert remove_directory(data, "one") == ""
+    assert remove_directory(trash, data, "one", "claim") == ""
     assert not data.exists()
-    assert "if its disk is not mounted" in remove_directory(data, "one")
+    assert "if its disk is not mounted" in remove_directory(trash, data, "one", "claim")
 
 
 def test_a_mount_point_is_not_emptied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

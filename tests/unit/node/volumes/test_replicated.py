@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -80,7 +81,7 @@ class Site(World):
                 task.cancel()
 
     def power_on(self, name):
-        parts = NodeParts(name, self.client, self.clock, self.machines[name], Around(self, name))
+        parts = NodeParts(name, self.client, self.clock, self.machines[name], Around(self, name), Path("/node"))
         self._replicators[name] = self._tasks.create_task(Replicator(parts).run())
         self.agents.down.discard(name)
 

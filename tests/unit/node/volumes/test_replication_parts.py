@@ -22,6 +22,7 @@ from node.volumes.replicated.files import CopyFiles
 from node.volumes.replicated.network import rules_for
 from node.volumes.replicated.protocol import Copy, Disk, Link
 from node.volumes.replicated.upkeep import Upkeep
+from node.volumes.trash import Removal, Trash
 from tests.unit.node.volumes.fake_drbd import FakeMachine
 
 # As Linux 6.1 prints them. A device without a connection has no protocol.
@@ -122,7 +123,7 @@ def unmounted(tmp_path):
 
 def test_a_leftover_in_a_volume_that_is_not_mounted_does_not_count_as_removed(unmounted):
     with pytest.raises(OSError, match="not mounted"):
-        directories.remove(unmounted, "identity")
+        directories.remove(Trash(unmounted, SystemClock()), unmounted, "identity", Removal.SURPLUS)
 
 
 async def test_the_folder_of_a_volume_that_is_not_mounted_is_not_gone(unmounted, monkeypatch):

@@ -131,6 +131,9 @@ class Rig(World):
         self.settings = LiveSettings(Cluster(volume_backup=VolumeBackup("/mnt/backup", schedule="never")))
         # By node and path: identity and content.
         self.disks: dict[str, dict[str, tuple[str, str]]] = defaultdict(dict)
+        # The paths that are not confirmed, and the contents that nodes have set aside.
+        self.unconfirmed: set[str] = set()
+        self.trash: list[str] = []
         # By location, and by machine unless `shared`.
         self.repositories: dict[tuple[str, str], FakeRepository] = {}
         self.shared = True
@@ -219,8 +222,13 @@ class Rig(World):
         path, identity = request.directory.path, request.directory.identity
         present = path in disk and disk[path][0] == identity
         if request.step == Step.INSPECT:
+            if request.confirm:
+                self.unconfirmed.discard(path)
             return pb.VolumeResponse(
-                has_files=path in disk, missing="" if present else "does not exist", has_digests=True
+                has_files=path in disk,
+                missing="" if present else "does not exist",
+                has_digests=True,
+                confirmed=path not in self.unconfirmed,
             )
         if request.step == Step.DIGEST:
             return pb.VolumeResponse(digest=disk[path][1])
@@ -234,6 +242,9 @@ class Rig(World):
         if request.step == Step.RESTORE:
             assert path not in disk
             disk[path] = (identity, next(content for backup, content in snapshots if backup.id == request.backup))
+            self.unconfirmed.add(path)
+        if request.step == Step.SET_ASIDE and present:
+            self.trash.append(disk.pop(path)[1])
         if request.step == Step.REMOVE and present:
             del disk[path]
         return pb.VolumeResponse()
@@ -269,6 +280,7 @@ class Rig(World):
         return content
 
     def write(self, content):
+        self.unconfirmed.discard(self.path())
         self.disks[self.node()][self.path()] = (self.disks[self.node()][self.path()][0], content)
 
     def directories(self):

@@ -54,7 +54,7 @@ def backups_of(client: FakeClient, home: Node | None = None, pods=(), agent: str
             await asyncio.sleep(3600)
         if request.step == pb.VolumeRequest.REMOVE:
             removed.append(request.directory.path)
-        return pb.VolumeResponse(missing="does not exist" if agent == "finds nothing" else "")
+        return pb.VolumeResponse(missing="does not exist" if agent == "finds nothing" else "", confirmed=False)
 
     events = SimpleNamespace(record=lambda *_, **__: None)
     controller = SimpleNamespace(client=client, clock=client.clock, events=events)

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections import defaultdict
+from pathlib import Path
 
 from kybern.api import resources
 from kybern.api.helpers import replication
@@ -53,7 +54,7 @@ async def database():
                 resources.NODES, name, {"status": {"declaredFeatures": features}}, subresource="status"
             )
             rig.machines[name] = FakeMachine(name, rig.machines)
-            parts = NodeParts(name, rig.client, rig.clock, rig.machines[name], Around(rig, name))
+            parts = NodeParts(name, rig.client, rig.clock, rig.machines[name], Around(rig, name), Path("/node"))
             running.append(tasks.create_task(Replicator(parts).run()))
         yield rig
         for task in running:

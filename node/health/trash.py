@@ -1,0 +1,68 @@
+"""Reports the data that the node has set aside, and says how to get it back."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from kybern.api.helpers.replication import FILES, FOLDER_SUFFIX
+from kybern.findings import Finding
+from node.findings import on_node, warning
+from node.volumes.fs.prober import PathProber
+from node.volumes.interface import Blocking, VolumeError
+from node.volumes.replicated.replicator import Replicator
+from node.volumes.trash import FOLDER, Entry, Removal, Trash, entries_in
+
+_EXPLANATIONS = {
+    Removal.UNVERIFIED: "A restore, move or import has left it, and it may be the only copy or the newest.",
+    Removal.UNKNOWN: "The cluster's record does not match it, as after a restore, so it may be the newest copy.",
+    Removal.SUPERSEDED: "It is an old copy of a replicated volume, and is kept until the new copy is current.",
+}
+
+
+class TrashCheck:
+    """Looks in the trash folders that the node has used, and in that of `root`, which outlasts a reset of the node."""
+
+    def __init__(self, trash: Trash, root: Path, replicator: Replicator | None, blocking: Blocking) -> None:
+        self._trash = trash
+        self._root = root
+        self._replicator = replicator
+        self._blocking = blocking
+        self._prober = PathProber(blocking)
+        self._entries: dict[Path, list[Entry]] = {}
+
+    async def look(self) -> list[Finding]:
+        """One finding for all entries. Other checks report a disk that fails; its last known entries stand."""
+        folders = {self._root / FOLDER}
+        with suppress(OSError):
+            folders |= await self._blocking(self._trash.folders)
+        if (replicator := self._replicator) is not None:
+            # A trash folder inside a replicated volume moves with the primary.
+            mounted = (record for volume, record in replicator.records() if replicator.is_usable(volume))
+            folders |= {Path(record.mount_point, FOLDER) for record in mounted}
+        self._entries = {folder: self._entries.get(folder, []) for folder in sorted(folders)}
+        for folder in folders:
+            with suppress(OSError, VolumeError):
+                self._entries[folder] = await self._prober.run(folder, partial(entries_in, folder))
+        entries = [entry for entries in self._entries.values() for entry in entries]
+        return [_finding(entries)] if entries else []
+
+
+def _finding(entries: Sequence[Entry]) -> Finding:
+    first, *others = entries
+    sentences = [f"The node has set the data of a volume aside instead of deleting it: {first.data}."]
+    if first.record is not None and first.record.reason in _EXPLANATIONS:
+        sentences.append(_EXPLANATIONS[first.record.reason])
+    if others:
+        folders = ", ".join(sorted({str(entry.data.parent.parent) for entry in others}))
+        sentences.append(f"It keeps {len(others)} more in {folders}.")
+    source, mount = shlex.quote(str(first.data)), ""
+    # The name of a local volume's directory has its namespace after the first underscore.
+    if first.data.name.endswith(FOLDER_SUFFIX) and first.data.name.count("_") == 1:
+        source, mount = f"/mnt/{FILES}/DIRECTORY", f"sudo mount -o loop {source}/data /mnt && "
+    text = f"remove {first.data.parent} once nobody needs it. To get the files back in a new claim"
+    command = f"{mount}sudo kybern volume import NEW-CLAIM {source} -n NAMESPACE --kubeconfig KUBECONFIG"
+    return warning("VolumeDataSetAside", " ".join(sentences), on_node(text, command))

@@ -1,0 +1,48 @@
+"""Compares what a copy remembers of itself with the volume's record, which may be older than the copy. Pure."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from kybern.api.helpers import replication
+from kybern.api.helpers.replication import Replication
+from kybern.api.helpers.volume_binding import StorageObject
+from node.volumes import identity
+from node.volumes.replicated.files import Memory
+from node.volumes.trash import Removal
+
+
+def _claim_uid(volume: StorageObject, record: Replication) -> str:
+    """The claim whose data the copies hold, according to the API; empty if they hold none yet."""
+    if record.blank or replication.of_volume(volume) is None:
+        return ""
+    return str((volume.spec.get("claimRef") or {}).get("uid") or "")
+
+
+def is_foreign(memory: Memory, volume: StorageObject, record: Replication, node: str) -> bool:
+    """Whether a copy was made for another volume. In a restored cluster, a new volume has its predecessor's name."""
+    if record.copies.get(node) == memory.identity:
+        return False
+    return memory.volume != volume.uid if memory.volume else record.blank
+
+
+def with_claim(memory: Memory, volume: StorageObject, record: Replication) -> Memory:
+    """The memory of a copy that is up to date, and so holds the data of the volume's claim."""
+    if not (claim := _claim_uid(volume, record)):
+        return memory
+    return replace(memory, volume=volume.uid, claims=identity.with_claim(memory.claims, claim))
+
+
+def removal_of(memory: Memory | None, volume: StorageObject, record: Replication, node: str) -> Removal:
+    """Why a complete copy goes when its node is retired, or has to make a new copy."""
+    if memory is None or (memory.claims and memory.claims[-1] != _claim_uid(volume, record)):
+        return Removal.UNKNOWN
+    if memory.volume == volume.uid and not memory.claims:
+        return Removal.UNUSED
+    recorded = record.copies.get(node) == memory.identity
+    if node not in record.retired:
+        return Removal.SUPERSEDED if memory.volume == volume.uid or (recorded and not record.blank) else Removal.UNKNOWN
+    if not record.primary:
+        return Removal.DELETED if recorded or memory.volume == volume.uid else Removal.UNKNOWN
+    # A copy that the record does not name was made after the primary had seen the two others.
+    return Removal.SURPLUS if recorded and record.whole else Removal.UNKNOWN

@@ -1,0 +1,130 @@
+"""Transfers whose record is older than the disks, because the store was restored from a snapshot."""
+
+import asyncio
+
+import pytest
+
+from kybern.api.helpers.backups.volume_transfers import REQUEST, TRANSFER
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
+from kybern.pb.v1 import node_agent_pb2 as pb
+from master.controllers.backups.evidence import Disposal, Seen, disposal_of_target, seen_in
+from tests.unit.master.controllers.backups import test_replicated
+from tests.unit.master.controllers.backups.rig import Rig, Step
+from tests.virtual_time import virtual
+
+
+async def snapshot_during(rig, step, action, **fields):
+    rig.slow[step] = 10
+    await rig.submit(action, **fields)
+    await rig.until(lambda: bool(rig.steps(step)))
+    return rig.volume(), rig.claim()
+
+
+async def restore_store(rig, snapshot):
+    await rig._stop_leader()
+    rig.client.revision += 10**9
+    for resource, document in zip((PERSISTENT_VOLUMES, PERSISTENT_VOLUME_CLAIMS), snapshot, strict=True):
+        rig.client.put(resource, document)
+    await rig.new_leader()
+    await asyncio.sleep(100)
+
+
+async def finish_and_write(rig):
+    assert (await rig.result()).phase == "Succeeded"
+    await rig.until(lambda: TRANSFER not in rig.volume()["metadata"]["annotations"])
+    rig.write("newest")
+
+
+@pytest.mark.parametrize("policy", ["Delete", "Retain"])
+@pytest.mark.parametrize("action", ["move", "restore"])
+@virtual
+async def test_a_transfer_that_had_taken_effect_is_completed_again(action, policy):
+    async with Rig().database() as rig:
+        patch = {"spec": {"persistentVolumeReclaimPolicy": policy}}
+        await rig.client.patch(PERSISTENT_VOLUMES, rig.volume()["metadata"]["name"], patch)
+        await rig.run("backup")
+        target = rig.other_node()
+        snapshot = await snapshot_during(rig, Step.RESTORE, action, node=target, overwrite=action == "restore")
+        await finish_and_write(rig)
+        await restore_store(rig, snapshot)
+        assert (rig.data(), (await rig.result()).phase) == ("newest", "Succeeded")
+        await rig.runs_on(target)
+
+
+@virtual
+async def test_a_conversion_that_had_taken_effect_is_completed_again():
+    async with test_replicated.database() as rig:
+        snapshot = await snapshot_during(rig, Step.RESTORE, "convert", storage_class="replicated")
+        await finish_and_write(rig)
+        await restore_store(rig, snapshot)
+        assert (rig.data(), test_replicated.record(rig).whole) == ("newest", True)
+
+
+@virtual
+async def test_the_copies_of_a_forgotten_conversion_are_set_aside():
+    async with test_replicated.database() as rig:
+        volume, claim = await snapshot_during(rig, Step.RESTORE, "convert", storage_class="replicated")
+        await finish_and_write(rig)
+        del volume["metadata"]["annotations"][TRANSFER], claim["metadata"]["annotations"][REQUEST]
+        await restore_store(rig, (volume, claim))
+        assert [reason for machine in rig.machines.values() for reason in machine.set_aside()] == ["Unknown"] * 2
+
+
+@virtual
+async def test_a_transfer_waits_for_the_node_that_may_have_the_only_copy():
+    async with Rig().database() as rig:
+        target = rig.other_node()
+        snapshot = await snapshot_during(rig, Step.RESTORE, "move", node=target)
+        await finish_and_write(rig)
+        await rig.lose(target)
+        await restore_store(rig, snapshot)
+        assert f"newest data on node {target}" in (await rig.result()).message
+        assert VOLUME_HOLD in rig.volume()["metadata"]["annotations"]
+        rig.agents.down.clear()
+        await rig.until(lambda: rig.node() == target)
+        assert rig.data() == "newest"
+
+
+@virtual
+async def test_a_cancelled_overwrite_is_not_carried_out_after_a_restore_of_the_store():
+    async with Rig().database() as rig:
+        await rig.run("backup")
+        snapshot = await snapshot_during(rig, Step.RESTORE, "restore", overwrite=True)
+        await rig.annotate(REQUEST, None)
+        await asyncio.sleep(20)
+        rig.write("newest")
+        await restore_store(rig, snapshot)
+        assert rig.data() == "newest"
+        assert "Repeat the command" in (await rig.result()).message
+        assert (await rig.run("restore", overwrite=True)).phase == "Succeeded"
+
+
+@virtual
+async def test_the_source_is_set_aside_if_the_target_is_gone():
+    async with Rig().database() as rig:
+        snapshot = await snapshot_during(rig, Step.REMOVE, "move", node=rig.other_node())
+        rig.disks[rig.node()].clear()
+        await restore_store(rig, snapshot)
+        assert rig.trash == ["rows"]
+
+
+@virtual
+async def test_the_target_is_set_aside_if_the_source_is_gone():
+    async with Rig().database() as rig:
+        snapshot = await snapshot_during(rig, Step.DIGEST, "move", node=rig.other_node())
+        rig.disks[rig.node()].clear()
+        await restore_store(rig, snapshot)
+        assert rig.trash == ["rows"]
+
+
+@pytest.mark.parametrize(
+    ("answer", "disposal"),
+    [
+        (pb.VolumeResponse(confirmed=False), Disposal.DELETE),
+        (pb.VolumeResponse(confirmed=True), Disposal.SET_ASIDE),
+        (pb.VolumeResponse(), Disposal.SET_ASIDE),
+        (pb.VolumeResponse(missing="does not exist", unmounted=True), Disposal.WAIT),
+    ],
+)
+def test_a_target_is_deleted_only_if_its_node_says_that_it_is_unconfirmed(answer, disposal):
+    assert disposal_of_target(seen_in(answer), Seen.CONFIRMED) is disposal

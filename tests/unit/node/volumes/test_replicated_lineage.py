@@ -1,0 +1,79 @@
+"""Copies of replicated volumes that are newer than their record, or of another volume; on a fake DRBD."""
+
+import asyncio
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from kybern.api.helpers import replication
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.config.models import Cluster
+from tests.unit.master.cluster import NAMESPACE
+from tests.unit.node.volumes.fake_drbd import GIB
+from tests.unit.node.volumes.test_replicated import CLAIM, Site, database
+from tests.virtual_time import virtual
+
+
+@pytest.mark.parametrize(
+    "memory",
+    [{"identity": "a", "volume": "old", "claims": ["kept"]}, {"identity": "a"}, {"identity": "a", "term": 2}, None],
+)
+@virtual
+async def test_a_restored_cluster_sets_the_surviving_copies_aside(memory):
+    site, folder = Site(nodes=2), f"{Cluster().volumes_dir}/pvc-kept_replicated"
+    spec = database(["data"], ["ReadWriteOnce"], {}, {})["spec"]["volumeClaimTemplates"][0]["spec"]
+    metadata = {"name": CLAIM.name, "namespace": NAMESPACE, "uid": "kept"}
+    site.client.put(PERSISTENT_VOLUME_CLAIMS, {"metadata": metadata, "spec": spec})
+    for machine in site.machines.values():
+        machine.sizes = {f"{folder}/data": GIB, f"{folder}/metadata": 1}
+        machine.files = {f"{folder}/copy.json": json.dumps(memory)} if memory else {}
+    async with site.working():
+        await asyncio.sleep(30)
+        assert [machine.set_aside() for machine in site.machines.values()] == [["Unknown"]] * 2
+
+
+@virtual
+async def test_a_rebuild_keeps_the_old_copy_until_the_new_one_is_current():
+    async with Site(rebuildAfter="1m").working() as site:
+        await asyncio.sleep(5)
+        primary, old = site.machines[site.record.primary], site.machines[site.record.peer]
+        primary.unreachable = set(site.machines)
+        old.power_cut()
+        # The two other nodes take turns, and the attempts must not pile up.
+        await asyncio.sleep(450)
+        assert [reason for machine in site.machines.values() for reason in machine.set_aside()] == ["Superseded"]
+        primary.unreachable = set()
+        await site.until(lambda: site.is_whole() and not site.record.retired, within=300)
+        await site.until(lambda: not old.set_aside())
+
+
+@virtual
+async def test_a_retired_node_keeps_a_copy_that_is_newer_than_the_record():
+    async with Site().working() as site:
+        await asyncio.sleep(5)
+        record = site.record
+        (spare,) = site.machines.keys() - record.nodes
+        site.power_off(record.primary)
+        site.power_off(spare)
+        copies = {**record.copies, record.peer: "earlier"}
+        await site.store(replace(record, peer=spare, retired=(record.peer,), copies=copies))
+        await site.until(lambda: not site.record.retired)
+        assert site.machines[record.peer].set_aside() == ["Unknown"]
+
+
+@virtual
+async def test_copies_that_a_later_claim_has_used_outlast_the_deletion_of_the_earlier_claim():
+    async with Site(nodes=2).working() as site:
+        await asyncio.sleep(5)
+        (volume,) = site.client.all(PERSISTENT_VOLUMES)
+        for uid, policy in (("rescuer", "Retain"), (volume["spec"]["claimRef"]["uid"], "Delete")):
+            spec = {"claimRef": {"uid": uid}, "persistentVolumeReclaimPolicy": policy}
+            patch = {"metadata": {"finalizers": [replication.FINALIZER]}, "spec": spec}
+            await site.client.patch(PERSISTENT_VOLUMES, volume["metadata"]["name"], patch)
+            await asyncio.sleep(5)
+        await site.client.delete(STATEFUL_SETS, "db", NAMESPACE)
+        await site.client.delete(PERSISTENT_VOLUME_CLAIMS, CLAIM.name, NAMESPACE)
+        await site.until(lambda: not site.records)
+        assert [machine.set_aside() for machine in site.machines.values()] == [["Unknown"]] * 2

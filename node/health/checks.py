@@ -19,7 +19,7 @@ from node.agent.agent import Agent
 from node.connection.failover import Failover
 from node.health import certificate, devices, pods
 from node.health.claims import ClaimSizeCheck
-from node.health.copies import StrayCopyCheck
+from node.health.copies import StrayCopyCheck, write_caches
 from node.health.disks import DiskCheck
 from node.health.masters import MasterCheck
 from node.health.pod_network import PodNetworkCheck
@@ -73,6 +73,8 @@ def checks_of(
         strays = StrayCopyCheck(replicator, root, agent.context.blocking)
         # By then their devices are gone.
         checks.append(Check("copies of volumes", strays.look, 30, after=75))
+        # A new device has its cache on for a moment.
+        checks.append(Check("write caches", partial(write_caches, replicator), 10, after=15))
     if stack is not None:
         network = PodNetworkCheck(stack, partial(pods.plain_namespaces, agent), lambda: masters.connected)
         checks += [

@@ -1,4 +1,4 @@
-"""Finds copies of replicated volumes that no volume names. They hold their whole size, and nothing removes them."""
+"""Checks the node's copies of replicated volumes: a volume names each of them, and their devices cannot hang."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from kybern.api.helpers.replication import FOLDER_SUFFIX
+from kybern.api.helpers.volume_binding import claim_key
 from kybern.explain.formatting import several
 from kybern.findings import Finding
 from node.findings import on_node, warning
@@ -15,7 +16,7 @@ from node.volumes.replicated.replicator import Replicator
 
 
 class StrayCopyCheck:
-    """Looks in `root`, and wherever this agent has seen a copy."""
+    """Finds copies that no volume names and nothing removes, in `root` and wherever this agent has seen a copy."""
 
     def __init__(self, replicator: Replicator, root: Path, blocking: Blocking) -> None:
         self._replicator = replicator
@@ -37,6 +38,23 @@ class StrayCopyCheck:
             "delete them if nobody needs their data, or rename them", f"sudo du -shx {shlex.quote(strays[0])}"
         )
         return [warning("VolumeCopyLeft", cause, step)]
+
+
+async def write_caches(replicator: Replicator) -> list[Finding]:
+    """One finding for all devices whose write cache the kernel has turned on again."""
+    if not (volumes := await replicator.taking_flushes()):
+        return []
+    names = several(sorted(claim_key(volume) or volume.name for volume in volumes))
+    cause = (
+        "The node's kernel keeps DRBD's write cache on. When the connection between its copies breaks, a replicated "
+        f"volume that is mounted here can hang until the machine reboots. The node has copies of {names}."
+    )
+    step = on_node(
+        "boot a kernel that leaves the cache off, such as Linux 6.1, or keep replicated volumes on other nodes. "
+        "A safe device says `write through`",
+        "grep . /sys/block/drbd*/queue/write_cache",
+    )
+    return [warning("VolumeCanHang", cause, step)]
 
 
 def _copies_in(root: Path) -> list[Path]:

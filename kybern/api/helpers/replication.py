@@ -75,6 +75,8 @@ class Fault(Record, frozen=True):
 INCOMPLETE = Fault("its copy is incomplete, and cannot catch up without the other", of_copy=True)
 OTHER_FILES = Fault("its files are not the copy that held the data; is the right disk mounted?", of_copy=True)
 UNCONNECTED = Fault("its copy cannot connect to the other", of_copy=True)
+DISK_HANGS = Fault("the disk of its copy does not answer", of_copy=True, of_disk=True)
+DEVICE_HANGS = Fault("its DRBD device hangs, although the disk answers", of_copy=True)
 
 
 class Policy(Record, frozen=True):
@@ -159,7 +161,8 @@ class Replication(Record, frozen=True):
 
     def needs(self, node: str) -> bool:
         """Whether a node may have writes that no other has."""
-        if self.blank or self.is_broken(node) or node not in (self.primary, self.peer):
+        lost = self.is_broken(node) and self.faults[node] != DEVICE_HANGS
+        if self.blank or lost or node not in (self.primary, self.peer):
             return False
         if self.disputed or self.is_broken(self.other(node)) or self.is_incomplete(self.other(node)):
             return True

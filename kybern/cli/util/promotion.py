@@ -60,7 +60,7 @@ async def promote(api: ObjectsClient, claim: StorageObject, node: str, *, accept
         nodes = (decode(item, Node) for item in (await api.list(resources.NODES)).items)
         record = promoted(record, about, node, {one.name for one in nodes if one.ready})
         if not accept:
-            hint = "make sure that it is off, and add --accept-data-loss"
+            hint = "repair it first. If it is gone for good, make sure that it is off, and add --accept-data-loss"
             raise UserError(f"writes that only node {record.peer} has would be lost", hint)
         try:
             await api.patch(PERSISTENT_VOLUMES, volume.name, replication.patch_for(volume, record))

@@ -7,6 +7,8 @@ from collections.abc import Container, Iterator
 from pathlib import PurePosixPath
 
 from kybern.api.helpers.replication import (
+    DEVICE_HANGS,
+    DISK_HANGS,
     FAILOVER,
     FIRST_PORT,
     INCOMPLETE,
@@ -59,7 +61,7 @@ def _left(record: Replication, claim: Ref, ready: Container[str]) -> Iterator[Fi
         if node in ready and record.is_broken(node) and not record.holds_retired:
             fault = record.faults[node]
             cause = f"Node {node} cannot remove its old copy of {claim.name}: {sentence(fault.message, 500)}."
-            yield Finding("VolumeCopyLeft", cause, _look(node), claim, severity=Severity.WARNING)
+            yield Finding("VolumeCopyLeft", cause, _repair(record, node), claim, severity=Severity.WARNING)
         elif node not in ready and not record.primary:
             cause = f"A copy of {claim.name} waits to be removed from node {node}, which is not ready."
             step = Next("Bring the node back; or, only if it is gone for good", kubectl("", "delete", "node", node))
@@ -86,6 +88,30 @@ def _look(node: str) -> Next:
     return Next(
         f"Put that right on node {node}; the volume recovers by itself", "sudo journalctl -u kybern-node -n 100"
     )
+
+
+def _repair(record: Replication, node: str) -> Next:
+    """The step for a ready node whose copy is of no use."""
+    if record.faults.get(node) == DEVICE_HANGS:
+        text = f"The copy on node {node} keeps its data. Reboot that machine, and reset it if its shutdown hangs"
+        return Next(text, "sudo systemctl reboot")
+    return _look(node)
+
+
+def _lossless_step(record: Replication, node: str, ready: Container[str]) -> Next | None:
+    """How a ready node's copy may come back; None unless there is such a step to try before a loss is accepted."""
+    if node not in ready or not record.is_broken(node):
+        return None
+    fault = record.faults[node]
+    if fault == DEVICE_HANGS:
+        return _repair(record, node)
+    if fault == OTHER_FILES or (fault.of_disk and fault != DISK_HANGS):
+        return None
+    text = (
+        f"Put that right on node {node}, or reboot it; the volume then recovers by itself. Only a copy that is gone "
+        "for good calls for `kybern volume promote` or a backup. On the node, read the agent's log"
+    )
+    return Next(text, _look(node).command)
 
 
 def _promote(claim: Ref, node: str) -> str:
@@ -140,6 +166,8 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
         else:
             why += f", and the copy on node {node} may lack the last writes"
     needed = [record.primary] if record.standing is Standing.STALE else list(missing)
+    if step := next(filter(None, (_lossless_step(record, node, ready) for node in needed)), None):
+        return why, step
     text = f"Bring back node {' and node '.join(needed)}, with the disk. Only if that is gone for good"
     # One that has its own files comes first.
     choices = sorted(record.nodes, key=record.is_broken)
@@ -161,7 +189,7 @@ def _degraded(record: Replication, claim: Ref, ready: Container[str]) -> Finding
     if failing:
         why = _trouble(record, failing, ready)
         step = Next(f"Bring node {failing} back, or have a spare node for a new copy", "kubectl get nodes")
-        step = _look(failing) if failing in ready else step
+        step = _repair(record, failing) if failing in ready else step
     elif not record.peer:
         why, step = "no other node can take a copy", Next(_SPARE, INSTALL)
     elif cut_off:

@@ -24,6 +24,7 @@ Kill = Callable[[], Awaitable[None]]
 
 _MAJOR = 147
 _DIRECT_SINCE = 6
+_WRITE_CACHE = "/sys/block/drbd{minor}/queue/write_cache"
 # DRBD calls one program for all events. Success lets a resynchronization begin, and leaves a frozen device frozen.
 _HELPER, _NO_HELPER = "/sys/module/drbd/parameters/usermode_helper", "/bin/true"
 _DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S+)\n.* oos:(\d+))?", re.M)
@@ -101,6 +102,11 @@ async def load_module(host: Host) -> None:
         await host.write(_HELPER, _NO_HELPER)
 
 
+async def takes_flushes(host: Host, minor: int) -> bool:
+    """Whether a device has its write cache on. Newer kernels turn it on again at each attach and connection."""
+    return (await host.read(_WRITE_CACHE.format(minor=minor))).strip() == "write back"
+
+
 class Device:
     """Its resource has the name of the volume."""
 
@@ -147,7 +153,12 @@ class Device:
 
         A drbdsetup that waited for it instead would hold a lock that all other devices need, and WireGuard too.
         """
-        for loop in await self._disks():
+        await self._disks()
+        await self.wait_for_known_disks(idle=idle)
+
+    async def wait_for_known_disks(self, *, idle: bool = False) -> None:
+        """As `wait_for_disk`, without asking drbdsetup for the loop devices: it hangs together with the device."""
+        for loop in self._loops:
             finished, pauses = set[tuple[str, str]](), Backoff(base=0.01, cap=1.0)
             while counts := (await self._host.read(f"/sys/block/{loop}/stat")).split():
                 finished.add((counts[_READS], counts[_WRITES]))
@@ -178,7 +189,7 @@ class Device:
         # No flush may reach DRBD: one that is under way when the device freezes never ends, and only a reboot frees the
         # device. So it must have no cache, and every write to the file is synchronous, on both nodes.
         await run("chattr", "+S", self._files.data)
-        await self._host.write(f"/sys/block/drbd{self._minor}/queue/write_cache", "write through")
+        await self._host.write(_WRITE_CACHE.format(minor=self._minor), "write through")
         # Before Linux 6.0, a loop device's direct writes ignore that attribute.
         direct = int((await self._host.read("/proc/sys/kernel/osrelease")).partition(".")[0]) >= _DIRECT_SINCE
         try:

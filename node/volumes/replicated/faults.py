@@ -17,7 +17,6 @@ log = logging.getLogger(__name__)
 
 # Seconds that two copies have to connect.
 CONNECT_TIMEOUT = 20.0
-HANGS = Fault("the disk of its copy does not answer", of_copy=True, of_disk=True)
 _FAILED = Fault("the disk of its copy has failed", of_copy=True, of_disk=True)
 
 

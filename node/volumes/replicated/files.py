@@ -77,6 +77,14 @@ class CopyFiles:
         """Replace what is remembered."""
         await self._host.write(self._memory, msgspec.json.encode(memory).decode())
 
+    async def probe(self) -> None:
+        """Return once the disk has taken a durable write, or has refused it only because it is full."""
+        try:
+            await self._host.write(f"{self.folder}/probe", "written")
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+
     async def create(self, minor: int, size: int, volume_uid: str = "", supersedes: tuple[str, ...] = ()) -> Memory:
         """Make an empty copy. An earlier copy must have been discarded."""
         if await self.may_hold_data():

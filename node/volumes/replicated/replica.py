@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
-from kybern.api.helpers.replication import OTHER_FILES, Fault, Replication, Standing
+from kybern.api.helpers.replication import DEVICE_HANGS, DISK_HANGS, OTHER_FILES, Fault, Replication, Standing
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import decode
@@ -26,7 +26,7 @@ from kybern.clock import Clock
 from kybern.tasks import spawn
 from node.volumes.replicated import drbd, lineage, protocol
 from node.volumes.replicated.drbd import Device, Endpoints, Status
-from node.volumes.replicated.faults import CONNECT_TIMEOUT, HANGS, Faults, Source, fault_of, is_current
+from node.volumes.replicated.faults import CONNECT_TIMEOUT, Faults, Source, fault_of, is_current
 from node.volumes.replicated.files import CopyFiles, DamagedCopyError, Memory
 from node.volumes.replicated.host import Host
 from node.volumes.replicated.protocol import Action, Copy, Disk, Facts, Link, Step
@@ -38,6 +38,7 @@ log = logging.getLogger(__name__)
 # Seconds between two looks at the kernel's state, and between two at the files and the mount.
 POLL_INTERVAL, _INSPECTION_INTERVAL = 0.5, 10.0
 _API_TIMEOUT = 5.0
+_PROBE_TIMEOUT = 5.0
 _GONE = Fault("the files of its copy are deleted, or their disk is not mounted")
 _DAMAGED = Fault("its file system has errors, so its containers are killed for a check")
 
@@ -96,6 +97,7 @@ class Replica:
         self._mounted, self._inspect_at = False, -math.inf
         # Whatever uses the file system, and so hangs while the device is frozen. The loop must go on to thaw it.
         self._work: asyncio.Task[None] | None = None
+        self._probe: asyncio.Task[bool] | None = None
         self._copy: Copy | None = None
         self._unconnected_since = self._synced_at = node.clock.monotonic()
         self._faults = Faults(volume.name, node.name, node.clock)
@@ -143,18 +145,35 @@ class Replica:
                     async with asyncio.timeout(_INSPECTION_INTERVAL if self._at_rest else POLL_INTERVAL):
                         await self._changed.wait()
         finally:
-            watchdog.cancel()
-            if self._work is not None:
-                self._work.cancel()
+            for task in filter(None, (watchdog, self._work, self._probe)):
+                task.cancel()
 
     async def _watch_steps(self) -> None:
-        """Speak for a step that waits for the disk, or the copy would never be replaced."""
+        """Speak for a step that waits for the disk or the device, or the copy would never be replaced."""
         while True:
             await asyncio.sleep(_INSPECTION_INTERVAL)
-            if self._node.clock.monotonic() - self._synced_at > 2 * _INSPECTION_INTERVAL:
-                self._faults.note(Source.HANG, HANGS)
-                with contextlib.suppress(StatusError, TimeoutError):
-                    await self._report()
+            began = self._synced_at
+            if self._node.clock.monotonic() - began > 2 * _INSPECTION_INTERVAL:
+                fault = DEVICE_HANGS if await self._disk_answers() else DISK_HANGS
+                if self._synced_at == began:
+                    self._faults.note(Source.HANG, fault)
+                    with contextlib.suppress(StatusError, TimeoutError):
+                        await self._report()
+
+    async def _disk_answers(self) -> bool:
+        async def probe() -> bool:
+            try:
+                await self._device.wait_for_known_disks()
+                await self._files.probe()
+            except OSError:
+                return False
+            return True
+
+        # A probe that hangs keeps its thread, so no second probe is started meanwhile.
+        if self._probe is None or self._probe.done():
+            self._probe = spawn(probe(), name=f"volume-{self.volume.name}-probe")
+            await asyncio.wait([self._probe], timeout=_PROBE_TIMEOUT)
+        return self._probe.done() and self._probe.result()
 
     async def shut_down(self) -> None:
         """The machine goes down, and its pods have ended. Later the file system could only freeze."""

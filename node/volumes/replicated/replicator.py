@@ -109,6 +109,16 @@ class Replicator:
             elif self._replicas[key][0].volume.metadata.resource_version != volume.metadata.resource_version:
                 self._replicas[key][0].changed(volume, record)
 
+    async def taking_flushes(self) -> list[StorageObject]:
+        """The volumes whose devices here take flushes, and so can hang when they freeze."""
+        volumes = []
+        for volume, record in self.records():
+            # The device may be going away.
+            with contextlib.suppress(OSError):
+                if await drbd.takes_flushes(self._node.host, record.minor):
+                    volumes.append(volume)
+        return volumes
+
     def is_usable(self, volume: StorageObject) -> bool:
         """Whether a volume is mounted here, and takes writes. Any thread may ask."""
         replicas = list(self._replicas.values())

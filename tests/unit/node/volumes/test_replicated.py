@@ -52,6 +52,7 @@ class Site(World):
         super().__init__()
         self.cluster, self._replicators = Cluster(), {}
         self.machines: dict[str, FakeMachine] = {}
+        self.replicators: dict[str, Replicator] = {}
         kind = next(document for _, document in classes() if document["metadata"]["name"] == "replicated")
         self.client.put(STORAGE_CLASSES, {**kind, "parameters": {**kind["parameters"], **parameters}})
         for number in range(nodes):
@@ -82,7 +83,8 @@ class Site(World):
 
     def power_on(self, name):
         parts = NodeParts(name, self.client, self.clock, self.machines[name], Around(self, name), Path("/node"))
-        self._replicators[name] = self._tasks.create_task(Replicator(parts).run())
+        self.replicators[name] = Replicator(parts)
+        self._replicators[name] = self._tasks.create_task(self.replicators[name].run())
         self.agents.down.discard(name)
 
     def kill_agent(self, name):

@@ -13,7 +13,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from node.backup import directories
 from node.backup.steps import VolumeSteps
 from node.health.trash import TrashCheck
-from node.runtime.fake import FakeRuntime
+from node.runtime.fake.runtime import FakeRuntime
 from node.volumes import identity
 from node.volumes.interface import run_in_thread
 from node.volumes.reclaimer import remove_directory

@@ -53,7 +53,7 @@ class TrashCheck:
 
 def _finding(entries: Sequence[Entry]) -> Finding:
     first, *others = entries
-    sentences = [f"The node has set the data of a volume aside instead of deleting it: {first.data}."]
+    sentences = [f"The node has set the data of a volume aside instead of deleting it: {first.data.name}."]
     if first.record is not None and first.record.reason in _EXPLANATIONS:
         sentences.append(_EXPLANATIONS[first.record.reason])
     if others:
@@ -63,6 +63,6 @@ def _finding(entries: Sequence[Entry]) -> Finding:
     # The name of a local volume's directory has its namespace after the first underscore.
     if first.data.name.endswith(FOLDER_SUFFIX) and first.data.name.count("_") == 1:
         source, mount = f"/mnt/{FILES}/DIRECTORY", f"sudo mount -o loop {source}/data /mnt && "
-    text = f"remove {first.data.parent} once nobody needs it. To get the files back in a new claim"
+    text = "it keeps its room until you delete it. To get the files back in a new claim"
     command = f"{mount}sudo kybern volume import NEW-CLAIM {source} -n NAMESPACE --kubeconfig KUBECONFIG"
     return warning("VolumeDataSetAside", " ".join(sentences), on_node(text, command))

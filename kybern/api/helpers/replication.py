@@ -77,6 +77,8 @@ OTHER_FILES = Fault("its files are not the copy that held the data; is the right
 UNCONNECTED = Fault("its copy cannot connect to the other", of_copy=True)
 DISK_HANGS = Fault("the disk of its copy does not answer", of_copy=True, of_disk=True)
 DEVICE_HANGS = Fault("its DRBD device hangs, although the disk answers", of_copy=True)
+# The message of a fault begins with this if the copy's files are missing or damaged. Their folder follows.
+FILES_FAULT_PREFIX = "the files in"
 
 
 class Policy(Record, frozen=True):

@@ -10,6 +10,7 @@ from kybern.api.helpers.replication import (
     DEVICE_HANGS,
     DISK_HANGS,
     FAILOVER,
+    FILES_FAULT_PREFIX,
     FIRST_PORT,
     INCOMPLETE,
     INSTALL,
@@ -105,7 +106,7 @@ def _lossless_step(record: Replication, node: str, ready: Container[str]) -> Nex
     fault = record.faults[node]
     if fault == DEVICE_HANGS:
         return _repair(record, node)
-    if fault == OTHER_FILES or (fault.of_disk and fault != DISK_HANGS):
+    if fault == OTHER_FILES or fault.message.startswith(FILES_FAULT_PREFIX) or (fault.of_disk and fault != DISK_HANGS):
         return None
     text = (
         f"Put that right on node {node}, or reboot it; the volume then recovers by itself. Only a copy that is gone "

@@ -12,7 +12,7 @@ import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from kybern.api.helpers.replication import FILES, FIRST_PORT, FOLDER_SUFFIX, INSTALL, Replication
+from kybern.api.helpers.replication import FILES, FILES_FAULT_PREFIX, FIRST_PORT, FOLDER_SUFFIX, INSTALL, Replication
 from kybern.backoff import Backoff
 from kybern.linux import mounts_in
 from node.volumes.replicated.files import CopyFiles, DamagedCopyError
@@ -204,7 +204,9 @@ class Device:
         except OSError as error:
             if (damage := _DAMAGE.search(str(error))) is None or os.strerror(errno.EIO) in str(error):
                 raise
-            raise DamagedCopyError(errno.EINVAL, f"the files in {record.folder} are damaged: {damage[0]}") from error
+            raise DamagedCopyError(
+                errno.EINVAL, f"{FILES_FAULT_PREFIX} {record.folder} are damaged: {damage[0]}"
+            ) from error
         finally:
             # One that is in use goes when DRBD closes it.
             for loop in loops:

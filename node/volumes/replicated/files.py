@@ -27,7 +27,7 @@ class Memory(msgspec.Struct, frozen=True):
     # The latest term that the node has seen, and its primary.
     term: int = 0
     primary: str = ""
-    # The uid of the PersistentVolume. Older agents did not note it.
+    # The uid of the PersistentVolume. Empty if it has not been noted yet.
     volume: str = ""
     # The uids of the claims whose data the copy has held, the newest last.
     claims: tuple[str, ...] = ()

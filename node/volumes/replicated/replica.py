@@ -16,7 +16,15 @@ from msgspec.structs import replace
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
-from kybern.api.helpers.replication import DEVICE_HANGS, DISK_HANGS, OTHER_FILES, Fault, Replication, Standing
+from kybern.api.helpers.replication import (
+    DEVICE_HANGS,
+    DISK_HANGS,
+    FILES_FAULT_PREFIX,
+    OTHER_FILES,
+    Fault,
+    Replication,
+    Standing,
+)
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import decode
@@ -439,7 +447,7 @@ class Replica:
             volume, latest = await self._read()
             await self._write(volume, replace(latest, copies={**latest.copies, name: self._memory.identity}))
         elif not exists:
-            raise OSError(f"the files in {record.folder} do not exist; is its disk mounted?")
+            raise OSError(f"{FILES_FAULT_PREFIX} {record.folder} do not exist; is its disk mounted?")
         elif creates or not self._is_expected(record):
             raise OSError(OTHER_FILES.message)
         await self._device.start(record)

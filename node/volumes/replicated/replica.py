@@ -48,6 +48,7 @@ POLL_INTERVAL, _INSPECTION_INTERVAL = 0.5, 10.0
 _API_TIMEOUT = 5.0
 _PROBE_TIMEOUT = 5.0
 _GONE = Fault("the files of its copy are deleted, or their disk is not mounted")
+_SLOW_START = Fault("its copy takes long to start, although the disk answers", of_copy=True)
 _DAMAGED = Fault("its file system has errors, so its containers are killed for a check")
 
 
@@ -162,7 +163,8 @@ class Replica:
             await asyncio.sleep(_INSPECTION_INTERVAL)
             began = self._synced_at
             if self._node.clock.monotonic() - began > 2 * _INSPECTION_INTERVAL:
-                fault = DEVICE_HANGS if await self._disk_answers() else DISK_HANGS
+                of_device = DEVICE_HANGS if self._status is not None else _SLOW_START
+                fault = of_device if await self._disk_answers() else DISK_HANGS
                 if self._synced_at == began:
                     self._faults.note(Source.HANG, fault)
                     with contextlib.suppress(StatusError, TimeoutError):

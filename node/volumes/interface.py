@@ -12,6 +12,7 @@ from typing import Protocol, TypeVar
 from kybern.api.helpers.volume_faults import VolumeFault
 from kybern.api.types import ConfigMap, Pod, Secret
 from kybern.client.interface import Client
+from kybern.command import CommandResult
 from kybern.config.rules.dualstack import Ipv6Ranges
 from node.volumes.disk_pool import DiskPool
 
@@ -125,3 +126,19 @@ _POOL = DiskPool()
 async def run_in_thread(work: Callable[[], T]) -> T:
     """`Blocking` in the pool for disk work, where a call that hangs delays no other."""
     return await _POOL.run(work)
+
+
+class Host(Protocol):
+    """A machine's programs and files, as replicated volumes use them. Methods raise OSError."""
+
+    async def run(self, *words: str, check: bool = True) -> CommandResult:
+        """Run a program to its end."""
+        ...
+
+    async def read(self, path: str) -> str:
+        """A file's text; empty if there is no such file."""
+        ...
+
+    async def write(self, path: str, text: str) -> None:
+        """Replace a file's text, durably."""
+        ...

@@ -23,7 +23,7 @@ from kybern import atomic_file
 from kybern.clock import Clock
 from node.volumes import identity
 from node.volumes.fs import tree
-from node.volumes.replicated.host import Host
+from node.volumes.interface import Host
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from kybern.api.helpers.replication import FILES, FILES_FAULT_PREFIX, FIRST_PORT, FOLDER_SUFFIX, INSTALL, Replication
 from kybern.backoff import Backoff
 from kybern.linux import mounts_in
+from node.volumes.interface import Host
 from node.volumes.replicated.files import CopyFiles, DamagedCopyError
-from node.volumes.replicated.host import Host
 from node.volumes.replicated.protocol import Copy, Disk, Link
 
 # Sends SIGKILL to the processes that write to a device.

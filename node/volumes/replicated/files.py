@@ -9,7 +9,7 @@ import secrets
 import msgspec
 
 from kybern.api.helpers.replication import FILES
-from node.volumes.replicated.host import Host
+from node.volumes.interface import Host
 
 # Of a disk, this share stays free. A node evicts pods below it.
 _RESERVE = 0.1

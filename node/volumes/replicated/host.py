@@ -4,31 +4,14 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
-from typing import Protocol
 
 from typing_extensions import override
 
 from kybern import atomic_file, command
 from kybern.command import CommandResult
-from node.volumes.interface import run_in_thread
+from node.volumes.interface import Host, run_in_thread
 
 _TIMEOUT = 600.0
-
-
-class Host(Protocol):
-    """Methods raise OSError."""
-
-    async def run(self, *words: str, check: bool = True) -> CommandResult:
-        """Run a program to its end."""
-        ...
-
-    async def read(self, path: str) -> str:
-        """A file's text; empty if there is no such file."""
-        ...
-
-    async def write(self, path: str, text: str) -> None:
-        """Replace a file's text, durably."""
-        ...
 
 
 class ThisHost(Host):

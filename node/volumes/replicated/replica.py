@@ -32,11 +32,11 @@ from kybern.backoff import Backoff
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.tasks import spawn
+from node.volumes.interface import Host
 from node.volumes.replicated import drbd, lineage, protocol
 from node.volumes.replicated.drbd import Device, Endpoints, Status
 from node.volumes.replicated.faults import CONNECT_TIMEOUT, Faults, Source, fault_of, is_current
 from node.volumes.replicated.files import CopyFiles, DamagedCopyError, Memory
-from node.volumes.replicated.host import Host
 from node.volumes.replicated.protocol import Action, Copy, Disk, Facts, Link, Step
 from node.volumes.replicated.upkeep import Upkeep
 from node.volumes.trash import Removal, Trash

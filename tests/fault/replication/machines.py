@@ -110,7 +110,7 @@ def prepare(folder: Path) -> None:
 
 
 class Machine:
-    """Also a `node.volumes.replicated.host.Host`."""
+    """Also a `node.volumes.interface.Host`."""
 
     def __init__(self, lab: Lab, name: str, memory: int = 384) -> None:
         self.name, self.address = name, lab.subnet.host(name)

@@ -7,14 +7,12 @@ come from an outside etcd too, and can be chosen and changed before a store has 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import IO
 
 import msgspec
 
-from kybern.api.helpers.backups import volume_backups
-from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.resources import Resource
 from kybern.backups import archives
 from kybern.backups.errors import BackupError
@@ -101,6 +99,16 @@ class Stored:
         ends = (c for c in status.get("conditions") or () if c.get("type") in ("Complete", "Failed"))
         return status.get("phase") in ("Succeeded", "Failed") or any(c.get("status") == "True" for c in ends)
 
+    @property
+    def deleting(self) -> bool:
+        """Whether it was deleted, and waited for its finalizers."""
+        return "deletionTimestamp" in self.metadata
+
+    def undelete(self) -> None:
+        """Remove the marks of a deletion."""
+        for name in ("deletionTimestamp", "deletionGracePeriodSeconds"):
+            self.metadata.pop(name, None)
+
     def __str__(self) -> str:
         return f"{self.document['kind'].lower()}/{self.name}"
 
@@ -164,15 +172,8 @@ def objects_in(keys: Mapping[bytes, bytes], keyring: Keyring) -> Iterator[Stored
                 yield Stored(key, document)
 
 
-def backup_for(claim: Stored, backups: Sequence[Backup], state: Backup | None) -> Backup | None:
-    """A claim's backup among those of its namespace, which are oldest first. Pure.
-
-    That is the one that goes with the backup `state` of the cluster, or without that the newest.
-    """
-    own = [backup for backup in backups if backup.claim_uid == claim.metadata["uid"]]
-    if state is None or not own:
-        return own[-1] if own else None
-    last = volume_backups.last_backup(claim.annotations)
-    named = [backup for backup in own if last is not None and last.id and backup.id.startswith(last.id)]
-    # Retention may have removed it.
-    return (named or [backup for backup in own if backup.time <= state.time] or own[:1])[-1]
+def unreadable(keys: Iterable[bytes], objects: Iterable[Stored], namespace: str) -> list[str]:
+    """The keys of a namespace's objects that `objects_in` has left out, without their common prefix. Pure."""
+    missing = {key for key in keys if key.startswith(REGISTRY)} - {stored.key for stored in objects}
+    paths = (key.removeprefix(REGISTRY).decode(errors="replace") for key in missing)
+    return sorted(path for path in paths if path.split("/")[1:-1][-1:] == [namespace])

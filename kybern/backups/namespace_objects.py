@@ -6,21 +6,18 @@ Dependents come before their owners, so that an operator finds its Secrets and c
 
 from __future__ import annotations
 
-import base64
-import gzip
 import re
-import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-
-import msgspec
 
 from kybern.api import metadata, wellknown
 from kybern.api.helpers import default_classes, replication
 from kybern.api.helpers.backups import recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
+from kybern.api.helpers.pods import pod_security
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, VOLUME_HOLD
 from kybern.api.types.ingresses import RESERVED_HOSTS
+from kybern.backups import helm_releases
 from kybern.backups.cluster_state import Stored
 from kybern.backups.new_cluster import MIRROR_POD, annotate, is_local
 from kybern.document import Document
@@ -41,6 +38,7 @@ _SLICE_MANAGERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-co
 # The field manager of a restored object until it gets its own back.
 MANAGER = "kybern-restore"
 _HELM_NAMESPACE = "meta.helm.sh/release-namespace"
+_LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 def chosen(objects: Sequence[Stored], namespace: str) -> list[Stored]:
@@ -60,14 +58,36 @@ def chosen(objects: Sequence[Stored], namespace: str) -> list[Stored]:
     return sorted((stored for stored in own if _is_restored(stored, selecting)), key=rank)
 
 
+def left_out(objects: Sequence[Stored], namespace: str) -> dict[str, list[Stored]]:
+    """The objects of a namespace that are not restored and that the cluster does not make again, by the reason."""
+    by_reason: dict[str, list[Stored]] = {}
+    for stored in objects:
+        if stored.namespace == namespace and (reason := _why_left_out(stored)):
+            by_reason.setdefault(reason, []).append(stored)
+    return by_reason
+
+
+def _why_left_out(stored: Stored) -> str:
+    if stored.plural in _TRANSIENT or (stored.plural == "pods" and stored.controller):
+        return ""
+    if stored.deleting:
+        return "they were being deleted"
+    if stored.controller.get("kind") == "Pod":
+        return "they belonged to a pod"
+    # A pod or Job that has ended would run again.
+    if stored.plural in ("pods", "jobs") and stored.finished:
+        return "they had finished"
+    if stored.plural == "jobs" and stored.controller.get("kind") == "CronJob":
+        return "a CronJob had started them"
+    return ""
+
+
 def _is_restored(stored: Stored, selecting: set[str]) -> bool:
-    if stored.plural in _TRANSIENT or "deletionTimestamp" in stored.metadata or stored.controller.get("kind") == "Pod":
+    if stored.plural in _TRANSIENT or _why_left_out(stored):
         return False
     labels = stored.metadata.get("labels") or {}
     made_again: dict[str, Callable[[], bool]] = {
-        "pods": lambda: bool(stored.controller) or stored.finished or MIRROR_POD in stored.annotations,
-        # A Job that has ended would run again.
-        "jobs": lambda: stored.finished or stored.controller.get("kind") == "CronJob",
+        "pods": lambda: bool(stored.controller) or MIRROR_POD in stored.annotations,
         "endpoints": lambda: stored.name in selecting or (stored.namespace, stored.name) == ("default", "kubernetes"),
         "services": lambda: (stored.namespace, stored.name) == ("default", "kubernetes"),
         "endpointslices": lambda: (
@@ -94,6 +114,36 @@ def needed(objects: Sequence[Stored], own: Sequence[Stored]) -> list[Stored]:
     return [stored for stored in objects if (stored.plural, stored.name) in wanted]
 
 
+def differs(stored: Stored, live: Document) -> bool:
+    """Whether an object that `needed` has named has another content in the cluster than in the backup."""
+    # A restore never sets globalDefault, and a controller writes the rules of an aggregated role.
+    ignored = {"metadata", "status", "globalDefault", *(["rules"] if "aggregationRule" in live else [])}
+    return any(stored.document.get(name) != live.get(name) for name in {*stored.document, *live} - ignored)
+
+
+def namespace_changes(stored: Stored, live: Document, part: str) -> tuple[dict[str, str], dict[str, str]]:
+    """Which of the saved `labels` or `annotations` to add to a namespace that exists, and which it then still lacks.
+
+    `live` is its metadata. Under another name it gets only the Pod Security labels, which restrain the users whose
+    RoleBindings come back: the rest might give it to the original's owner, such as a Helm release.
+    """
+    present, added, lacking = live.get(part) or {}, {}, {}
+    for key, value in rewritten(stored, live["name"], "")["metadata"].get(part, {}).items():
+        if key in (recovery.RESTORED_FROM, _LAST_APPLIED) or present.get(key) == value:
+            continue
+        if key not in present and (live["name"] == stored.name or key.startswith(pod_security.LABEL_PREFIX)):
+            added[key] = value
+        else:
+            lacking[key] = value
+    return added, lacking
+
+
+def shares_files(stored: Stored) -> bool:
+    """Whether a copy of a workload mounts the files of the original, because its pods name them without a claim."""
+    volumes = pod_spec(stored).get("volumes") or ()
+    return stored.plural not in HISTORY and any(volume.keys() & {"nfs", "csi", "hostPath"} for volume in volumes)
+
+
 def bindings_for(objects: Sequence[Stored], namespace: str) -> list[str]:
     """The names of the ClusterRoleBindings that gave rights to a namespace's service accounts."""
     return [
@@ -113,7 +163,11 @@ def pod_spec(stored: Stored) -> Document:
 
 
 def rewritten(stored: Stored, target: str, backup: str) -> Document:
-    """An object as it is created in the namespace `target`, or outside any."""
+    """An object as it is created in the namespace `target`, or outside any.
+
+    Raises:
+        ReleaseError: for a Helm release that cannot follow a new name.
+    """
     document: Document = metadata.copy_json(stored.document)
     document["metadata"] = {key: document["metadata"][key] for key in _KEPT_METADATA if key in document["metadata"]}
     annotate(document, {recovery.RESTORED_FROM: backup})
@@ -156,23 +210,8 @@ def _rewrite_secret(secret: Document, source: str, target: str) -> None:
         # The token is of an account that is gone; a controller fills in a new one.
         secret.pop("data", None)
         annotate(secret, {"kubernetes.io/service-account.uid": None})
-    elif secret.get("type") == "helm.sh/release.v1" and source != target and "release" in secret.get("data", {}):
-        secret["data"]["release"] = _renamed_release(secret["data"]["release"], source, target)
-
-
-def _renamed_release(encoded: str, source: str, target: str) -> str:
-    """Helm would otherwise upgrade and uninstall the objects of the original namespace."""
-    try:
-        release = msgspec.json.decode(gzip.decompress(base64.b64decode(base64.b64decode(encoded))), type=dict)
-    except (ValueError, OSError, EOFError, zlib.error):
-        # Helm cannot read it either.
-        return encoded
-    line = re.compile(rf"""^(\s*(?:- )?namespace:\s*["']?){re.escape(source)}(["']?\s*(?:#.*)?)$""", re.MULTILINE)
-    release["namespace"] = target
-    for part in (release, *(release.get("hooks") or ())):
-        if isinstance(part, dict) and isinstance(part.get("manifest"), str):
-            part["manifest"] = line.sub(rf"\g<1>{target}\g<2>", part["manifest"])
-    return base64.b64encode(base64.b64encode(gzip.compress(msgspec.json.encode(release), mtime=0))).decode()
+    elif secret.get("type") == helm_releases.SECRET_TYPE and source != target and "release" in secret.get("data", {}):
+        secret["data"]["release"] = helm_releases.renamed(secret["data"]["release"], source, target)
 
 
 def _rename_subjects(binding: Document, source: str, target: str) -> None:

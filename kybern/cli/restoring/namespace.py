@@ -1,4 +1,4 @@
-"""Creates one namespace's objects from a backup, through the API. What exists is left as it is.
+"""Creates one namespace's objects from a backup, through the API. Objects that exist are left as they are.
 
 Each object that it creates names the backup in an annotation, so a second run completes the first.
 """
@@ -19,8 +19,9 @@ from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Grant
 from kybern.api.resources import Resource
 from kybern.api.types import Object, decode
-from kybern.backups import namespace_objects
-from kybern.backups.cluster_state import SavedState, Stored, objects_in
+from kybern.backups import namespace_objects, saved_claims
+from kybern.backups.cluster_state import SavedState, Stored, objects_in, unreadable
+from kybern.backups.helm_releases import ReleaseError
 from kybern.cli.restoring import images
 from kybern.cli.restoring.source import Source, Tell, describe, keyring_of
 from kybern.client.objects import ObjectsClient, path
@@ -30,7 +31,6 @@ from kybern.key import Key
 
 # The waits before the objects that failed for a passing reason are tried again: a CRD or a webhook may be starting.
 _RETRY_DELAYS = (1.0, 2.0, 5.0, 10.0, 20.0)
-_MAX_NAMED = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +49,8 @@ class _Outcome:
     created: dict[bytes, Stored] = field(default_factory=dict)
     failed: dict[bytes, str] = field(default_factory=dict)
     existing: list[Stored] = field(default_factory=list)
+    # Objects outside the namespace that exist with another content.
+    differing: list[Stored] = field(default_factory=list)
     # Those that lack their owners and managers: created now, or by a run that was interrupted.
     unrelated: dict[bytes, Stored] = field(default_factory=dict)
     # The UIDs that the objects have now, by those that they had.
@@ -64,7 +66,12 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
     """
     backup, state, objects = await _find(source, choice)
     tell(f"Restoring namespace {choice.namespace} from {describe(backup)}.")
+    for warning in backup.warnings:
+        tell(f"warning: {warning}")
+    undeleted = saved_claims.undelete_in_use([stored for stored in objects if stored.namespace == choice.namespace])
     own = namespace_objects.chosen(objects, choice.namespace)
+    if choice.target != choice.namespace and (sharing := list(filter(namespace_objects.shares_files, own))):
+        tell(f"warning: these mount the same nfs, csi or hostPath volumes as the original: {_listed(sharing)}")
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
     awaited = await source.awaited(claims, backup if choice.prefix else None, tell)
     restorer = _Restorer(api, objects, backup, choice, awaited, tell)
@@ -73,12 +80,27 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
         await _grant(api, source, choice, awaited.values())
     failures = await images.push_missing(api, source, state, backup, own, tell)
     outcome = await restorer.create([*namespace_objects.needed(objects, own), *own])
+    for claim in undeleted:
+        if claim.key in outcome.created:
+            tell(saved_claims.undeleted_note(claim))
+    _tell_outcome(outcome, choice, awaited, tell)
+    for reason, skipped in namespace_objects.left_out(objects, choice.namespace).items():
+        tell(f"left out, because {reason}: {_listed(skipped)}")
+    if bindings := namespace_objects.bindings_for(objects, choice.namespace):
+        tell(f"note: ClusterRoleBindings are not restored, and these named its accounts: {_listed(bindings)}")
+    failures += [f"{key} cannot be decrypted or read" for key in unreadable(state.keys, objects, choice.namespace)]
+    return [*failures, *outcome.failed.values()]
+
+
+def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited], tell: Tell) -> None:
     count = sum(bool(stored.namespace) for stored in outcome.created.values())
     tell(f"namespace {choice.target}: {count} objects restored")
-    if outside := [str(stored) for stored in outcome.created.values() if not stored.namespace]:
-        tell(f"also restored, because they were missing: {_several(outside)}")
-    if existing := [str(stored) for stored in outcome.existing if stored.namespace]:
-        tell(f"left as they are, because they exist: {_several(existing)}")
+    if outside := [stored for stored in outcome.created.values() if not stored.namespace]:
+        tell(f"also restored, because they were missing: {_listed(outside)}")
+    if existing := [stored for stored in outcome.existing if stored.namespace]:
+        tell(f"left as they are, because they exist: {_listed(existing)}")
+    if outcome.differing:
+        tell(f"warning: these differ from the backup, and are used as they are: {_listed(outcome.differing)}")
     for claim in (stored for stored in outcome.existing if Key(stored.namespace, stored.name) in awaited):
         if claim.plural == "persistentvolumeclaims":
             line = f"kybern volume restore {claim.name} -n {choice.target} --overwrite"
@@ -86,9 +108,6 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
             own_backup = choice.target == choice.namespace and not choice.foreign
             how = f"`{line}` replaces them" if own_backup else "to replace them, delete it and its workload first"
             tell(f"claim {claim.name} keeps its files; {how}")
-    if bindings := namespace_objects.bindings_for(objects, choice.namespace):
-        tell(f"note: ClusterRoleBindings are not restored, and these named its accounts: {_several(bindings)}")
-    return [*failures, *outcome.failed.values()]
 
 
 async def _find(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored]]:
@@ -96,10 +115,9 @@ async def _find(source: Source, choice: Choice) -> tuple[Backup, SavedState, lis
     for backup in await source.states(choice.prefix):
         state = await source.read(backup)
         objects = list(objects_in(state.keys, keyring_of(state)))
-        namespaces = (o for o in objects if o.plural == "namespaces" and "deletionTimestamp" not in o.metadata)
+        namespaces = (o for o in objects if o.plural == "namespaces" and not o.deleting)
         if any(namespace.name == choice.namespace for namespace in namespaces):
-            prefix = b"/registry/secrets/%b/" % choice.namespace.encode()
-            if lost := {key for key in state.keys if key.startswith(prefix)} - {stored.key for stored in objects}:
+            if lost := [key for key in unreadable(state.keys, objects, choice.namespace) if key.startswith("secrets/")]:
                 raise UserError(f"{len(lost)} Secrets in backup {backup.short_id} cannot be decrypted with its keys")
             return backup, state, objects
     which = f"backup {choice.prefix}" if choice.prefix else f"any backup in {source.location}"
@@ -141,9 +159,12 @@ async def _post(api: ObjectsClient, resource: Resource, namespace: str, document
     )
 
 
-def _several(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""
-    return ", ".join(names[:_MAX_NAMED]) + more
+def _listed(items: Iterable[Stored | str]) -> str:
+    return ", ".join(map(str, items))
+
+
+def _pairs(values: dict[str, str]) -> str:
+    return _listed(f"{key}={value}" for key, value in values.items())
 
 
 class _Restorer:
@@ -172,8 +193,21 @@ class _Restorer:
         except StatusError as error:
             if error.reason != Reason.ALREADY_EXISTS:
                 raise
-            if decode(await self._api.read(resources.NAMESPACES, target), Object).deleting:
-                raise UserError(f"namespace {target} is being deleted", "wait until it is gone") from error
+            await self._complete_namespace(stored)
+
+    async def _complete_namespace(self, stored: Stored) -> None:
+        """Give a namespace that exists its labels and annotations back, before its users get their rights back."""
+        target = self._choice.target
+        live = msgspec.json.decode(await self._api.read(resources.NAMESPACES, target))["metadata"]
+        if "deletionTimestamp" in live:
+            raise UserError(f"namespace {target} is being deleted", "wait until it is gone")
+        for part in ("labels", "annotations"):
+            added, lacking = namespace_objects.namespace_changes(stored, live, part)
+            if added:
+                await self._api.patch(resources.NAMESPACES, target, {"metadata": {part: added}})
+                self._tell(f"namespace {target} exists, and gets these {part} of the backup: {_pairs(added)}")
+            if lacking:
+                self._tell(f"warning: namespace {target} does not get these {part} of the backup: {_pairs(lacking)}")
 
     async def create(self, objects: Sequence[Stored]) -> _Outcome:
         """One that fails does not stop the others, unless it is a claim: its workload would make an empty one."""
@@ -196,6 +230,8 @@ class _Restorer:
                 try:
                     await self._create(stored)
                     self._outcome.failed.pop(stored.key, None)
+                except ReleaseError as error:
+                    self._outcome.failed[stored.key] = f"{stored}: {error}"
                 except StatusError as error:
                     self._outcome.failed[stored.key] = f"{stored}: {error.message}"
                     again += [stored] if error.code in (404, 429) or error.code >= 500 else []
@@ -215,8 +251,13 @@ class _Restorer:
             if (stored.plural, stored.name) == ("serviceaccounts", "default"):
                 await self._complete_default_account(stored)
                 return
-            live = msgspec.json.decode(await self._api.read(stored.resource, stored.name, target))["metadata"]
+            document = msgspec.json.decode(await self._api.read(stored.resource, stored.name, target))
+            live = document["metadata"]
             uid = live["uid"]
+            if "deletionTimestamp" in live:
+                self._tell(f"warning: {stored} is being deleted, and can be restored only once it is gone")
+            if not stored.namespace and namespace_objects.differs(stored, document):
+                self._outcome.differing.append(stored)
             if namespace_objects.lacks_relations(live, self._backup):
                 self._outcome.unrelated[stored.key] = stored
             # A claim that waits for its data is still being restored.
@@ -233,15 +274,21 @@ class _Restorer:
             namespace_objects.hold_claim(document, volume, awaited and msgspec.structs.replace(awaited, granted=True))
         if stored.plural != "services":
             return await _post(self._api, stored.resource, target, document)
-        *preferred, last = namespace_objects.service_variants(document, renamed=target != stored.namespace)
-        for variant in preferred:
+        return await self._post_service(stored, target, document)
+
+    async def _post_service(self, stored: Stored, target: str, document: Document) -> Object:
+        renamed = target != stored.namespace
+        variants = list(namespace_objects.service_variants(document, renamed=renamed))
+        for variant in variants:
             try:
-                return await _post(self._api, stored.resource, target, variant)
+                created = await _post(self._api, stored.resource, target, variant)
+                break
             except StatusError as error:
-                if error.reason != Reason.INVALID:
+                if error.reason != Reason.INVALID or variant is variants[-1]:
                     raise
-        created = await _post(self._api, stored.resource, target, last)
-        if any(port.get("nodePort") for port in stored.spec.get("ports") or ()):
+        if not renamed and variant["spec"].get("clusterIP") != stored.spec.get("clusterIP"):
+            self._tell(f"note: {stored} has another cluster IP than {stored.spec['clusterIP']}")
+        if variant["spec"].get("ports") != stored.spec.get("ports"):
             self._tell(f"note: {stored} has other node ports than it had")
         return created
 
@@ -262,6 +309,8 @@ class _Restorer:
         live = msgspec.json.decode(await self._api.read(stored.resource, stored.name, self._choice.target))
         fields = ("imagePullSecrets", "automountServiceAccountToken")
         patch = {name: stored.document[name] for name in fields if name in stored.document and name not in live}
+        if any(live[name] != stored.document.get(name) for name in fields if name in live):
+            self._outcome.existing.append(stored)
         for part in ("labels", "annotations"):
             if stored.metadata.get(part) and not live["metadata"].get(part):
                 patch.setdefault("metadata", {})[part] = stored.metadata[part]

@@ -10,6 +10,7 @@ from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Recovery
+from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.types import ConfigMap, Node, Object, decode
 from kybern.cli.restoring.source import Tell
@@ -79,7 +80,8 @@ async def follow(api: ObjectsClient, namespace: str, tell: Tell) -> None:
     while True:
         try:
             record = None if namespace else await read_record(api)
-            claims = [decode(item, Object) for item in (await api.list(PERSISTENT_VOLUME_CLAIMS, namespace)).items]
+            listed = await api.list(PERSISTENT_VOLUME_CLAIMS, namespace)
+            claims = [decode(item, StorageObject) for item in listed.items]
             ready = sum(decode(item, Node).ready for item in (await api.list(resources.NODES)).items)
         except StatusError as error:
             if (error.code < 500 and error.code != 429) or now() - answered > _API_TIMEOUT:
@@ -106,11 +108,11 @@ async def follow(api: ObjectsClient, namespace: str, tell: Tell) -> None:
         await asyncio.sleep(_POLL_INTERVAL)
 
 
-def tell_of_held(claims: Sequence[Object], tell: Tell) -> None:
+def tell_of_held(claims: Sequence[StorageObject], tell: Tell) -> None:
     """Name the claims that no restore is going to release."""
     for claim in claims:
         values = claim.metadata.annotations
         if VOLUME_HOLD in values and recovery.AWAITED not in values:
-            how = "start with an empty volume" if values[VOLUME_HOLD] == recovery.NO_BACKUP else "use it as it is"
+            how = "use it as it is" if claim.spec.get("volumeName") else "start with an empty volume"
             tell(f"warning: the pods of claim {claim.key} wait, because {values[VOLUME_HOLD]}. To {how}:")
             tell(f"  kubectl annotate pvc {claim.name} -n {claim.namespace} {VOLUME_HOLD}-")

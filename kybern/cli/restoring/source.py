@@ -11,7 +11,7 @@ from pathlib import Path
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup
-from kybern.backups import cluster_state
+from kybern.backups import cluster_state, saved_claims
 from kybern.backups.cluster_state import SavedState, Stored
 from kybern.backups.destination import CLUSTER, Destination, access_to
 from kybern.backups.errors import BackupError, NoRepositoryError, WrongPasswordError
@@ -77,7 +77,7 @@ class Source:
             try:
                 backups = await self.destination.repository(namespace).backups()
             except NoRepositoryError:
-                continue
+                backups = []
             except BackupError as error:
                 tell(f"warning: the backups of namespace {namespace} cannot be listed: {error}")
                 awaited |= {
@@ -85,8 +85,10 @@ class Source:
                 }
                 continue
             for claim in own:
-                if (backup := cluster_state.backup_for(claim, backups, state)) is not None:
+                if (backup := saved_claims.backup_for(claim, backups, state)) is not None:
                     awaited[Key(namespace, claim.name)] = Awaited(backup.id, backup.claim)
+                if warning := saved_claims.warning_for(claim, backup, backups, state):
+                    tell(f"warning: {warning}")
         return awaited
 
 

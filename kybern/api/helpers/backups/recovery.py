@@ -25,7 +25,7 @@ RESTORED_FROM = "backup.kybern.io/restored-from"
 
 # Why a claim is held.
 AWAITS_DATA = "it waits for its data from a backup"
-NO_BACKUP = "its data was lost and has no backup"
+NO_BACKUP = "no backup of the claim was found"
 ON_LOST_MACHINE = "its volume was a directory or disk of the original's machines, and has no backup"
 SHARED = "its volume is outside the cluster, where the original may still use it"
 # On volumes outside the cluster, during a drill: their own reclaim policy.

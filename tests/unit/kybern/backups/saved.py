@@ -4,6 +4,8 @@ from kybern.api import metadata
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER
 from kybern.backups.cluster_state import Stored
 
+DELETED = {"deletionTimestamp": "2026-02-01T00:00:00Z", "finalizers": ["kubernetes.io/pvc-protection"]}
+
 
 def stored(path, kind, api_version="v1", *, owner=None, meta=None, **parts):
     """`path` is its key below /registry/."""
@@ -25,6 +27,14 @@ def claim_and_volume(name, source=None, **options):
         status={"phase": "Bound"}, **options,
     )  # fmt: skip
     return claim, stored(f"persistentvolumes/pv-{name}", "PersistentVolume", meta=meta, spec=spec)
+
+
+def pod_with(claim, **options):
+    """A StatefulSet's pod in `shop` that runs with a claim."""
+    spec = {"nodeName": "n1", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}
+    return stored(
+        f"pods/shop/{claim}", "Pod", owner=stored("statefulsets/shop/db", "StatefulSet"), spec=spec, **options
+    )
 
 
 def keys_of(*objects):

@@ -3,11 +3,19 @@
 import base64
 import gzip
 import json
+from datetime import UTC, datetime
+from unittest.mock import Mock
+
+import msgspec
+import pytest
 
 from kybern.api.helpers.backups import recovery
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
-from kybern.backups import namespace_objects
+from kybern.backups import helm_releases, namespace_objects
+from kybern.backups.cluster_state import IMAGES_KEYS, SavedState
 from kybern.backups.namespace_objects import rewritten
+from kybern.cli.restoring import images
+from kybern.images.manifests import PushedImage, Variant
 from tests.unit.kybern.backups.saved import claim_and_volume, stored
 
 
@@ -96,3 +104,42 @@ def test_a_claim_without_a_backup_is_held_and_names_no_volume_of_the_original():
     namespace_objects.hold_claim(document, volume, None)
     assert document["spec"] == {}
     assert document["metadata"]["annotations"] == {recovery.RESTORED_FROM: "abc", VOLUME_HOLD: recovery.NO_BACKUP}
+
+
+def _encoded(data):
+    return base64.b64encode(base64.b64encode(data)).decode()
+
+
+@pytest.mark.parametrize("pack", [gzip.compress, bytes])
+def test_a_helm_release_of_blank_lines_is_renamed_in_linear_time(pack):
+    release = {"manifest": "\n" * 1_000_000 + "a: b\nnamespace: shop\r\n", "hooks": 5}
+    renamed = helm_releases.renamed(_encoded(pack(json.dumps(release).encode())), "shop", "copy")
+    assert b"namespace: copy" in gzip.decompress(base64.b64decode(base64.b64decode(renamed)))
+
+
+@pytest.mark.parametrize(("text", "count"), [(b"[],", 600_000), (b"[", 500_000), (b"\xff", 1)])
+def test_a_helm_release_that_cannot_be_renamed_is_refused(text, count):
+    with pytest.raises(helm_releases.ReleaseError):
+        helm_releases.renamed(_encoded(gzip.compress(b'{"a": [%b1]}' % (text * count))), "shop", "copy")
+
+
+def test_a_workload_that_names_a_share_itself_shares_files_with_its_copy():
+    def shares(source):
+        spec = {"template": {"spec": {"volumes": [{"name": "v", source: {}}]}}}
+        return namespace_objects.shares_files(stored("deployments/shop/web", "Deployment", spec=spec))
+
+    assert (shares("nfs"), shares("persistentVolumeClaim")) == (True, False)
+
+
+def test_a_tag_that_names_another_image_now_is_reported():
+    image = PushedImage(
+        "docker.io/library/shop:1", [Variant("linux/amd64", "{}")], datetime(2026, 3, 1, tzinfo=UTC), ""
+    )
+    state = SavedState(keys={IMAGES_KEYS + b"shop": msgspec.json.encode(image)})
+    pods = [stored("pods/shop/a", "Pod", spec={"containers": [{"image": "shop:1"}]})]
+    present = Mock(digest=image.digest)
+    present.name = "shop:1"
+    assert images.retagged(state, pods, [present]) == images.retagged(state, pods, []) == []
+    assert images.wanted(state, pods, []) == {"shop:1": image}
+    present.digest = "sha256:other"
+    assert images.retagged(state, pods, [present]) == ["shop:1"]

@@ -12,8 +12,9 @@ from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
 from kybern.api.helpers.replication import RECORD, Policy, Replication
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.backups import drill_settings
-from kybern.backups.cluster_state import backup_for, objects_in
+from kybern.backups.cluster_state import objects_in
 from kybern.backups.new_cluster import NewCluster
+from kybern.backups.saved_claims import backup_for
 from kybern.client.encrypted import Keyring
 from kybern.config import settings
 from kybern.config.encryption import Key as EncryptionKey

@@ -1,0 +1,60 @@
+"""Moves a Helm release, as its Secret stores it, to another namespace. Pure.
+
+Any user of a namespace can write such a Secret, and it is unpacked on the administrator's machine. So its size is
+limited, and it is searched in linear time.
+"""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import io
+import re
+import zlib
+
+import msgspec
+
+from kybern.document import Document
+
+SECRET_TYPE = "helm.sh/release.v1"  # noqa: S105 - a name
+_MAX_UNPACKED_BYTES = 32 << 20
+# A decoded value takes far more memory than its text.
+_MAX_VALUES = 1_000_000
+_GZIP_MAGIC = b"\x1f\x8b"
+
+
+class ReleaseError(Exception):
+    """A release cannot be moved. With an unchanged copy, Helm would upgrade and uninstall the original's objects."""
+
+
+def renamed(encoded: str, source: str, target: str) -> str:
+    """The Secret's value `release` for the namespace `target`.
+
+    Raises:
+        ReleaseError: when the release is too large or cannot be read.
+    """
+    release = _unpack(encoded)
+    before, after = r"""^([ \t]*+(?:- )?namespace:\s*+["']?)""", r"""(["']?[ \t\r]*+(?:#.*)?)$"""
+    line = re.compile(before + re.escape(source) + after, re.MULTILINE)
+    release["namespace"] = target
+    hooks = release.get("hooks")
+    for part in (release, *(hooks if isinstance(hooks, list) else ())):
+        if isinstance(part, dict) and isinstance(part.get("manifest"), str):
+            part["manifest"] = line.sub(rf"\g<1>{target}\g<2>", part["manifest"])
+    return base64.b64encode(base64.b64encode(gzip.compress(msgspec.json.encode(release), mtime=0))).decode()
+
+
+def _unpack(encoded: str) -> Document:
+    try:
+        data = base64.b64decode(base64.b64decode(encoded))
+        if data.startswith(_GZIP_MAGIC):
+            with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
+                data = file.read(_MAX_UNPACKED_BYTES + 1)
+        if len(data) <= _MAX_UNPACKED_BYTES and sum(map(data.count, b",[{")) <= _MAX_VALUES:
+            return msgspec.json.decode(data, type=dict)
+    except (ValueError, OSError, EOFError, RecursionError, zlib.error) as error:
+        raise ReleaseError("data.release is not a Helm release, so it cannot follow the new name") from error
+    raise ReleaseError(
+        f"data.release unpacks to more than {_MAX_UNPACKED_BYTES >> 20} MiB or {_MAX_VALUES:,} values, "
+        "so it cannot follow the new name"
+    )

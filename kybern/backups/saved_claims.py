@@ -1,0 +1,91 @@
+"""Decides which claims of a saved state come back, which backup each gets, and what to say about that. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from kybern.api.helpers.backups import recovery, volume_backups
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.backups.cluster_state import Stored
+
+
+def undelete_in_use(objects: Collection[Stored]) -> list[Stored]:
+    """Take back the deletion of the claims that running pods still used; returns those claims.
+
+    Such a claim would vanish at once in a cluster without its pod, and a StatefulSet would make an empty one.
+    """
+    used = {
+        (pod.namespace, volume["persistentVolumeClaim"].get("claimName"))
+        for pod in objects
+        if pod.plural == "pods" and pod.spec.get("nodeName") and not pod.finished and not pod.deleting
+        for volume in pod.spec.get("volumes") or ()
+        if "persistentVolumeClaim" in volume
+    }
+    claims = [
+        claim
+        for claim in objects
+        if claim.plural == "persistentvolumeclaims" and claim.deleting and (claim.namespace, claim.name) in used
+    ]
+    for claim in claims:
+        claim.undelete()
+    return claims
+
+
+def undeleted_note(claim: Stored) -> str:
+    """The line about a claim that `undelete_in_use` has returned."""
+    return f"note: claim {claim.namespace}/{claim.name} was deleted, but a pod still used it, so it is restored"
+
+
+def backup_for(claim: Stored, backups: Sequence[Backup], state: Backup | None) -> Backup | None:
+    """A claim's backup among those of its namespace, which are oldest first.
+
+    That is the one that goes with the backup `state` of the cluster, or without that the newest.
+    """
+    own = [backup for backup in backups if backup.claim_uid == claim.metadata["uid"]]
+    if state is None and own:
+        return own[-1]
+    if named := [backup for backup in backups if _is_named(claim, backup)]:
+        return named[-1]
+    if state is None or not own:
+        return None
+    # Retention may have removed the backup that the state names.
+    return ([backup for backup in own if backup.time <= state.time] or own[:1])[-1]
+
+
+def _is_named(claim: Stored, backup: Backup) -> bool:
+    """Whether the claim was waiting for this backup when the state was saved, or else had it as its last."""
+    if (awaited := recovery.awaited_of(claim.annotations)) is not None and awaited.backup:
+        return backup.id == awaited.backup
+    last = volume_backups.last_backup(claim.annotations)
+    return bool(last and last.id and backup.id.startswith(last.id) and backup.claim_uid == claim.metadata["uid"])
+
+
+def warning_for(claim: Stored, chosen: Backup | None, backups: Sequence[Backup], state: Backup | None) -> str:
+    """How the choice of `backup_for` differs from what the user expects; empty if it does not."""
+    name, last = f"claim {claim.namespace}/{claim.name}", volume_backups.last_backup(claim.annotations)
+    if chosen is None:
+        return _other_backups(claim, backups)
+    if _is_named(claim, chosen):
+        return ""
+    if state is not None and chosen.time > state.time:
+        return f"{name} gets data from after backup {state.short_id}: the oldest that it has is {_dated(chosen)}"
+    if last is not None and last.succeeded is not None and chosen.time < last.succeeded:
+        return f"{name} gets older data, from {_dated(chosen)}: its backup {last.id[:8]} is not in this destination"
+    return ""
+
+
+def _other_backups(claim: Stored, backups: Sequence[Backup]) -> str:
+    """Where the data of a claim without a backup may still be."""
+    places = []
+    if (last := volume_backups.last_backup(claim.annotations)) is not None and last.id:
+        places.append(f"Its backup {last.id[:8]} was written to {last.destination}.")
+    # A claim that a restore has created has a new UID, but so has a stranger with the same name. The user decides.
+    if namesakes := [backup for backup in backups if backup.claim == claim.name]:
+        places.append(f"Another claim of that name has {_dated(namesakes[-1])}; `kybern volume restore` reads that.")
+    if not places:
+        return ""
+    return " ".join([f"claim {claim.namespace}/{claim.name} has no backup of its own in this destination.", *places])
+
+
+def _dated(backup: Backup) -> str:
+    return f"backup {backup.short_id} of {backup.time:%Y-%m-%d %H:%M} UTC"

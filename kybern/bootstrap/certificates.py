@@ -97,7 +97,7 @@ def admin_files(
     file: ClusterFile, ca: KeyPair, now: datetime, lifetime: timedelta, local_master: str = "", previous: bytes = b""
 ) -> Files:
     """The administrator's certificate, and a kubeconfig that defaults to the master `local_master`."""
-    pair = pki.issue(ca, Identity(ADMIN_USER, (pki.GROUP_ADMINS,)), now, lifetime=lifetime)
+    pair = pki.issue(ca, Identity(ADMIN_USER, _groups(file, pki.GROUP_ADMINS)), now, lifetime=lifetime)
     config = _kubeconfig(file, (ca.cert_pem, pair.cert_pem, pair.key_pem), local_master, previous)
     return {**_pem({"admin": pair}), **config}
 

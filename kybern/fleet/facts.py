@@ -46,6 +46,12 @@ class Membership:
     address_gone: bool = False
     # A further address at which a master serves the API, if none of its interfaces has that any more.
     lost_api_address: str = ""
+    # Empty unless its cluster was restored from a backup.
+    restore_id: str = ""
+
+    def is_same_cluster(self, other: Membership) -> bool:
+        """Whether two machines are in one cluster. The CA is not enough: a restored cluster has the original's."""
+        return bool(self.cas & other.cas) and self.restore_id == other.restore_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,4 +190,5 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
         settings=settings,
         address_gone=address in lost,
         lost_api_address=next((at for at in lost if at != address), ""),
+        restore_id=str(cluster.get("restore_id", "")),
     )

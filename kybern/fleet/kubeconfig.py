@@ -13,9 +13,12 @@ from typing import Any
 
 import yaml
 
-from kybern import atomic_file
+from kybern import atomic_file, pki
+from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers.backups import recovery
 from kybern.client.kubeconfig import Access
+from kybern.client.objects import path
 from kybern.client.rest import Api
 from kybern.config import yaml_file
 from kybern.errors import UserError
@@ -89,14 +92,41 @@ def _pem(encoded: object) -> bytes:
         return b""
 
 
-def place(documents: Mapping[Path, Document], name: str, ca: str) -> tuple[Path, str]:
-    """The file and the name for a cluster: those that it has already, or else a name that no other entry has. Pure."""
+def _restore_id(certificate: object) -> str:
+    """The id of the restore that an administrator's certificate names; empty for a cluster that was not restored."""
+    try:
+        groups = pki.identity_of_pem(_pem(certificate)).groups
+    except ValueError:
+        return ""
+    prefix = pki.RESTORED_GROUP_PREFIX
+    return next((group.removeprefix(prefix) for group in groups if group.startswith(prefix)), "")
+
+
+def _is_same_cluster(document: Document, name: str, credentials: Credentials, masters: Sequence[str]) -> bool:
+    """Whether the entries of this name are for the cluster. The CA is not enough: a drill has the original's."""
+    if not _is_ours(_entries(document, "clusters").get(name, {}), credentials.ca):
+        return False
+    certificate = _entries(document, "users").get(name, {}).get("client-certificate-data")
+    if _restore_id(certificate) == _restore_id(credentials.certificate):
+        return True
+    # A cluster that runs on all masters of the original has replaced the original.
+    noted = masters_of([document], name)
+    return bool(noted) and set(noted) <= set(masters)
+
+
+def place(
+    documents: Mapping[Path, Document], name: str, credentials: Credentials, masters: Sequence[str] = ()
+) -> tuple[Path, str]:
+    """The file and the name for a cluster: those that it has already, or else a name that no other entry has. Pure.
+
+    `masters` are the ssh destinations of its masters.
+    """
     taken = {e.partition("/")[0] for document in documents.values() for s in _SECTIONS for e in _entries(document, s)}
     names = [name, *(f"{name}-{number}" for number in range(2, len(taken) + 10))]
     for candidate, (file, document) in itertools.product(names, documents.items()):
         context = _entries(document, "contexts").get(candidate, {})
         # A context of the user's own may lead to this cluster as somebody else.
-        is_ours = _is_ours(_entries(document, "clusters").get(candidate, {}), ca)
+        is_ours = _is_same_cluster(document, candidate, credentials, masters)
         if is_ours and context.get("cluster") == context.get("user") == candidate:
             return file, candidate
     return default_file(documents), next(candidate for candidate in names if candidate not in taken)
@@ -185,8 +215,18 @@ async def first_that_answers(credentials: Credentials, servers: Iterable[str]) -
     for server in dict.fromkeys(filter(None, servers)):
         try:
             async with asyncio.timeout(_ANSWER_TIMEOUT):
-                await Api(credentials.access(server)).get("/version", {})
+                if await _serves_cluster(Api(credentials.access(server)), _restore_id(credentials.certificate)):
+                    return server
         except (StatusError, TimeoutError, ValueError):
             continue
-        return server
     return ""
+
+
+async def _serves_cluster(api: Api, restore_id: str) -> bool:
+    """The endpoint or a private address of a restored cluster may lead to the original, which accepts its users."""
+    if not restore_id:
+        await api.get("/version", {})
+        return True
+    stored = await api.get(path(resources.CONFIG_MAPS, recovery.NAMESPACE, recovery.RECOVERY), {})
+    record = recovery.recovery_of(stored.get("data") or {})
+    return record is not None and record.restore_id in ("", restore_id)

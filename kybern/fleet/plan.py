@@ -254,7 +254,7 @@ def _removed(machines: Sequence[Machine]) -> Iterator[Refusal]:
     """Masters that were taken out while they were away."""
     masters = [(m, m.member) for m in machines if m.member and m.member.role == MASTER]
     for machine, own in masters:
-        views = [other.masters for _, other in masters if other is not own and other.cas & own.cas]
+        views = [other.masters for _, other in masters if other is not own and other.is_same_cluster(own)]
         if views and not any(own.name in view for view in views):
             remedy = f"if it was removed with --gone, it still has its place in the cluster: {_RESET}"
             yield Refusal(machine.host.ssh, f"the other masters know no master {own.name}", remedy)
@@ -276,7 +276,16 @@ def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Ite
     own = own_cluster(name, machines)
     for machine in machines:
         found = machine.facts.membership
-        if found is None or (own is not None and found.cas & own.cas):
+        if found is None or (own is not None and found.is_same_cluster(own)):
+            continue
+        if own is not None and found.cas & own.cas:
+            # Joining it without being asked would let a drill take the machines of the original.
+            problem = "its cluster and the first master's share a CA, but one of them was restored from a backup"
+            remedy = (
+                "list the machines of one cluster only. If its cluster is gone, run `sudo kybern token create` "
+                "on the first master, and on this machine the printed command with --force"
+            )
+            yield Refusal(machine.host.ssh, problem, remedy)
             continue
         # All that an interrupted `kybern init` has left.
         if own is None and not found.complete and list(found.masters) == [machine.name]:

@@ -294,7 +294,8 @@ async def update_kubeconfig(
     answering = await asyncio.gather(*(kubeconfig.first_that_answers(credentials, each) for each in urls.values()))
     servers = {name: server or urls[name][0] for name, server in zip(urls, answering, strict=True)}
     documents = kubeconfig.read(files)
-    file, name = kubeconfig.place(documents, cluster, credentials.ca)
+    destinations = [machine.host.ssh for machine in machines if machine.is_master]
+    file, name = kubeconfig.place(documents, cluster, credentials, destinations)
     if not create and not kubeconfig.server_of(documents[file], name):
         return
     # A server of the user's choice stays while it works. Next comes a virtual address or a load balancer.
@@ -305,7 +306,6 @@ async def update_kubeconfig(
     if not any(answering):
         servers["ssh.tunnel"] = f"https://127.0.0.1:{_TUNNEL_PORT}"
     by_context = {"": default or servers[first.name], **servers}
-    destinations = [machine.host.ssh for machine in machines if machine.is_master]
     document = kubeconfig.merged(documents[file], name, credentials, by_context, destinations)
     current = kubeconfig.current_context({**documents, file: document}.values())
     if not current:

@@ -65,6 +65,10 @@ class Recovery(Record, frozen=True):
     # Whether the drill's end is still to be carried out, and the settings that it gives back.
     drill: bool = False
     withheld: dict[str, Any] = {}
+    # As in cluster.yaml; empty if the version that wrote the record did not note it.
+    restore_id: str = ""
+    # When all pushed images were back.
+    images_restored: _Time | None = None
 
 
 class Awaited(Record, frozen=True):

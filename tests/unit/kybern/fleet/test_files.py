@@ -76,7 +76,7 @@ def credentials(ca: str) -> Credentials:
 
 def add(files: list[Path], ca: str, servers: dict[str, str]) -> tuple[Path, str]:
     documents = kubeconfig.read(files)
-    file, name = kubeconfig.place(documents, "kybern", credentials(ca).ca)
+    file, name = kubeconfig.place(documents, "kybern", credentials(ca))
     kubeconfig.write(file, kubeconfig.merged(documents[file], name, credentials(ca), servers))
     return file, name
 

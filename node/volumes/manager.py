@@ -56,6 +56,7 @@ class VolumeManager:
     ) -> None:
         self._csi = csi
         self._layout = layout
+        self.sources = sources
         self._pods = data_dir / "pods"
         self._collector = FileCollector(sources, host, clock)
         self._memory_bytes = host.memory_bytes

@@ -56,6 +56,7 @@ from node.agent.staticpods.file_source import is_static
 from node.agent.status.images import repository_digest
 from node.images.names import id_if_renamed
 from node.runtime.interface import Container, ContainerConfig, ContainerRuntimeError, Image, LogOptions, Sandbox
+from node.volumes import drill
 from node.volumes.interface import VolumeError, fault_behind
 
 # Minimum seconds between the stop signal and SIGKILL, however long the hook took.
@@ -114,9 +115,7 @@ class ActionExecutor:
             case AttachNetwork():
                 await self._attach(action.sandbox)
             case SetUpVolumes():
-                self.torn_down = False
-                self.volumes = await self._node.volumes.set_up(self._pod())
-                self._refreshed_at = self._node.clock.monotonic()
+                await self._set_up_volumes()
             case StartContainer():
                 await self._start(action)
             case ResumeContainer() | RunPostStartHook():
@@ -303,6 +302,14 @@ class ActionExecutor:
             ROUND_LABEL: str(action.round),
         }
         return replace(config, image_id=id_if_renamed(image), target=self._target(spec), labels=labels)
+
+    async def _set_up_volumes(self) -> None:
+        self.torn_down = False
+        # A static pod is not from the backup, and must start without the API.
+        if not is_static(self._pod()):
+            await drill.admit(self._pod(), self._node.volumes.sources)
+        self.volumes = await self._node.volumes.set_up(self._pod())
+        self._refreshed_at = self._node.clock.monotonic()
 
     async def _verify_volumes(self) -> None:
         """A disk may have been unmounted since the volumes were set up."""

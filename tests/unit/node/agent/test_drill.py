@@ -1,0 +1,67 @@
+"""A node of a drill mounts no volume outside the cluster that a pod names itself."""
+
+import asyncio
+
+import pytest
+
+from kybern.api import errors, resources
+from kybern.config import settings
+from node.volumes.manager import VolumeManager
+from tests.unit.node.agent.bench import scenario
+
+SHARE = {"nfs": {"server": "127.0.0.1", "path": "/share"}}
+
+
+@pytest.fixture
+def mounted(monkeypatch):
+    """The names of the pods whose volumes were set up."""
+    names = set()
+
+    async def set_up(_manager, pod):
+        names.add(pod.name)
+        return {}
+
+    monkeypatch.setattr(VolumeManager, "set_up", set_up)
+    monkeypatch.setattr(VolumeManager, "verify", set_up)
+    return names
+
+
+def store_settings(node, text):
+    metadata = {"name": settings.NAME, "namespace": settings.NAMESPACE}
+    node.client.put(resources.CONFIG_MAPS, {"metadata": metadata, "data": {settings.KEY: text}})
+
+
+def test_inline_nfs_and_writable_csi_volumes_wait_until_the_drill_ends(tmp_path, mounted):
+    async def steps(node):
+        store_settings(node, "drill: true")
+        node.start()
+        node.pod("share", volumes=[{"name": "v", **SHARE}])
+        node.pod("disk", volumes=[{"name": "v", "csi": {"driver": "disks"}}])
+        node.pod("vault", volumes=[{"name": "v", "csi": {"driver": "vault", "readOnly": True}}])
+        await asyncio.sleep(30)
+        assert mounted == {"vault"}
+        assert "this cluster is a drill" in str(node.status("share"))
+        store_settings(node, "")
+        await asyncio.sleep(90)
+        assert mounted == {"vault", "share", "disk"}
+
+    scenario(tmp_path, steps)
+
+
+def test_a_share_waits_while_the_node_cannot_tell_whether_it_is_in_a_drill(tmp_path, mounted, monkeypatch):
+    async def steps(node):
+        get = node.client.get
+
+        async def without_settings(resource, name, *arguments, **options):
+            if name == settings.NAME:
+                raise errors.unavailable("the store does not answer")
+            return await get(resource, name, *arguments, **options)
+
+        monkeypatch.setattr(node.client, "get", without_settings)
+        node.start()
+        node.pod("share", volumes=[{"name": "v", **SHARE}])
+        node.pod("plain", volumes=[{"name": "v", "emptyDir": {}}])
+        await asyncio.sleep(30)
+        assert mounted == {"plain"}
+
+    scenario(tmp_path, steps)

@@ -16,6 +16,7 @@ from master.alerts.ledger import Ledger
 from master.alerts.messages import probe_message
 from master.alerts.model import Phase, key_of
 from master.alerts.parts import MasterParts, is_on
+from master.alerts.reasons import NEVER_SENT
 from master.alerts.setup import HEARTBEAT
 from master.alerts.wiring import cached_setup
 
@@ -42,7 +43,7 @@ async def listing(parts: MasterParts) -> bytes:
     rows = [
         ListedAlert(finding, "Silenced" if is_silenced(finding, cluster.alerts, now) else "Pending")
         for finding in await parts.checks.findings()
-        if key_of(finding) not in is_open
+        if key_of(finding) not in is_open and finding.reason not in NEVER_SENT
     ]
     for alert in alerts:
         silenced = alert.key in is_open and is_silenced(alert.finding, cluster.alerts, now)

@@ -13,6 +13,8 @@ NO_QUORUM = "NoQuorum"
 HOST_KINDS = ("Node", MASTER, STORE_MEMBER)
 # While one of these lasts, its object cannot say what else is wrong with it.
 SILENT = frozenset({"NodeLost", "MasterDown", "StoreMemberDown"})
+# A drill sends nothing, so that finding is left over from one that has ended. The other is a restore that goes well.
+NEVER_SENT = frozenset({"Drill", "ImagesRestoring"})
 # States that an upgrade, a change of settings or a join passes through, and the seconds until it is stuck.
 LASTING = {"VersionSkew": 3600.0, "SettingsDiffer": 1800.0, "StoreLearner": 600.0}
 # What a warning turns into when it comes true.

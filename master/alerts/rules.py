@@ -21,7 +21,7 @@ from kybern.findings import CLUSTER, MASTER, Finding, Ref, Severity
 from kybern.struct import replace
 from master.alerts import budget
 from master.alerts.model import Alert, Phase, age, key_of, outgoing
-from master.alerts.reasons import HOST_KINDS, LASTING, NO_QUORUM, SILENT, has_worsened, is_excused, likeness
+from master.alerts.reasons import HOST_KINDS, LASTING, NEVER_SENT, NO_QUORUM, SILENT, has_worsened, is_excused, likeness
 
 _MAX_INTERVAL = 10.0
 # An alert that begins this often within the window flaps, and is over only after a long quiet.
@@ -145,7 +145,8 @@ def _ripe(waiting: Sequence[tuple[Finding, float]], settings: Alerts) -> list[Fi
 
 
 def _causes(findings: Sequence[Finding]) -> list[Finding]:
-    """Without what cannot be checked because of another finding."""
+    """Without what is never sent, and what cannot be checked because of another finding."""
+    findings = [finding for finding in findings if finding.reason not in NEVER_SENT]
     critical = [finding for finding in findings if finding.severity is Severity.CRITICAL]
     no_quorum = any(finding.reason == NO_QUORUM for finding in critical)
     explained = {about for finding in critical for about in (finding.object, *finding.affected) if about is not None}

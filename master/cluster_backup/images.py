@@ -124,7 +124,8 @@ class ImageRecovery:
             await self._note(images_message=str(error), images_failed=True)
             return _RETRY_INTERVAL
         text = f"no backup has all layers of {_several(lost)}: push again" if lost else "restored"
-        await self._note(master="", images_message=text, images_failed=bool(lost))
+        restored = None if lost else parts.clock.now()
+        await self._note(master="", images_message=text, images_failed=bool(lost), images_restored=restored)
         return None
 
     async def _restore(self, record: Recovery) -> list[str]:

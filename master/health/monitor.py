@@ -14,7 +14,7 @@ import msgspec
 
 from kybern.api import offload, resources
 from kybern.api.errors import StatusError
-from kybern.api.helpers.backups import backup_state
+from kybern.api.helpers.backups import backup_state, recovery
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.types import ConfigMap, decode
 from kybern.clock import Clock
@@ -29,7 +29,7 @@ from kybern.findings import CLUSTER, Finding, HealthReport, Next, Ref, Severity,
 from kybern.struct import replace
 from master import control_plane_status
 from master.apiserver.server import ApiServer
-from master.health import nodes, volumes
+from master.health import nodes, restores, volumes
 from master.health.agents import Agents, Answers
 from master.health.digest import Digest
 from master.health.drains import DrainCheck
@@ -124,6 +124,9 @@ class HealthMonitor:
             log.exception("cannot collect the daemons' findings")
             reported = [_failed(explanation.object)]
         about = explanation.object
+        if explanation.finding is not None:
+            first, *others = self._during_restore([explanation.finding, *explanation.others])
+            explanation = replace(explanation, finding=first, others=tuple(others))
         # A fault of a node that the user may not see still concerns their object; a mere warning does not.
         own = [
             replace(f, affected=(about,) if f.severity is not Severity.WARNING or about in f.affected else ())
@@ -158,12 +161,20 @@ class HealthMonitor:
                 found += map(self._lifted, await self._reported(plane))
                 found += self._skew(plane)
             hosts = plane.hosts if not isinstance(plane, BaseException) else {}
-            found = nodes.folded(found, list(self._nodes.kept.values()), self._outcome.stranded, hosts)
+            found = nodes.folded(
+                self._during_restore(found), list(self._nodes.kept.values()), self._outcome.stranded, hosts
+            )
         except Exception as error:
             failures.append(error)
         for failure in failures:
             log.error("a health check has failed", exc_info=failure)
         return merged([*found, _failed(CLUSTER)]) if failures else found
+
+    def _during_restore(self, findings: Sequence[Finding]) -> list[Finding]:
+        entry = self._server.lookup.cached(resources.CONFIG_MAPS, recovery.NAMESPACE, recovery.RECOVERY)
+        record = recovery.recovery_of(decode(entry.raw, ConfigMap).data) if entry is not None else None
+        now = self._clock.now()
+        return [restores.corrected(finding, record, now) for finding in findings]
 
     async def _reported(self, plane: ControlPlane) -> list[Finding]:
         """What the daemons say themselves."""

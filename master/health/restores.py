@@ -1,0 +1,34 @@
+"""Corrects the findings that call pushed images lost while a restored cluster is getting them back. Pure."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from kybern.api.helpers.backups.recovery import Recovery
+from kybern.explain.formatting import sentence
+from kybern.findings import Finding, Next, Severity
+from kybern.struct import replace
+
+_OF_MISSING_LAYERS = ("ImageLayersMissing", "PushedImageUnavailable")
+# A node waits up to five minutes before it tries a failed pull again.
+_PULL_RETRY_TIMEOUT = timedelta(minutes=6)
+
+
+def corrected(finding: Finding, record: Recovery | None, now: datetime) -> Finding:
+    """The finding as it is true in a cluster with this record of its restore."""
+    if record is None or finding.reason not in _OF_MISSING_LAYERS:
+        return finding
+    just_restored = record.images_restored is not None and abs(now - record.images_restored) < _PULL_RETRY_TIMEOUT
+    if record.master and record.images_failed:
+        # The error may name the destination, which the users of a namespace are not told.
+        is_for_tenants = finding.object is not None and bool(finding.object.namespace)
+        error = "their restore has failed" if is_for_tenants else sentence(record.images_message, 400)
+        cause = f"The pushed images are not back yet: {error}."
+        truth = Finding("ImagesNotRestored", cause, Next("Fix that; the master keeps trying", "kybern backup list"))
+    elif record.master or just_restored:
+        cause = "The pushed images are coming back from the backup, and their pods start up to five minutes after that."
+        step = Next("Wait, or see which images are back", "kybern image list")
+        truth = Finding("ImagesRestoring", cause, step, severity=Severity.WARNING)
+    else:
+        return finding
+    return replace(truth, object=finding.object, affected=finding.affected)

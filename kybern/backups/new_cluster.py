@@ -19,6 +19,7 @@ from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.volume_binding import BIND_COMPLETED, BOUND_BY_CONTROLLER
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER, SELECTED_NODE, VOLUME_HOLD
 from kybern.api.resources import Resource
+from kybern.backups import saved_claims
 from kybern.backups.cluster_state import Stored, objects_in
 from kybern.client.encrypted import REGISTRY, Keyring
 from kybern.clock import rfc3339
@@ -80,6 +81,13 @@ class NewCluster:
         encoded = {key: base64.b64encode(value).decode() for key, value in values.items()}
         self.put_system(resources.SECRETS, name, (self.system(resources.SECRETS, name).get("data") or {}) | encoded)
 
+    def undelete_claims_in_use(self) -> list[Stored]:
+        """Keep the deleted claims that pods still used, and return them. Call it while the pods are still there."""
+        claims = saved_claims.undelete_in_use(self.objects.values())
+        for claim in claims:
+            self._put(claim)
+        return claims
+
     def leave_machines_behind(self) -> None:
         """Remove nodes, masters and all that was bound to them. Controllers then create their pods anew."""
         for key in [key for key in self.keys if key.startswith(_OF_THE_ORIGINAL)]:
@@ -106,7 +114,7 @@ class NewCluster:
         if pod.finished:
             # Its Job may not have counted it yet.
             return
-        if pod.controller or MIRROR_POD in pod.annotations or "deletionTimestamp" in pod.metadata:
+        if pod.controller or MIRROR_POD in pod.annotations or pod.deleting:
             self._remove(pod.key)
             return
         pod.spec.pop("nodeName", None)
@@ -150,15 +158,21 @@ class NewCluster:
     def _renew_volume(self, volume: Stored, *, claimed: bool) -> None:
         if is_local(volume):
             if claimed:
+                # No backup can be restored into a volume that is being deleted.
+                volume.undelete()
                 self._put(volume, dict.fromkeys((volume_transfers.TRANSFER, VOLUME_HOLD)))
             else:
                 self._remove(volume.key)
-        elif "deletionTimestamp" in volume.metadata and not claimed:
+        elif volume.deleting and not claimed:
             self._remove(volume.key)
-        elif not is_on_machine(volume) and volume.spec.get("persistentVolumeReclaimPolicy") == "Delete":
-            # A drill that deletes the claim must not have a provisioner delete the original's data.
-            volume.spec["persistentVolumeReclaimPolicy"] = "Retain"
-            self._put(volume, {recovery.RECLAIM_POLICY: "Delete"})
+        elif not is_on_machine(volume):
+            # The original may have given a free volume to a claim since the backup.
+            values = {} if claimed or VOLUME_HOLD in volume.annotations else {VOLUME_HOLD: recovery.SHARED}
+            if volume.spec.get("persistentVolumeReclaimPolicy") == "Delete":
+                # A drill that deletes the claim must not have a provisioner delete the original's data.
+                volume.spec["persistentVolumeReclaimPolicy"] = "Retain"
+                values[recovery.RECLAIM_POLICY] = "Delete"
+            self._put(volume, values)
 
     def _put(self, stored: Stored, annotations: Mapping[str, str | None] | None = None) -> None:
         annotate(stored.document, annotations or {})

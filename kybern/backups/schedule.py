@@ -17,7 +17,7 @@ _MIN_GRACE, _MAX_GRACE = timedelta(minutes=5), timedelta(hours=6)
 
 def _schedule_of(claim: Object, default: str) -> str:
     # One that goes with its pod holds nothing to keep, and one that is held waits for its data.
-    if claim.deleting or VOLUME_HOLD in claim.metadata.annotations:
+    if volume_backups.is_going(claim) or VOLUME_HOLD in claim.metadata.annotations:
         return NEVER
     ephemeral = claim.controller is not None and claim.controller.kind == "Pod"
     return claim.metadata.annotations.get(volume_backups.SCHEDULE, NEVER if ephemeral else default)

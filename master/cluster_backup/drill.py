@@ -53,6 +53,7 @@ class Drill:
 
     async def _release_volumes(self) -> None:
         client = self._parts.client
+        release = {"metadata": {"annotations": {VOLUME_HOLD: None}}}
         for item in (await client.list(PERSISTENT_VOLUMES)).items:
             if policy := (volume := decode(item, StorageObject)).metadata.annotations.get(RECLAIM_POLICY):
                 # One whose claim was deleted during the drill keeps its data.
@@ -60,9 +61,10 @@ class Drill:
                 spec = {"persistentVolumeReclaimPolicy": policy} if bound else {}
                 patch = {"metadata": {"annotations": {RECLAIM_POLICY: None}}, "spec": spec}
                 await client.patch(PERSISTENT_VOLUMES, volume.name, patch)
+            if volume.metadata.annotations.get(VOLUME_HOLD) == recovery.SHARED:
+                await client.patch(PERSISTENT_VOLUMES, volume.name, release)
         for item in (await client.list(PERSISTENT_VOLUME_CLAIMS)).items:
             if (claim := decode(item, Object)).metadata.annotations.get(VOLUME_HOLD) == recovery.SHARED:
-                release = {"metadata": {"annotations": {VOLUME_HOLD: None}}}
                 await client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, release, claim.namespace)
 
     async def _give_settings_back(self, record: Recovery) -> None:

@@ -53,8 +53,8 @@ def claims_are_behind(claims: Iterable[Object], since: datetime) -> bool:
     for claim in claims:
         values = claim.metadata.annotations
         last = volume_backups.last_backup(values)
-        follows = volume_backups.SCHEDULE not in values and VOLUME_HOLD not in values and not claim.deleting
-        if follows and last is not None and last.attempted < since:
+        follows = volume_backups.SCHEDULE not in values and VOLUME_HOLD not in values
+        if follows and not volume_backups.is_going(claim) and last is not None and last.attempted < since:
             return True
     return False
 

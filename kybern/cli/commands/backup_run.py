@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections.abc import Sequence
 
 import msgspec
 import typer
@@ -21,7 +22,7 @@ from kybern.api.kinds.core.volumes import (
     VOLUME_HOLD,
     VOLUME_IDENTITY,
 )
-from kybern.api.types import ConfigMap, decode
+from kybern.api.types import ConfigMap, Pod, decode
 from kybern.bootstrap import settings_editor
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access, printable
 from kybern.cli.util.options import ReadOnlyFolderOption
@@ -59,12 +60,17 @@ def _tell(line: str) -> None:
     typer.echo(printable(line))
 
 
-def omission(claim: StorageObject, volume: StorageObject | None) -> str | None:
-    """Why a claim is left out; empty if it has no data to lose, and None if it is backed up. Pure."""
+def omission(claim: StorageObject, volume: StorageObject | None, pods: Sequence[Pod]) -> str | None:
+    """Why a claim is left out; empty if it has no data to lose, and None if it is backed up. Pure.
+
+    `pods` are those of its namespace, and matter only if the claim was deleted.
+    """
     ephemeral = claim.controller is not None and claim.controller.kind == "Pod"
     schedule = claim.metadata.annotations.get(volume_backups.SCHEDULE)
-    if volume is None or claim.deleting or (ephemeral and schedule in (None, NEVER)):
+    if volume is None or (ephemeral and schedule in (None, NEVER)):
         return ""
+    if claim.deleting and not volume_backups.lasting_users(claim, pods):
+        return "it is being deleted"
     if schedule == NEVER:
         return f"its annotation {volume_backups.SCHEDULE} is {NEVER}"
     if volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER:
@@ -86,7 +92,12 @@ async def _run(api: ObjectsClient) -> list[str]:
         volumes = {volume.name: volume for volume in (decode(item, StorageObject) for item in listed)}
         failed = []
         for claim in (decode(item, StorageObject) for item in (await api.list(PERSISTENT_VOLUME_CLAIMS)).items):
-            if reason := omission(claim, volumes.get(claim.spec.get("volumeName", ""))):
+            listed = (await api.list(resources.PODS, claim.namespace)).items if claim.deleting else []
+            pods = [decode(item, Pod) for item in listed]
+            if users := volume_backups.lasting_users(claim, pods):
+                warning = f"the claim was deleted, and goes as soon as pod {users[0].name} is replaced"
+                typer.echo(printable(f"{claim.key}: warning: {warning}"), err=True)
+            if reason := omission(claim, volumes.get(claim.spec.get("volumeName", "")), pods):
                 _tell(f"{claim.key}: left out, because {reason}")
             elif reason is None and not await _back_up_claim(api, claim):
                 failed.append(str(claim.key))

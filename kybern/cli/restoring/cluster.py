@@ -22,7 +22,7 @@ from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.recovery import Recovery
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET, Backup
 from kybern.api.types import Secret
-from kybern.backups import drill_settings, keys
+from kybern.backups import drill_settings, keys, saved_claims
 from kybern.backups.cluster_state import IMAGES_KEYS, IMAGES_TAG
 from kybern.backups.errors import BackupError
 from kybern.backups.new_cluster import NewCluster, own_labels
@@ -98,10 +98,15 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
         files.notes.append(f"the original's kubeconfigs name {original.endpoint}, and this cluster's name {endpoint}")
     for node, labels in own_labels(cluster.all("nodes")).items():
         files.notes.append(f"node {node} had the labels {' '.join(f'{k}={v}' for k, v in labels.items())}")
+    for claim in cluster.undelete_claims_in_use():
+        tell(saved_claims.undeleted_note(claim))
+    for claim in cluster.all("persistentvolumeclaims"):
+        if claim.deleting:
+            files.notes.append(f"claim {claim.namespace}/{claim.name} was being deleted, and is not restored")
     cluster.leave_machines_behind()
     awaited = await source.awaited(cluster.all("persistentvolumeclaims"), backup if prefix else None, tell)
     cluster.hold_claims({key: msgspec.structs.replace(one, min_nodes=master.min_nodes) for key, one in awaited.items()})
-    _record(cluster, backup, master.name, withheld)
+    _record(cluster, backup, master.name, withheld, file.restore_id)
     for note in files.notes:
         tell(f"note: {note}")
     files.write(master.layout.folder)
@@ -147,10 +152,18 @@ def _settle_settings(
     return drill.base, drill.withheld
 
 
-def _record(cluster: NewCluster, backup: Backup, master: str, withheld: dict[str, object]) -> None:
+def _record(cluster: NewCluster, backup: Backup, master: str, withheld: dict[str, object], restore_id: str) -> None:
     has_images = any(key.startswith(IMAGES_KEYS) for key in cluster.keys)
     images = backup.tags.get(IMAGES_TAG, "")
-    record = Recovery(backup.id, backup.time, master if has_images else "", images, drill=True, withheld=withheld)
+    record = Recovery(
+        backup.id,
+        backup.time,
+        master if has_images else "",
+        images,
+        drill=True,
+        withheld=withheld,
+        restore_id=restore_id,
+    )
     cluster.put_system(resources.CONFIG_MAPS, recovery.RECOVERY, {recovery.RECORD: volume_backups.encode(record)})
 
 

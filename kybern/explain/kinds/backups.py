@@ -8,12 +8,12 @@ from datetime import datetime
 
 from kybern.api import wellknown
 from kybern.api.helpers import replication
-from kybern.api.helpers.backups import backup_state, volume_backups, volume_transfers
+from kybern.api.helpers.backups import backup_state, recovery, volume_backups, volume_transfers
 from kybern.api.helpers.backups.backup_state import Status, Tended
 from kybern.api.helpers.backups.volume_backups import LastBackup
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, VOLUME_HOLD, VOLUME_IDENTITY
-from kybern.api.resources import CONFIG_MAPS, NODES
-from kybern.api.types import ConfigMap, Node
+from kybern.api.resources import CONFIG_MAPS, NODES, PODS
+from kybern.api.types import ConfigMap, Node, Object, Pod
 from kybern.backups import schedule
 from kybern.config.models import VolumeBackup
 from kybern.explain.cluster_state import AnyObject, ClusterState
@@ -49,6 +49,11 @@ def _is_replicated(world: ClusterState, claim: AnyObject) -> bool:
     return replication.in_force(volume.metadata.annotations, volume.wanted) is not None
 
 
+def _awaits_restore(claim: AnyObject) -> bool:
+    """Whether the masters are going to restore the claim by themselves."""
+    return VOLUME_HOLD in claim.metadata.annotations and recovery.awaited_of(claim.metadata.annotations) is not None
+
+
 def _ages(claims: Sequence[tuple[AnyObject, str]]) -> str:
     return "; ".join(f"the last backup of {claim.name} is {age} old" for claim, age in claims[:3])
 
@@ -56,7 +61,8 @@ def _ages(claims: Sequence[tuple[AnyObject, str]]) -> str:
 def lost_with_node(world: ClusterState, claims: Iterable[AnyObject], pod_node: str = "") -> Finding | None:
     """How to restore those of the claims whose node is lost. `pod_node` serves users who may not read volumes."""
     by_node: dict[str, list[tuple[AnyObject, str]]] = {}
-    for claim, age in _backed_up(world, (claim for claim in claims if not _is_replicated(world, claim))):
+    at_risk = (claim for claim in claims if not _is_replicated(world, claim) and not _awaits_restore(claim))
+    for claim, age in _backed_up(world, at_risk):
         by_node.setdefault(_node_of(world, claim) or pod_node, []).append((claim, age))
     for name, lost in by_node.items():
         node = world.get(NODES, Node, name) if name else None
@@ -87,10 +93,21 @@ def in_progress(claim: AnyObject) -> str:
     """What a restore or move of the claim is doing; empty if there is none."""
     request = volume_transfers.request_of(claim.metadata.annotations)
     result = volume_transfers.result_of(claim.metadata.annotations)
+    if request is None and _awaits_restore(claim) and (result is None or result.phase != "Failed"):
+        return "waits for its turn to be restored"
     if request is None or request.action == "backup":
         return ""
     step = f" ({sentence(result.message, 120)})" if result is not None and result.id == request.id else ""
     return f"is being {request.action.removesuffix('e')}ed{step}"
+
+
+def deleted_in_use(world: ClusterState, claim: Object) -> Iterator[Finding]:
+    """That a deleted claim lasts only as long as the pods that run with it."""
+    if users := volume_backups.lasting_users(claim, world.find(PODS, Pod, claim.namespace)):
+        cause = f"The claim {claim.name} was deleted, and goes as soon as pod {users[0].name} is replaced."
+        text = "If that was a mistake, back the claim up now, and restore it once it is gone"
+        step = Next(text, _command(claim.namespace, "backup", claim.name))
+        yield Finding("ClaimDeletedInUse", cause, step, severity=Severity.WARNING)
 
 
 def failed_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
@@ -133,11 +150,14 @@ def findings(
     status = backup_state.status_of(state)
     if status is not None and (status.destination, status.schedule) != (settings.destination, settings.schedule):
         status = None
+    if status is not None and status.problem == "Drill":
+        # A drill has a finding of its own. This status outlasts the drill until the destination is surveyed again.
+        return []
     with_data = {volume.name for volume in volumes if _has_data(volume)}
     claims, of_claims = list(claims), []
     for claim in claims:
         late = _overdue(claim, status, now) if status and claim.wanted.get("volumeName") in with_data else None
-        if not claim.deleting and (finding := _failed(claim, now) or late):
+        if not volume_backups.is_going(claim) and (finding := _failed(claim, now) or late):
             of_claims.append(finding)
     if status is not None and status.problem:
         # It is the one cause of them all.
@@ -180,10 +200,9 @@ def _unusable(status: Status, claims: tuple[Ref, ...]) -> Finding:
         line = f"{secret} --from-file=password=FILE --dry-run=client -o yaml | kubectl apply -f -"
         step = Next("Put the right password into the Secret", line)
         return Finding("BackupPasswordWrong", cause, step, CLUSTER, affected=claims)
-    if status.problem in ("NotOwner", "Drill"):
-        severity = Severity.WARNING if status.problem == "Drill" else Severity.CRITICAL
+    if status.problem == "NotOwner":
         step = Next("Only if this cluster replaces the other one, make it the owner", "kybern backup take-over")
-        return Finding("BackupNotOwner", cause, step, CLUSTER, severity=severity, affected=claims)
+        return Finding("BackupNotOwner", cause, step, CLUSTER, affected=claims)
     step = Next("Fix that; the leading master tries again every minute", "kybern backup list")
     return Finding("BackupDestinationUnusable", cause, step, CLUSTER, affected=claims)
 

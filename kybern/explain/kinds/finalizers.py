@@ -10,7 +10,8 @@ from kybern.api.helpers import replication
 from kybern.api.types.base import Object
 from kybern.explain.cluster_state import ClusterState
 from kybern.explain.formatting import ago, kubectl, ref, sentence, several
-from kybern.explain.model import Diagnosis, broken, waiting
+from kybern.explain.kinds import backups
+from kybern.explain.model import Diagnosis, also, broken, waiting
 from kybern.findings import Finding, Next, Ref
 
 # Seconds a controller may take before it counts as stuck.
@@ -38,12 +39,13 @@ def explain_terminating(world: ClusterState, about: Object) -> Diagnosis:
         return waiting(named, f"has been terminating for {lasts}")
     known = [_KNOWN[f] for f in finalizers if f in _KNOWN]
     strange = [f for f in finalizers if f not in _KNOWN]
+    in_use = backups.deleted_in_use(world, about) if about.kind == "PersistentVolumeClaim" else ()
     if not strange:
-        return waiting(named, f"has been terminating for {lasts}: {several(known)}")
+        return also(waiting(named, f"has been terminating for {lasts}: {several(known)}"), in_use)
     says = f"was deleted {lasts} ago and is held"
     if since is not None and (world.now - since).total_seconds() < _STUCK_AFTER:
         says = f"has been terminating for {lasts}"
-    return broken(named, says, _held(named, strange))
+    return broken(named, says, *in_use, _held(named, strange))
 
 
 def explain_blocked(world: ClusterState, about: Object) -> Diagnosis | None:

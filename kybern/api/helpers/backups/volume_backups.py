@@ -8,6 +8,9 @@ from typing import Annotated, TypeVar
 
 import msgspec
 
+from kybern.api import wellknown
+from kybern.api.types import Object, Pod
+
 T = TypeVar("T")
 
 # GET with `namespace` answers a list of `Backup`, to those who may list the namespace's claims. Those who may list
@@ -102,6 +105,24 @@ def decode(text: str | None, kind: type[T]) -> T | None:
 def last_backup(annotations: Mapping[str, str]) -> LastBackup | None:
     """The time and outcome of a claim's last backup; None if none was tried."""
     return decode(annotations.get(LAST_BACKUP), LastBackup)
+
+
+def is_going(claim: Object) -> bool:
+    """Whether a claim was deleted and no pod holds it. While a pod does, the claim still needs backups."""
+    return claim.deleting and wellknown.FINALIZER_PVC_PROTECTION not in claim.metadata.finalizers
+
+
+def lasting_users(claim: Object, pods: Iterable[Pod]) -> list[Pod]:
+    """The pods of a claim's namespace that use the claim on a node, and are not on their way out."""
+    return [
+        pod
+        for pod in pods
+        if pod.spec.node_name
+        and not (pod.finished or pod.deleting)
+        and any(
+            v.persistent_volume_claim and v.persistent_volume_claim.claim_name == claim.name for v in pod.spec.volumes
+        )
+    ]
 
 
 def choose(backups: Iterable[Backup], claim: str, prefix: str, uid: str = "") -> Backup:

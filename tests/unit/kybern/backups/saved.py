@@ -13,7 +13,12 @@ def stored(path, kind, api_version="v1", *, owner=None, meta=None, **parts):
     namespaced = path.count("/") == 2 + ("." in path.partition("/")[0])
     own = {"name": name, "uid": f"uid-{kind}-{name}", **({"namespace": above} if namespaced else {}), **(meta or {})}
     if owner is not None:
-        reference = {"kind": owner.document["kind"], "name": owner.name, "uid": owner.metadata["uid"]}
+        reference = {
+            "apiVersion": owner.document["apiVersion"],
+            "kind": owner.document["kind"],
+            "name": owner.name,
+            "uid": owner.metadata["uid"],
+        }
         own["ownerReferences"] = [reference | {"controller": True}]
     return Stored(f"/registry/{path}".encode(), {"apiVersion": api_version, "kind": kind, "metadata": own, **parts})
 

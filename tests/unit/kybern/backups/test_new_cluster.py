@@ -21,7 +21,7 @@ from kybern.config.encryption import Key as EncryptionKey
 from kybern.config.encryption import Rule
 from kybern.config.models import Cluster
 from kybern.key import Key
-from tests.unit.kybern.backups.saved import claim_and_volume, keys_of, stored
+from tests.unit.kybern.backups.saved import DELETED, claim_and_volume, keys_of, pod_with, stored
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 PLAIN = Keyring(())
@@ -89,6 +89,25 @@ def test_no_claim_that_had_data_starts_without_it():
     assert recovery.awaited_of(claims["saved"].annotations) == Awaited("abc", "saved")
     policies = {v.name: v.spec["persistentVolumeReclaimPolicy"] for v in restored(cluster).values() if not v.namespace}
     assert policies == {"pv-saved": "Delete", "pv-disk": "Delete", "pv-share": "Retain"}
+
+
+def test_a_terminating_claim_and_volume_come_back_if_a_pod_used_them():
+    claim, volume = claim_and_volume("used", meta=DELETED)
+    volume.metadata.update(DELETED)
+    going = (*claim_and_volume("going", meta=DELETED), pod_with("going", meta=DELETED))
+    cluster = NewCluster(keys_of(claim, volume, pod_with("used"), *going), PLAIN, NOW)
+    assert [one.name for one in cluster.undelete_claims_in_use()] == ["used"]
+    cluster.leave_machines_behind()
+    cluster.hold_claims({Key("shop", "used"): Awaited("abc", "used")})
+    deleting = {one.name: one.deleting for one in restored(cluster).values()}
+    assert deleting == {"used": False, "pv-used": False, "going": True}
+
+
+def test_a_drill_holds_a_share_without_a_claim_which_the_original_may_have_bound_since():
+    _, volume = claim_and_volume("free", {"nfs": {"server": "files"}})
+    cluster = NewCluster(keys_of(volume), PLAIN, NOW)
+    cluster.hold_claims({})
+    assert restored(cluster)[str(volume)].annotations[VOLUME_HOLD] == recovery.SHARED
 
 
 def test_a_replicated_volume_is_made_anew_in_its_class_even_if_it_was_converted():

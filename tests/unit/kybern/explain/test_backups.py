@@ -2,7 +2,10 @@
 
 import pytest
 
-from kybern.api.helpers.backups import backup_state, volume_backups, volume_transfers
+from kybern.api.helpers.backups import backup_state, recovery, volume_backups, volume_transfers
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.config.models import VolumeBackup
+from kybern.explain.kinds import backups
 from kybern.explain.model import State
 from tests.unit.kybern.explain.clusters import THEN, Cluster
 
@@ -78,3 +81,21 @@ async def test_a_tenants_claim_is_healthy_although_it_may_not_read_the_state_of_
     cluster = database("ready")
     cluster.hidden = {"configmaps", "persistentvolumes", "nodes"}
     assert (await cluster.why("pvc", "data", "shop")).state is State.FINE
+
+
+@pytest.mark.parametrize("subject", [("pod", "db-0"), ("pvc", "data")])
+async def test_a_claim_of_a_restored_cluster_that_waits_for_its_turn_is_not_called_lost(subject):
+    cluster = database(None, pod_node="")
+    values = {VOLUME_HOLD: recovery.AWAITS_DATA, recovery.AWAITED: "{}"}
+    await cluster.patch(PERSISTENT_VOLUME_CLAIMS, "data", {"metadata": {"annotations": values}}, "shop")
+    explanation = await cluster.why(*subject, "shop")
+    assert (explanation.state, explanation.finding) == (State.WAITING, None)
+    failed = {volume_transfers.RESULT: volume_backups.encode(volume_transfers.Result("1", "Failed", "no room"))}
+    await cluster.patch(PERSISTENT_VOLUME_CLAIMS, "data", {"metadata": {"annotations": failed}}, "shop")
+    assert "no room" in (await cluster.why(*subject, "shop")).finding.cause
+
+
+def test_the_status_that_a_drill_has_left_behind_is_no_finding():
+    status = backup_state.Status("/b", "never", THEN, problem="Drill", message="this cluster is a drill")
+    state = {backup_state.STATUS: volume_backups.encode(status)}
+    assert backups.findings(state, [], [], VolumeBackup("/b", schedule="never"), THEN) == []

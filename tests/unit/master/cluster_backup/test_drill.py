@@ -36,7 +36,7 @@ def test_the_end_of_a_drill_gives_back_addresses_and_shared_volumes():
         for name, hold, phase in (("a", recovery.SHARED, "Bound"), ("b", recovery.NO_BACKUP, "Released")):
             claim = {"name": name, "namespace": "shop", "annotations": {VOLUME_HOLD: hold}}
             client.put(PERSISTENT_VOLUME_CLAIMS, {"metadata": claim})
-            volume = {"name": name, "annotations": {RECLAIM_POLICY: "Delete"}}
+            volume = {"name": name, "annotations": {RECLAIM_POLICY: "Delete", VOLUME_HOLD: hold}}
             spec = {"persistentVolumeReclaimPolicy": "Retain"}
             client.put(PERSISTENT_VOLUMES, {"metadata": volume, "spec": spec, "status": {"phase": phase}})
 
@@ -59,5 +59,7 @@ def test_the_end_of_a_drill_gives_back_addresses_and_shared_volumes():
             await drill.step()
             following.cancel()
         assert state() == (withheld | {"load_balancer_addresses": ["nodes"]}, [False, True], ["Delete", "Retain"])
+        held = [VOLUME_HOLD in v["metadata"].get("annotations", {}) for v in client.all(PERSISTENT_VOLUMES)]
+        assert held == [False, True]
 
     run_virtual(scenario())

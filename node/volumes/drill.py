@@ -28,7 +28,7 @@ async def admit(pod: Pod, sources: Sources) -> None:
     except (StatusError, ValueError) as error:
         raise VolumeError(f'volume "{volume.name}" waits until the node can read the settings: {error}') from error
     if is_drill:
-        raise VolumeError(f'volume "{volume.name}" waits: {drills.withheld("mounts no volume outside the cluster")}')
+        raise VolumeError(f'volume "{volume.name}" waits: {drills.withheld(drills.NO_SHARED_VOLUMES)}')
 
 
 def _is_shared(volume: Volume) -> bool:

@@ -32,7 +32,8 @@ async def test_images_that_are_being_restored_are_not_called_lost():
         await cluster.deploy(replicas=1, image="shop")
         await cluster.publish("n1", Finding("ImageLayersMissing", "No layers.", Next("Push"), Ref("Node", "n1")))
         assert await reasons(master="m1") == ({"ImagesRestoring"}, set())
-        assert "push" not in (await cluster.why(resources.DEPLOYMENTS, "web")).finding.next.command
+        finding = (await cluster.why(resources.DEPLOYMENTS, "web")).finding
+        assert (finding and finding.reason) == "ImagesRestoring"
         assert (await reasons(master="m1", images_failed=True))[1] == {"ImagesNotRestored"}
         ended = clock.now()
         assert await reasons(images_restored=ended) == ({"ImagesRestoring"}, set())

@@ -5,6 +5,8 @@ REASON = "Drill"
 # On CronJobs, for users who may not read the settings.
 ANNOTATION = "kybern.io/drill"
 TAKE_OVER = "kybern backup take-over"
+# For `withheld`, in the status of a pod that waits for such a volume.
+NO_SHARED_VOLUMES = "mounts no volume outside the cluster"
 
 
 def withheld(what: str) -> str:

@@ -24,7 +24,8 @@ DRILL = "https://127.0.0.12:6443"
 def cluster_up(tmp_path, monkeypatch):
     """Writes the contexts of a cluster with one master; returns all servers of the kubeconfig, by name."""
     now, file = pki.utc_now(), tmp_path / "config"
-    ca, restore_ids = pki.new_ca("kybern-ca", now), {}
+    ca = pki.new_ca("kybern-ca", now)
+    restore_ids: dict[str, str] = {}
 
     def api(access):
         async def get(path, _query):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -12,13 +13,16 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.resources import Resource
+from kybern.api.types import decode
 from kybern.api.wellknown import LABEL_HOSTNAME
 from kybern.client.interface import PatchType, Propagation
 from kybern.client.objects import ObjectsClient
 from kybern.compose import naming
 from kybern.compose.building import push_images
 from kybern.compose.converting import COMPLETED, HEALTHY, ConvertedProject, Workload
+from kybern.compose.mounted import Mounted, claims_by_target
 from kybern.compose.ownership import Document, field_manager, foreign_content, is_applied, is_labelled
 from kybern.errors import UserError
 
@@ -68,6 +72,7 @@ class Applier:
             raise UserError(f"nothing was changed: a restriction of {services} cannot be converted")
         self._before = await owned_objects(client, converted.project, converted.namespace)
         self._check_folders()
+        require_mounts(converted)
         borrowed = await self._foreign_objects(client)
         # Only now: each new pod gets the last push, so a push is a change.
         digests = await push_images(client, converted.builds, self._report)
@@ -108,16 +113,14 @@ class Applier:
         return name[0] in _WORKLOADS and name[1] in services
 
     def _check_folders(self) -> None:
-        """A service must not start without the data that it has in a node's folders."""
+        """A service must not start without the data that it has in a node's folders, or in a claim in their place."""
+        if self._options.force:
+            return
         for workload in self._converted.workloads:
             service = workload.document["metadata"]["name"]
-            olds = (self._before[kind, service] for kind in _WORKLOADS if (kind, service) in self._before)
-            for node in filter(None, map(_node_of_folders, olds)):
-                if workload.binds and node != _node_of_folders(workload.document) and not self._options.force:
-                    raise UserError(
-                        f"nothing was changed: {service} has its host folders on {node}",
-                        f"add --host-folders-on {node}; --force-conflicts starts it without them",
-                    )
+            for kind in _WORKLOADS:
+                if workload.binds and (kind, service) in self._before:
+                    _require_same_storage(service, self._before[kind, service], workload)
 
     async def _foreign_objects(self, client: ObjectsClient) -> set[ObjectName]:
         """The namespace and claims that exist and are not the project's. They are used, and stay their owner's.
@@ -219,6 +222,46 @@ class Applier:
             ) from None
 
 
+def require_mounts(converted: ConvertedProject) -> None:
+    """Go on only if every service gets the files and folders of the host that it mounts. Pure.
+
+    Raises:
+        UserError: naming the missing mounts, and the ways to provide them.
+    """
+    if not converted.missing:
+        return
+    lines = ["nothing was changed, because services would start without files that they mount:"]
+    lines += [f"  {mount.service}: {mount.source}: {mount.reason}" for mount in converted.missing]
+    if folders := {mount.claim: mount.source for mount in converted.missing if mount.claim}:
+        lines.append("To copy a folder into a volume that takes its place, stop what writes to the folder, and run:")
+        lines.append(f"  kubectl create namespace {converted.namespace}    # unless it exists")
+        lines += [
+            "  " + shlex.join(["kybern", "volume", "import", claim, source, "-n", converted.namespace])
+            for claim, source in folders.items()
+        ]
+    lines.append("If a node has the files, add --host-folders-on NODE.")
+    lines.append("If the service can do without them, add --skip-mount PATH. What it writes there is then not kept.")
+    raise UserError("\n".join(lines))
+
+
+def _require_same_storage(service: str, old: Document, new: Workload) -> None:
+    if (node := _node_of_folders(old)) and node != _node_of_folders(new.document):
+        raise UserError(
+            f"nothing was changed: {service} has its host folders on {node}",
+            f"add --host-folders-on {node}; --force-conflicts lets it leave them",
+        )
+    before, after = claims_by_target(old), claims_by_target(new.document)
+    for target in new.binds:
+        if target not in before or before[target] == after.get(target, ""):
+            continue
+        if before[target]:
+            problem = f"{service} keeps {target} in the volume {before[target]}, and would start without that volume"
+        else:
+            problem = f"the files that {service} has at {target} would be replaced by the volume {after[target]}"
+        hint = "apply with the same folders and options as before; --force-conflicts makes the change"
+        raise UserError(f"nothing was changed: {problem}", hint)
+
+
 def _content(document: Document) -> Document:
     """An object without what its controller writes while images are pushed and dependencies start."""
     metadata = {k: v for k, v in document["metadata"].items() if k not in ("resourceVersion", "managedFields")}
@@ -296,6 +339,21 @@ async def owned_objects(client: ObjectsClient, project: str, namespace: str) -> 
             if is_applied(document, project) and not document["metadata"].get("ownerReferences"):
                 objects[kind, document["metadata"]["name"]] = document
     return objects
+
+
+async def read_mounted(client: ObjectsClient, project: str, namespace: str) -> Mounted:
+    """The storage that a project has in the cluster.
+
+    Raises:
+        StatusError: the API refuses, or cannot be reached.
+    """
+    listed = await client.list(_RESOURCE_BY_KIND[_CLAIM], namespace)
+    claims = (decode(item, StorageObject) for item in listed.items)
+    owned = await owned_objects(client, project, namespace)
+    return Mounted(
+        frozenset(claim.name for claim in claims if claim.metadata.labels.get(naming.PROJECT, project) == project),
+        {name: claims_by_target(document) for (kind, name), document in owned.items() if kind in _WORKLOADS},
+    )
 
 
 async def delete_project(

@@ -13,7 +13,7 @@ from kybern.compose.notes import Note, Notes
 from kybern.compose.project import Project, did_you_mean
 from kybern.compose.service import build, container, networks, volumes, workload
 from kybern.compose.service.build import Build
-from kybern.compose.service.pod_builder import ConvertOptions, PodBuilder, ProjectBuilder
+from kybern.compose.service.pod_builder import ConvertOptions, MissingMount, PodBuilder, ProjectBuilder
 from kybern.document import Document
 
 HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
@@ -25,8 +25,8 @@ class Workload:
 
     document: Document
     after: Mapping[str, str]
-    # Whether the service mounts something of the host.
-    binds: bool = False
+    # The paths in the container at which the file mounts something of the host.
+    binds: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
@@ -46,6 +46,8 @@ class ConvertedProject:
     builds: Sequence[Build] = ()
     # The services that have no workload, the refused ones included.
     left_out: frozenset[str] = frozenset()
+    # The mounts that the workloads lack. A project that has any is not applied.
+    missing: Sequence[MissingMount] = ()
 
     def manifests(self) -> list[Document]:
         """All manifests, in the order to apply them."""
@@ -103,6 +105,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         frozenset(volumes.external_objects(project)),
         _ordered(builds, order),
         frozenset(project.services.keys() - pods.keys()),
+        [mount for pod in pods.values() for mount in pod.missing],
     )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -53,6 +55,10 @@ def apply(
     folders_on: Annotated[
         str, typer.Option("--host-folders-on", metavar="NODE", help="The node that has the bind-mounted folders.")
     ] = "",
+    skip_mount: Annotated[
+        list[str] | None,
+        typer.Option("--skip-mount", metavar="PATH", help="Run without this file or folder of the host."),
+    ] = None,
     volume_size: Annotated[str, typer.Option("--volume-size", help="Default size of volumes.")] = "10Gi",
     no_build: Annotated[
         bool, typer.Option("--no-build", help="Build nothing: run what `image:` names, or what was pushed last.")
@@ -71,14 +77,22 @@ def apply(
     # Imported here because it takes half a second.
     from kybern.cli.util import compose_project  # noqa: PLC0415
     from kybern.compose import building  # noqa: PLC0415
-    from kybern.compose.apply import Applier, ApplyOptions  # noqa: PLC0415
+    from kybern.compose.apply import Applier, ApplyOptions, read_mounted, require_mounts  # noqa: PLC0415
+    from kybern.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
+    from kybern.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
 
     project = compose_project.load_project(compose, project_name, profile, env_file)
     printing = dry_run or output != "table"
     # A host without Docker can still apply a file that names every image.
     named = all(service.get("image") for service in project.services.values())
     build = not no_build and not printing and (building.has_docker() or not named)
-    converted = compose_project.convert_project(project, folders_on, volume_size, namespace, build=build)
+    skipped = frozenset(absolute_path(path, project.folder) for path in skip_mount or ())
+    settings = ConvertOptions(folders_on, volume_size, build, skipped)
+    converted = compose_project.convert_project(project, settings, namespace)
+    if not printing and any(workload.binds for workload in converted.workloads):
+        read = partial(read_mounted, project=converted.project, namespace=converted.namespace)
+        mounted = compose_project.run_with_client(load_access(kubeconfig, context, folder), "reading the volumes", read)
+        converted = compose_project.convert_project(project, replace(settings, mounted=mounted), namespace)
     notes = compose_project.format_notes(converted.notes)
     if (strict and not all(note.harmless for note in converted.notes)) or (converted.refused and not printing):
         raise UserError(f"nothing was changed, because not everything can be converted\n{notes}")
@@ -87,6 +101,9 @@ def apply(
     else:
         options = ApplyOptions(prune=prune, force=force_conflicts, timeout=wait)
         access = load_access(kubeconfig, context, folder)
+        if converted.builds:
+            # The applier checks this too, but only after the builds, which may take minutes.
+            require_mounts(converted)
         building.build_images(converted.builds, typer.echo)
         compose_project.run_with_client(
             access, f"applying {converted.project}", Applier(converted, options, typer.echo)

@@ -7,7 +7,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import groupby
 from pathlib import Path
-from typing import Literal
+from typing import Literal, TypeVar
 
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
@@ -21,6 +21,8 @@ from kybern.compose.project import LoadOptions, Project, load
 from kybern.compose.service.pod_builder import ConvertOptions
 from kybern.errors import UserError
 from kybern.formats import manifest_yaml
+
+T = TypeVar("T")
 
 
 def load_project(
@@ -41,33 +43,31 @@ def load_project(
         raise UserError(str(error), error.hint) from error
 
 
-def convert_project(
-    project: Project, folders_on: str, volume_size: str, namespace: str, *, build: bool = False
-) -> ConvertedProject:
+def convert_project(project: Project, options: ConvertOptions, namespace: str) -> ConvertedProject:
     """Its manifests.
 
     Raises:
         UserError: naming the field that breaks a rule.
     """
     try:
-        return convert(project, ConvertOptions(folders_on, volume_size, build), namespace)
+        return convert(project, options, namespace)
     except ComposeError as error:
         raise UserError(str(error), error.hint) from error
 
 
-def run_with_client(access: Access, title: str, work: Callable[[ObjectsClient], Awaitable[None]]) -> None:
+def run_with_client(access: Access, title: str, work: Callable[[ObjectsClient], Awaitable[T]]) -> T:
     """Run an API operation, with a progress message if it is slow.
 
     Raises:
         UserError: when the API refuses, or cannot be reached.
     """
 
-    async def act() -> None:
+    async def act() -> T:
         async with ObjectsClient(access) as client:
-            await work(client)
+            return await work(client)
 
     try:
-        run_with_spinner(title, act())
+        return run_with_spinner(title, act())
     except KubeconfigError as error:
         raise UserError(str(error)) from error
     except StatusError as error:

@@ -11,6 +11,7 @@ import msgspec
 from kybern.api.syntax import names
 from kybern.compose.errors import ComposeError
 from kybern.compose.fields import Fields
+from kybern.compose.mounted import Mounted
 from kybern.compose.notes import Notes, Remark
 from kybern.compose.project import Project
 from kybern.document import Document
@@ -21,13 +22,27 @@ MAX_CONTENT_BYTES = 1_000_000
 
 @dataclass(frozen=True)
 class ConvertOptions:
-    """Conversion options from the command line."""
+    """Conversion options from the command line, and what the cluster has already."""
 
-    # The node with the host folders; without one they are skipped.
+    # The node with the host folders.
     folders_on: str = ""
     volume_size: str = "10Gi"
     # Whether images are going to be built and pushed.
     build: bool = False
+    # The absolute paths of the host that the user wants the services to run without.
+    skipped: frozenset[str] = frozenset()
+    mounted: Mounted = field(default_factory=Mounted)
+
+
+@dataclass(frozen=True)
+class MissingMount:
+    """A file or folder of the host that a service mounts and would not get."""
+
+    service: str
+    source: str
+    reason: str
+    # The claim that would take a folder's place if it existed; empty for a file.
+    claim: str
 
 
 @dataclass
@@ -67,8 +82,10 @@ class PodBuilder:
     annotations: dict[str, str] = field(default_factory=dict)
     # Whether it writes to a persistent volume, so that old and new pods must not overlap.
     keeps: bool = False
-    # Whether it mounts anything of the host, and whether it writes to a node's folder.
-    binds: bool = False
+    # The paths in the container at which the file mounts something of the host.
+    binds: list[str] = field(default_factory=list)
+    missing: list[MissingMount] = field(default_factory=list)
+    # Whether it writes to a node's folder.
     writes_to_host: bool = False
     # Whether it has a restriction that cannot be converted, so that it must not run.
     refused: bool = False

@@ -18,7 +18,7 @@ from kybern.compose.loader.short_syntax import UNKNOWN_MODE, absolute_path
 from kybern.compose.notes import Remark
 from kybern.compose.project import Project, did_you_mean
 from kybern.compose.service.config_objects import content_object
-from kybern.compose.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder, ProjectBuilder
+from kybern.compose.service.pod_builder import MAX_CONTENT_BYTES, MissingMount, PodBuilder, ProjectBuilder
 from kybern.document import Document
 
 _DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
@@ -232,7 +232,10 @@ def _claim_object(name: str, size: str, storage_class: str | None) -> Document:
 def _bind(pod: PodBuilder, source: str, target: str, options: Document) -> bool:
     """Convert a bind mount; returns whether that was possible."""
     path = Path(source)
-    pod.binds = True
+    pod.binds.append(target)
+    if source in pod.building.settings.skipped:
+        pod.remark("volumes", f"{source}: it is not mounted, because of --skip-mount")
+        return False
     if pod.building.settings.folders_on:
         pod.writes_to_host = pod.writes_to_host or "readOnly" not in options
         pod.mount(f"host-{naming.label(source, 40)}", {"hostPath": {"path": source}}, target, **options)
@@ -241,13 +244,18 @@ def _bind(pod: PodBuilder, source: str, target: str, options: Document) -> bool:
     if source in _DOCKER_SOCKETS:
         pod.note("volumes", f"{source}: pods have no Docker socket; use the cluster's API with a ServiceAccount")
         return False
-    if not path.exists() and not path.suffix and not PurePosixPath(target).suffix:
-        _empty_folder(pod, source, target, options)
+    claim = naming.label(f"folder-{os.path.relpath(source, pod.building.project.folder)}")
+    if reason := _why_claim(pod, path, target, claim):
+        pod.building.keep(_claim_object(claim, pod.building.settings.volume_size, None))
+        pod.note("volumes", f"{source}: {reason}")
+        pod.keeps = True
+        pod.mount(claim, {"persistentVolumeClaim": {"claimName": claim}}, target, **options)
         return True
     try:
         files = _files_of(path, read_only="readOnly" in options)
-    except _UnconvertiblePathError as reason:
-        pod.note("volumes", f"{source}: {reason}")
+    except _UnconvertiblePathError as error:
+        pod.note("volumes", f"{source} is not mounted: {error}; {_HOST_PATH_HINT}")
+        pod.missing.append(MissingMount(pod.service, source, str(error), claim if path.is_dir() else ""))
         return False
     name = f"{pod.label}-{naming.label(path.name, 30)}"
     if len({o["metadata"]["name"] for o in pod.building.objects.values()} & {name}):
@@ -268,14 +276,17 @@ def _bind(pod: PodBuilder, source: str, target: str, options: Document) -> bool:
     return True
 
 
-def _empty_folder(pod: PodBuilder, source: str, target: str, options: Document) -> None:
-    """Docker creates a missing host folder; use a persistent volume in its place."""
-    building = pod.building
-    name = naming.label(f"folder-{os.path.relpath(source, building.project.folder)}")
-    building.keep(_claim_object(name, building.settings.volume_size, None))
-    pod.note("volumes", f"{source}: there is no such folder here; an empty volume, {name}, takes its place")
-    pod.keeps = True
-    pod.mount(name, {"persistentVolumeClaim": {"claimName": name}}, target, **options)
+def _why_claim(pod: PodBuilder, path: Path, target: str, claim: str) -> str:
+    """Why a claim takes the place of a host folder; empty if it does not."""
+    mounted = pod.building.settings.mounted
+    present = mounted.services.get(pod.label, {}).get(target)
+    # The cluster counts before the local disk, which differs from one computer and one day to the next.
+    if claim in mounted.claims and (present == claim or (present is None and not path.is_file())):
+        return f"the cluster's volume {claim} takes its place; files on this computer are not used"
+    # Docker creates a missing host folder.
+    if not path.exists() and not path.suffix and not PurePosixPath(target).suffix:
+        return f"there is no such folder here; an empty volume, {claim}, takes its place"
+    return ""
 
 
 class _UnconvertiblePathError(Exception):
@@ -290,26 +301,26 @@ def _files_of(path: Path, *, read_only: bool) -> dict[str, bytes]:
     try:
         if path.is_file():
             if path.stat().st_size > MAX_CONTENT_BYTES:
-                raise _UnconvertiblePathError(f"the file is too large for a ConfigMap; {_HOST_PATH_HINT}")
+                raise _UnconvertiblePathError("the file is too large for a ConfigMap")
             return {_key(path.name): path.read_bytes()}
         if not path.exists():
-            raise _UnconvertiblePathError(f"it does not exist; {_HOST_PATH_HINT}")
+            raise _UnconvertiblePathError("it does not exist")
         if not path.is_dir():
-            raise _UnconvertiblePathError(f"it is neither a file nor a folder; {_HOST_PATH_HINT}")
+            raise _UnconvertiblePathError("it is neither a file nor a folder")
         if not read_only:
-            raise _UnconvertiblePathError(
-                f"a folder of this host; {_HOST_PATH_HINT} (one with a few small files can be mounted `:ro`)"
-            )
+            raise _UnconvertiblePathError("it is a folder of this host, and only small `:ro` folders are copied")
         files: dict[str, bytes] = {}
         remaining_bytes = MAX_CONTENT_BYTES
         for entry in sorted(path.iterdir()):
+            if entry.is_dir():
+                raise _UnconvertiblePathError("the folder has subfolders, which a ConfigMap cannot hold")
             remaining_bytes -= entry.stat().st_size if entry.is_file() else MAX_CONTENT_BYTES
             if remaining_bytes < 0 or len(files) == _MAX_FILES or _key(entry.name) != entry.name:
-                raise _UnconvertiblePathError(f"the folder has more than a few small files; {_HOST_PATH_HINT}")
+                raise _UnconvertiblePathError("the folder has more than a few small files")
             files[entry.name] = entry.read_bytes()
         return files
     except OSError as error:
-        raise _UnconvertiblePathError(f"it cannot be read ({error.strerror}); {_HOST_PATH_HINT}") from error
+        raise _UnconvertiblePathError(f"it cannot be read ({error.strerror})") from error
 
 
 def _key(name: str) -> str:

@@ -16,8 +16,9 @@ from kybern.api.resources import Resource
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
 from kybern.compose import naming
-from kybern.compose.apply import Applier, ApplyOptions, delete_project
+from kybern.compose.apply import Applier, ApplyOptions, delete_project, read_mounted
 from kybern.compose.converting import convert
+from kybern.compose.mounted import claims_by_target
 from kybern.compose.project import Asked, load
 from kybern.compose.service.pod_builder import ConvertOptions
 from kybern.errors import UserError
@@ -34,14 +35,19 @@ class Shop:
     client: ObjectsClient
     folder: Path
 
-    async def apply(self, service: str, rest: str = "", *, folders_on: str = "") -> None:
+    async def apply(self, service: str, rest: str = "", *, folders_on: str = "", skip: str = "") -> None:
         file = self.folder / "compose.yaml"
         file.write_text(f"services: {{db: {{image: a, stop_grace_period: 1s, {service}}}}}\n{rest}")
-        converted = convert(load(Asked([file], name="shop")), ConvertOptions(folders_on=folders_on))
+        mounted = await read_mounted(self.client, "shop", "shop")
+        options = ConvertOptions(folders_on=folders_on, skipped=frozenset([skip]), mounted=mounted)
+        converted = convert(load(Asked([file], name="shop")), options)
         await Applier(converted, ApplyOptions(), lambda _: None)(self.client)
 
     async def delete(self) -> None:
         await delete_project(self.client, "shop", "shop", volumes=True, report=lambda _: None)
+
+    def claims(self) -> dict[str, str]:
+        return claims_by_target(self.world.client.read(STATEFUL_SETS, "db", "shop") or {})
 
     def has(self, resource: Resource, name: str) -> bool:
         document = self.world.client.read(resource, name, "shop" if resource.namespaced else "")
@@ -97,3 +103,41 @@ async def test_service_stays_with_its_host_folders(shop: Shop) -> None:
     for node in ("", "n2"):
         with pytest.raises(UserError, match="db has its host folders on n1"):
             await shop.apply("volumes: ['/srv/db:/data']", folders_on=node)
+
+
+async def test_apply_stops_before_a_service_starts_without_its_mount(shop: Shop) -> None:
+    (shop.folder / "data/tables").mkdir(parents=True)
+    (shop.folder / "large.db").write_bytes(bytes(2_000_000))
+    for mount in ("./data:/data", "./data:/data:ro", "./large.db:/db", "./absent.d:/data", "bound:/data"):
+        with pytest.raises(UserError, match="would start without files"):
+            await shop.apply(f"volumes: ['{mount}']", "volumes: {bound: {driver_opts: {o: bind, device: ./data}}}")
+    assert not shop.has(resources.NAMESPACES, "shop")
+    await shop.apply("volumes: ['./data:/data']", skip=str(shop.folder / "data"))
+    assert shop.has(resources.DEPLOYMENTS, "db")
+    with pytest.raises(UserError, match="kybern volume import folder-data "):
+        await shop.apply("volumes: ['./data:/data']")
+    await shop.world.client.create(CLAIMS, {"metadata": {"name": "folder-data"}, "spec": CLAIM}, "shop")
+    await shop.apply("volumes: ['./data:/data']")
+    assert shop.claims() == {"/data": "folder-data"}
+
+
+async def test_mount_stays_its_claim_whatever_appears_on_the_local_disk(shop: Shop) -> None:
+    service = "volumes: ['./a:/a', './b:/b:ro', './c:/c']"
+    await shop.apply(service)
+    (shop.folder / "a").mkdir()
+    (shop.folder / "b").mkdir()
+    (shop.folder / "c").touch()
+    await shop.apply(service)
+    with pytest.raises(UserError, match="db keeps /a in the volume folder-a"):
+        await shop.apply(service, folders_on="n1")
+    with pytest.raises(UserError, match="db keeps /a in the volume folder-a"):
+        await shop.apply(service.replace("./a", "./elsewhere/a"))
+    assert shop.claims() == {"/a": "folder-a", "/b": "folder-b", "/c": "folder-c"}
+
+
+async def test_copied_files_are_not_replaced_by_an_empty_volume(shop: Shop) -> None:
+    (shop.folder / "rules").write_text("deny")
+    await shop.apply("volumes: ['./rules:/rules:ro']")
+    (shop.folder / "rules").unlink()
+    with pytest.raises(UserError, match="would be replaced by the volume folder-rules"):
+        await shop.apply("volumes: ['./rules:/rules:ro']")

@@ -7,12 +7,14 @@ import re
 import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.resources import Resource
 from kybern.api.types import decode
@@ -373,6 +375,10 @@ async def delete_project(
     everything = await owned_objects(client, project, namespace)
     deletable = [name for name in everything if name not in external]
     kept_claims = [] if volumes else [name for name in deletable if name[0] == _CLAIM]
+    for name in deletable:
+        if volumes and name[0] == _CLAIM:
+            claim = msgspec.convert(everything[name], StorageObject)
+            report(f"Deleting the volume {describe_claim(claim, datetime.now(UTC))}.")
     await _delete(client, [name for name in deletable if name not in kept_claims], namespace, report)
     if kept_claims:
         report(

@@ -10,5 +10,6 @@ needs no record of the first. Machines run the ordinary commands: `install.sh`, 
 | `facts.py`, `network.py` | look: what each machine has, and which addresses it reaches |
 | `plan.py` | plan: the steps, or why there are none |
 | `up.py`, `maintenance.py`, `upgrading.py`, `masters.py` | act |
+| `emptying.py`, `volumes.py` | the pods and volumes of a machine that leaves |
 | `package.py`, `kubeconfig.py` | the wheel that machines get; the user's kubeconfig |
 """

@@ -18,7 +18,8 @@ from kybern.bootstrap.cluster_status import ClusterStatus
 from kybern.client.objects import ObjectsClient
 from kybern.config.validation import MAX_NODE_NAME_LENGTH
 from kybern.errors import UserError
-from kybern.fleet import facts, inventory, kubeconfig, masters, package, plan, up, upgrading
+from kybern.fleet import emptying, facts, inventory, kubeconfig, masters, package, plan, up, upgrading
+from kybern.fleet.emptying import Emptying
 from kybern.fleet.facts import Facts, Membership
 from kybern.fleet.inventory import MASTER, NODE, Inventory
 from kybern.fleet.plan import Machine, Refusal, RefusedError
@@ -190,10 +191,10 @@ def _release(text: str) -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class Removal:
-    """Which machine leaves. `confirm` gets a warning, and raises to stop."""
+    """Which machine leaves. `confirm` gets the lines of a warning, and raises to stop."""
 
     name: str
-    confirm: Callable[[str], None]
+    confirm: Callable[[Sequence[str]], None]
     drain: bool = True
 
 
@@ -225,12 +226,14 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
         raise UserError(f"neither {request.file} nor the cluster has a machine {name}", "see `kybern cluster status`")
     if resets:
         require_majority_without(name, state)
-    removal.confirm(
-        f"{name} will leave the cluster{', and its local volumes and other data will be deleted' * resets}."
-    )
+    emptied = await _confirm(removal, wanted, shells[name] if resets else None, _serving(staying, state, shells))
+    # First, so that pods which cannot move cost the cluster no master.
+    left_behind = await emptied.run(report) if emptied is not None else []
     # On all of them: one that has not heard of a new master yet may be about to.
     is_master = any(m.member and name in m.member.masters for m in staying)
-    await _take_out(removal, leaving if resets else None, staying if is_master else (), shells, report)
+    await _take_out(name, emptied, staying if is_master else (), shells, report)
+    for line in left_behind:
+        report(line)
     if staying:
         addresses = {m.name: m.member.address for m in staying if m.member}
         await _delete_node(name, staying, addresses, shells, report)
@@ -250,25 +253,37 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
             report(f"{other} did not answer. When it is back, run there: sudo kybern master remove {name}")
 
 
+def _serving(candidates: Sequence[Machine], state: ClusterStatus, shells: Mapping[str, Shell]) -> Shell | None:
+    """A master to ask, if possible one whose API serves."""
+    best = min(candidates, key=lambda m: bool(masters.not_serving(state, {m.name: ("master",)})), default=None)
+    return shells[best.name] if best is not None else None
+
+
+async def _confirm(removal: Removal, wanted: Inventory, machine: Shell | None, master: Shell | None) -> Emptying | None:
+    """Tell the user what is at stake, and ask. `machine` and the result are None for a machine that is not reset."""
+    name = removal.name
+    if machine is None or master is None:
+        lost = await emptying.warning_of_loss(name, master, wanted) if master is not None else []
+        removal.confirm([f"{name} will leave the cluster.", *lost])
+        return None
+    planned = await emptying.plan(machine, master, wanted, drain=removal.drain)
+    removal.confirm([f"{name} will leave the cluster, and will be reset.", *planned.warning])
+    return planned
+
+
 async def _take_out(
-    removal: Removal, leaving: Machine | None, to_tell: Sequence[Machine], shells: Mapping[str, Shell], report: Report
+    name: str, emptied: Emptying | None, to_tell: Sequence[Machine], shells: Mapping[str, Shell], report: Report
 ) -> None:
-    """Drain the machine, have the masters in `to_tell` forget it, and reset it. `leaving` is None if it is gone."""
-    name, drain = removal.name, removal.drain
-    # First, so that pods which cannot move cost the cluster no master. Other versions may lack the option.
-    if drain and leaving is not None and leaving.facts.version == version():
-        report(f"{name}: moving its pods")
-        await shells[name].change("kybern reset --drain-only", report, verbose=True)
-        drain = False
+    """Have the masters in `to_tell` forget the machine, and reset it. `emptied` is None if it is gone."""
     for master in to_tell:
         report(f"{master.name}: removing the master {name}")
         try:
             await shells[master.name].change(shlex.join(["kybern", "master", "remove", "--yes", name]), report)
         except HostError as error:
             raise HostError(str(error), error.hint or _NEEDS_MAJORITY) from error
-    if leaving is not None:
-        report(f"{name}: {'moving its pods and ' * drain}resetting")
-        await shells[name].change(f"kybern reset --yes{' --no-drain' * (not drain)}", report)
+    if emptied is not None:
+        report(f"{name}: resetting")
+        await shells[name].change(emptied.reset_command, report)
 
 
 def require_majority_without(name: str, state: ClusterStatus) -> None:

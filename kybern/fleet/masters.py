@@ -25,7 +25,7 @@ from kybern.host.dns_library import install_command
 
 SERVING_TIMEOUT = 180.0
 _POLL_INTERVAL = 2.0
-_KUBECONFIG = "/etc/kybern/admin.kubeconfig"
+KUBECONFIG = "/etc/kybern/admin.kubeconfig"
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,10 +103,18 @@ async def invitation(master: Shell, *, for_master: bool) -> AsyncIterator[Invita
                 await master.ask(shlex.join(["kybern", "token", "delete", token.partition(".")[0]]))
 
 
+def own_context(master: Shell, inventory: Inventory) -> str:
+    """The context of `KUBECONFIG` for the master itself. The default may lead to an endpoint that it cannot reach."""
+    return f"kubernetes-admin@{inventory.name}-{master.name}"
+
+
+def access_options(master: Shell, inventory: Inventory) -> list[str]:
+    """The options with which a command on a master reaches the API as the administrator."""
+    return [f"--kubeconfig={KUBECONFIG}", f"--context={own_context(master, inventory)}"]
+
+
 def _config(master: Shell, inventory: Inventory, verb: str, *arguments: str) -> str:
-    # The default context may lead to an endpoint that the master itself cannot reach.
-    access = [f"--kubeconfig={_KUBECONFIG}", f"--context=kubernetes-admin@{inventory.name}-{master.name}"]
-    return shlex.join(["kybern", "config", verb, *access, *arguments])
+    return shlex.join(["kybern", "config", verb, *access_options(master, inventory), *arguments])
 
 
 async def settings(master: Shell, inventory: Inventory) -> dict[str, Any]:
@@ -185,11 +193,11 @@ async def credentials(master: Shell) -> tuple[Credentials, str]:
         HostError: when it has none.
     """
     try:
-        document = yaml.safe_load(await master.ask(f"cat {_KUBECONFIG}"))
+        document = yaml.safe_load(await master.ask(f"cat {KUBECONFIG}"))
         cluster = document["clusters"][0]["cluster"]
         user = next(entry["user"] for entry in document["users"] if entry["name"] == "kubernetes-admin")
         found = cluster["certificate-authority-data"], user["client-certificate-data"], user["client-key-data"]
         return Credentials(*found), cluster["server"]
     except (yaml.YAMLError, LookupError, TypeError, StopIteration):
         # Without the cause, which may quote the key.
-        raise HostError(f"{master.name}: {_KUBECONFIG} is damaged", "`kybern certs renew` there writes it") from None
+        raise HostError(f"{master.name}: {KUBECONFIG} is damaged", "`kybern certs renew` there writes it") from None

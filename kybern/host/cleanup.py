@@ -45,7 +45,12 @@ def data_paths(layout: Layout, member: str) -> list[Path]:
     if member and (backups := layout.data / "store-copies").is_dir():
         paths += [Path(backup.file) for backup in snapshots.list_backups(backups, member)]
         paths += _matching(backups, rf"{re.escape(member)}\.epoch")
-    return [*paths, *_matching(layout.data / "run", _RUN), *_matching(layout.data / "volumes", _VOLUMES)]
+    return [*paths, *_matching(layout.data / "run", _RUN), *volume_paths(layout)]
+
+
+def volume_paths(layout: Layout) -> list[Path]:
+    """Those of `data_paths` that belong to volumes."""
+    return list(_matching(layout.data / "volumes", _VOLUMES))
 
 
 def remove(path: Path) -> None:

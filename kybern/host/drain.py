@@ -105,6 +105,19 @@ async def last_copies(client: Client, node: str) -> list[str]:
     )
 
 
+def require_other_copies(node: str, claims: Sequence[str]) -> None:
+    """Go on only if a node that is to leave has no `last_copies`. Pure.
+
+    Raises:
+        UserError: naming their claims.
+    """
+    if claims:
+        raise UserError(
+            f"{node} has the only current copy of {', '.join(claims)}, so it stays in the cluster",
+            "wait for a second copy (`kybern status`), or delete the claim; --no-drain goes on without the data",
+        )
+
+
 async def _evict_once(client: Client, node: str) -> dict[str, str]:
     """The pods that are still there, each with the reason why its eviction was refused, if it was."""
     pods = await client.list(resources.PODS, fields=f"spec.nodeName={node}")

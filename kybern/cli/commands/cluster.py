@@ -6,7 +6,7 @@ import asyncio
 import getpass
 import signal
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Annotated, TypeVar
 
@@ -130,14 +130,19 @@ def add(
 def remove(
     machine: Annotated[str, typer.Argument(metavar="NAME", help="The machine, as the cluster file has it.")],
     gone: Annotated[bool, typer.Option("--gone", help="The machine is gone for good; do not contact it.")] = False,
-    drain: Annotated[bool, typer.Option(help="Move its pods elsewhere first, as disruption budgets allow.")] = True,
+    drain: Annotated[
+        bool, typer.Option(help="First move its pods, as disruption budgets allow, and its volumes.")
+    ] = True,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     file: FileOption = DEFAULT_FILE,
     kubeconfig: TargetKubeconfigOption = None,
     accept_host_keys: HostKeysOption = False,
     sudo_password_file: PasswordOption = None,
 ) -> None:
-    """Take a machine out of the cluster and of its file. Its pods move, and its data is deleted."""
+    """Take a machine out of the cluster and of its file. Its pods and volumes move to other nodes.
+
+    Volumes that cannot be moved stay on its disk. Its configuration and Kybern's other data are deleted.
+    """
     wanted = _existing(file)
     name = next((name for name, host in wanted.hosts.items() if machine == host.ssh), machine)
     name = machine if machine in wanted.hosts else name
@@ -145,8 +150,9 @@ def remove(
         remedy = "if it still runs, `kybern cluster add` puts it into the file; if not, add --gone"
         raise UserError(f"{file} has no machine {name}; it has {', '.join(wanted.hosts)}", remedy)
 
-    def confirm(warning: str) -> None:
-        if not yes and _interruptibly(prompt, f"{warning}\nType its name to go on: ") != name:
+    def confirm(warning: Sequence[str]) -> None:
+        typer.echo("\n".join(map(printable, warning)), err=True)
+        if not yes and _interruptibly(prompt, f"Type its name ({name}) to go on: ") != name:
             raise UserError("not confirmed; nothing was changed", "--yes skips the question")
 
     removal, request = Removal(name, confirm, drain), Request(wanted, file, _kubeconfigs(kubeconfig))

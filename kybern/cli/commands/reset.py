@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
 
@@ -19,25 +20,30 @@ from kybern.bootstrap import membership
 from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
 from kybern.cli.util.console import prompt
+from kybern.cli.util.kubeconfig import printable
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.client.grpc import GrpcClient
 from kybern.config.agent_files import master_addresses
 from kybern.config.models import NodeConfig, Tls
 from kybern.daemon import StartupError, require_root
 from kybern.errors import UserError
-from kybern.host import cleanup, drain
+from kybern.host import cleanup, drain, volumes
 from kybern.host.installer import DAEMONS
 from kybern.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.host.systemd import service_manager
 
 # For the other masters to answer, in seconds.
 _API_TIMEOUT = 10.0
+_NO_ANSWER = (StatusError, StartupError, TimeoutError)
 
 
 def reset(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     keep_data: Annotated[
         bool, typer.Option("--keep-data", help="Stop the daemons and remove the pods, but keep configuration and data.")
+    ] = False,
+    keep_volumes: Annotated[
+        bool, typer.Option("--keep-volumes", help="Leave the data of volumes on the disk, and remove the rest.")
     ] = False,
     drain: Annotated[
         bool, typer.Option(help="Move the node's pods to other nodes first, as disruption budgets allow.")
@@ -50,52 +56,78 @@ def reset(
 ) -> None:
     """Take this machine out of its cluster: drain it, stop the daemons, remove pods, network, configuration and data.
 
-    It reports each step. The program stays; deploy/uninstall.sh removes that too.
+    It first names the volumes that it would delete. The program stays; deploy/uninstall.sh removes that too.
     """
     require_root("resetting this host")
     layout = Layout(folder.absolute(), data.absolute())
     host_name, node = _host_name(layout.folder), _node_config(layout.folder)
+    doomed = [] if keep_data or keep_volumes else volumes.folders(layout)
     if drain_only:
         if not drain:
             raise UserError("--drain-only and --no-drain cannot be combined")
-        typer.echo(f"drain: {asyncio.run(_drain(node, comes_back=False)) if node else 'skipped, this is not a node'}")
+        outcome = asyncio.run(_drain(node, doomed, comes_back=False)) if node else "skipped, this is not a node"
+        typer.echo(f"drain: {outcome}")
         return
     if not host_name and cleanup.data_paths(layout, ""):
         # The configuration is gone, or --dir is wrong; the data may still be wanted.
         host_name = "unconfigured"
+    if doomed:
+        lines = (f"  {printable(line)}" for line in asyncio.run(_describe(layout, node, doomed)))
+        typer.echo("\n".join(["These volumes will be deleted; --keep-volumes leaves them:", *lines]), err=True)
     if host_name and not yes:
+        data_deleted = ", and its data will be deleted" + (", except for the volumes" if keep_volumes else "")
         typer.echo(
-            f"This machine is {host_name}. Its pods will be stopped"
-            f"{'' if keep_data else ', and its data will be deleted'}.",
-            err=True,
+            f"This machine is {host_name}. Its pods will be stopped{'' if keep_data else data_deleted}.", err=True
         )
         if prompt(f"Type its name ({host_name}) to go on: ") != host_name:
             raise UserError("not confirmed; nothing was changed", "--yes skips the question")
     if drain and node is not None:
-        typer.echo(f"drain: {asyncio.run(_drain(node, comes_back=keep_data))}")
-    leftovers = list(_reset_host(layout, node, keep_data=keep_data))
+        typer.echo(f"drain: {asyncio.run(_drain(node, doomed, comes_back=keep_data))}")
+    leftovers = list(_reset_host(layout, node, keep_data=keep_data, keep_volumes=keep_volumes))
     if leftovers:
         raise UserError(f"could not remove {'; '.join(leftovers)}", "fix that, then run `kybern reset` again")
 
 
-async def _drain(node: NodeConfig, *, comes_back: bool) -> str:
-    """Drain this node if that can help its pods; returns what was done.
+@asynccontextmanager
+async def _connected(node: NodeConfig, tls: Tls) -> AsyncIterator[GrpcClient]:
+    client = GrpcClient(master_addresses(node), tls)
+    try:
+        yield client
+    finally:
+        await client.close()
+
+
+async def _describe(layout: Layout, node: NodeConfig | None, folders: Sequence[Path]) -> list[str]:
+    """The claims that these folders belong to. Without the API, the folders' names have to tell."""
+    if node is not None:
+        with suppress(*_NO_ANSWER):
+            async with _connected(node, _admin(layout) or node.tls) as client, asyncio.timeout(_API_TIMEOUT):
+                return await volumes.describe(client, folders, datetime.now(UTC))
+    return [str(folder) for folder in folders]
+
+
+def _admin(layout: Layout) -> Tls | None:
+    """The administrator's certificate, which only a master has."""
+    return layout.tls("admin", "ca") if layout.key("admin").exists() else None
+
+
+async def _drain(node: NodeConfig, doomed: Sequence[Path], *, comes_back: bool) -> str:
+    """Drain this node if that can help its pods; returns what was done. `doomed` are the volumes' folders to delete.
 
     Raises:
-        UserError: when pods do not leave, or a replicated volume would be lost.
+        UserError: when pods do not leave, or a replicated volume might be lost.
     """
+
+    async def require_other_copies(client: GrpcClient) -> None:
+        if not comes_back:
+            async with asyncio.timeout(_API_TIMEOUT):
+                drain.require_other_copies(node.name, await drain.last_copies(client, node.name))
+
     try:
-        client = GrpcClient(master_addresses(node), node.tls)
-        async with AsyncExitStack() as stack:
-            stack.push_async_callback(client.close)
+        async with _connected(node, node.tls) as client:
             async with asyncio.timeout(_API_TIMEOUT):
                 nodes = [msgspec.json.decode(item) for item in (await client.list(resources.NODES)).items]
-                last = [] if comes_back else await drain.last_copies(client, node.name)
-            if last:
-                raise UserError(
-                    f"{node.name} has the only current copy of {', '.join(last)}; nothing was changed",
-                    "wait for a second copy (`kybern status`), or delete the claim; --no-drain gives the data up",
-                )
+            await require_other_copies(client)
             if reason := drain.skip_reason(node.name, nodes):
                 return f"skipped, {reason}"
             cordoned = await drain.cordon(client, node.name)
@@ -103,14 +135,23 @@ async def _drain(node: NodeConfig, *, comes_back: bool) -> str:
                 evicted = await drain.evict(client, node.name, typer.echo)
             except UserError as error:
                 raise UserError(f"{error}; it stays cordoned", "--no-drain stops the pods regardless") from error
-    except (StatusError, StartupError, TimeoutError) as error:
+            # A second copy may have failed during the drain.
+            await require_other_copies(client)
+    except _NO_ANSWER as error:
+        if replicas := [str(folder) for folder in doomed if volumes.is_replica(folder)]:
+            raise UserError(
+                f"the API does not say whether another node has a current copy of {', '.join(replicas)}; "
+                "nothing was deleted",
+                "try again when a master answers; `kybern reset --keep-volumes` leaves the copies on the disk, "
+                "and `kybern reset --no-drain` deletes them",
+            ) from error
         # A machine whose cluster or certificates are gone must be able to start over.
         return f"skipped, the API does not answer ({str(error) or 'timed out'})"
     uncordon_hint = f"; if it comes back: kubectl uncordon {node.name}" if cordoned and comes_back else ""
     return f"{evicted} pods evicted{uncordon_hint}"
 
 
-def _reset_host(layout: Layout, node: NodeConfig | None, *, keep_data: bool) -> Iterator[str]:
+def _reset_host(layout: Layout, node: NodeConfig | None, *, keep_data: bool, keep_volumes: bool) -> Iterator[str]:
     """Stop and remove everything, reporting each step; yields what could not be removed."""
     stopped = service_manager(layout).stop(tuple(reversed(DAEMONS)))
     typer.echo(f"daemons: {', '.join(stopped) + ' stopped' if stopped else 'none were running'}")
@@ -129,19 +170,20 @@ def _reset_host(layout: Layout, node: NodeConfig | None, *, keep_data: bool) -> 
     # This needs the certificates that are about to be deleted, but is printed last.
     next_steps = list(_next_steps(layout, node)) if (layout.folder / "cluster.yaml").exists() else []
     member = membership.local_master_name(layout.folder) if (layout.folder / "store.yaml").exists() else ""
+    kept = layout.data / "volumes" if keep_volumes else None
     # The configuration goes last and only then, so that the command can be run again.
     for folder, paths in (
-        (layout.data, cleanup.data_paths(layout, member)),
+        (layout.data, [path for path in cleanup.data_paths(layout, member) if kept not in path.parents]),
         (layout.folder, cleanup.config_paths(layout)),
     ):
-        if problems := list(_remove(folder, paths)):
+        if problems := list(_remove(folder, paths, kept)):
             yield from problems
             return
     for line in next_steps:
         typer.echo(line)
 
 
-def _remove(folder: Path, paths: list[Path]) -> Iterator[str]:
+def _remove(folder: Path, paths: list[Path], kept: Path | None) -> Iterator[str]:
     """Remove what Kybern created in a folder and report it; yields what could not be removed."""
     existed, failed = folder.exists(), False
     for path in paths:
@@ -152,9 +194,15 @@ def _remove(folder: Path, paths: list[Path]) -> Iterator[str]:
             yield f"{path} ({error.strerror})"
     if failed:
         return
-    if foreign_files := [path.name for path in cleanup.prune(folder)]:
+    left = cleanup.prune(folder)
+    if kept in left:
+        # `kybern cluster remove` passes notes on.
+        typer.echo(f"note: {kept} is not empty, and stays on the disk")
+    if foreign_files := [path.name for path in left if path != kept]:
         names = ", ".join(foreign_files[:5]) + (f" and {len(foreign_files) - 5} more" if len(foreign_files) > 5 else "")
         typer.echo(f"{folder}: Kybern's files removed; it did not create what is left in {names}")
+    elif left:
+        typer.echo(f"{folder}: removed, except for the volumes")
     else:
         typer.echo(f"{folder}: {'removed' if existed else 'was not there'}")
 
@@ -170,7 +218,7 @@ def _next_steps(layout: Layout, node: NodeConfig | None) -> Iterator[str]:
     if not others:
         return
     if node is not None:
-        admin = layout.tls("admin", "ca") if layout.key("admin").exists() else None
+        admin = _admin(layout)
         if admin is not None and asyncio.run(_delete_node(node.name, others, admin)):
             typer.echo(f"node {node.name}: removed from the cluster")
         else:

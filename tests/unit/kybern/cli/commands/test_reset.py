@@ -1,12 +1,18 @@
 """`kybern reset` deletes what Kybern created, and nothing else."""
 
 import os
+from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 
+from kybern.api import errors, resources
 from kybern.cli.commands import reset
+from kybern.client.fake import FakeClient
+from kybern.clock import SystemClock
 from kybern.errors import UserError
-from kybern.host import cleanup
+from kybern.host import cleanup, drain
+from tests.unit.kybern.fleet.test_removal import CLAIMS, VOLUMES, claim, node, volume
 from tests.unit.node.volumes.fs.test_tree import nest
 
 VOLUME = "volumes/pvc-0f8fad5b-d9cb-469f-a165-70867728950e_default_db"
@@ -30,11 +36,11 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(reset, "service_manager", lambda _: NoServices())
 
-    def run(names, *, yes=True):
+    def run(names, *, yes=True, **options):
         for name in names:
             (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / name).touch()
-        reset.reset(yes=yes, keep_data=False, drain=False, folder=tmp_path / "etc", data=tmp_path / "data")
+        reset.reset(yes=yes, folder=tmp_path / "etc", data=tmp_path / "data", **options)
 
     return run
 
@@ -73,4 +79,62 @@ def test_reset_asks_before_it_deletes_data_without_a_configuration(tmp_path, run
     monkeypatch.setattr(reset, "prompt", lambda _: "")
     with pytest.raises(UserError, match="not confirmed"):
         run(OURS, yes=False)
+    assert files(tmp_path) == sorted(OURS)
+
+
+@pytest.fixture
+def api(monkeypatch):
+    """Makes the machine the node n1 of a cluster."""
+    client = FakeClient(clock=SystemClock())
+    for name in ("n1", "n2"):
+        client.put(resources.NODES, node(name))
+    monkeypatch.setattr(reset, "_node_config", lambda _: SimpleNamespace(name="n1", tls=None))
+    monkeypatch.setattr(reset, "_connected", lambda *_: nullcontext(client))
+    monkeypatch.setattr(reset, "subprocess", SimpleNamespace(run=lambda *_, **__: SimpleNamespace(returncode=0)))
+    return client
+
+
+def test_reset_names_the_claims_before_it_asks(run, api, monkeypatch, capsys):
+    stored = volume("db", "n1")
+    stored["metadata"]["name"] = VOLUME.removeprefix("volumes/").partition("_")[0]
+    stored["spec"]["hostPath"]["path"] = f"/data/{VOLUME}"
+    api.put(VOLUMES, stored)
+    api.put(CLAIMS, claim("db"))
+    monkeypatch.setattr(reset, "prompt", lambda _: "")
+    with pytest.raises(UserError, match="not confirmed"):
+        run([*OURS, f"data/{VOLUME}_older/rows"], yes=False)
+    said = capsys.readouterr().err
+    assert "default/db (1Gi, last backup 30d ago)" in said
+    assert f"{VOLUME}_older" in said
+
+
+def test_keep_volumes_leaves_all_that_is_in_their_folder(tmp_path, run):
+    names = [*OURS, "data/volumes/.aside/copy/rows"]
+    run(names, keep_volumes=True)
+    assert files(tmp_path) == sorted(name for name in names if name.startswith("data/volumes/"))
+
+
+def test_reset_deletes_no_replica_while_the_api_does_not_answer(tmp_path, run, api, monkeypatch):
+    async def silent(*_, **__):
+        raise errors.unavailable("no master answers")
+
+    monkeypatch.setattr(api, "list", silent)
+    run([f"data/{VOLUME.replace('_db', '_replicated')}/rows"])
+    replica = f"data/{VOLUME.replace('default_db', 'replicated')}/data"
+    with pytest.raises(UserError, match="whether another node has a current copy"):
+        run([replica])
+    run([], keep_volumes=True)
+    assert files(tmp_path) == [replica]
+    run([], drain=False)
+    assert files(tmp_path) == []
+
+
+@pytest.mark.usefixtures("api")
+def test_reset_stops_if_its_copy_became_the_last_during_the_drain(tmp_path, run, monkeypatch):
+    async def evict(client, *_):
+        client.put(VOLUMES, volume("db", "n1", standing="Stale"))
+
+    monkeypatch.setattr(drain, "evict", evict)
+    with pytest.raises(UserError, match="only current copy of default/db"):
+        run(OURS)
     assert files(tmp_path) == sorted(OURS)

@@ -10,11 +10,13 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from kybern.api.helpers.host_ownership import CertificateClaim, Claim, Ownership, Problems, Source
 from kybern.api.helpers.route_claims import ClaimTimes
-from kybern.api.types.acme import CHALLENGE_PATH, MAX_HOSTS, TABLE, AcmeTable, secret_of, wants_certificates
+from kybern.api.types.acme import CHALLENGE_PATH, MAX_HOSTS, OPT_OUT, TABLE, AcmeTable, secret_of, wants_certificates
 from kybern.api.types.gateways import RoutingTable
 from kybern.api.types.ingresses import RESERVED_HOSTS, Ingress
 from kybern.config.models import Acme
 from kybern.key import Key
+
+_NEEDS_DNS = f'a wildcard needs DNS-01 (acme.dns) or a Secret in tls; for HTTP only, annotate {OPT_OUT}: "false"'
 
 
 def challenge_rules(table: AcmeTable, claims: Iterable[Claim], folder: str) -> tuple[list[str], dict[str, str]]:
@@ -78,9 +80,10 @@ def report_wildcards(
     certified: Collection[str],
     problems: Problems,
 ) -> None:
-    """Where DNS-01 is set up, note the wildcards of rules, `tls` and listeners that cannot be ordered."""
-    if not settings.email or not settings.dns.provider:
+    """While ACME is on, note the wildcards of rules, `tls` and listeners that cannot be ordered."""
+    if not settings.email:
         return
+    lack = "it is not in acme.dns.zones" if settings.dns.provider else _NEEDS_DNS
     asking = [i for i in ingresses if wants_certificates(i.metadata.annotations, cert_manager=True)]
     sources = {Source("Ingress", ingress.key) for ingress in asking}
     rules = (CertificateClaim(c.since, c.source, TABLE, c.host) for c in ownership.admitted if c.source in sources)
@@ -91,7 +94,7 @@ def report_wildcards(
         if not settings.dns.applies_to(claim.host):
             # A listener's routes get certificates for their own hosts.
             if claim.source in sources:
-                problems.add(claim.source, "CertificateNotIssued", f"{start}: it is not in acme.dns.zones")
+                problems.add(claim.source, "CertificateNotIssued", f"{start}: {lack}")
         elif ownership.is_foreign(claim, {}) or ownership.is_above_others(claim):
             text = f"{start}: another namespace has hosts under it; an administrator can reserve it ({RESERVED_HOSTS})"
             problems.add(claim.source, "CertificateConflict", text)

@@ -82,6 +82,14 @@ def test_wildcards_that_are_not_ordered_get_an_event() -> None:
     assert "not in acme.dns.zones" in told["i3"]["CertificateNotIssued"]
 
 
+@pytest.mark.parametrize("email", ["", "a@example.org"])
+def test_a_wildcard_without_dns_01_gets_an_event_while_acme_is_on(email: str) -> None:
+    ingresses, cluster = [ingress("a", 1, "*.b.org/", "b.org/")], Cluster(acme=Acme(email))
+    files = compile_ingresses(ingresses, lambda _: None, {}, folder="/f", ports=(80, 443), cluster=cluster)
+    (told,) = files.problems.values()
+    assert ("needs DNS-01" in told.get("CertificateNotIssued", "")) == bool(email)
+
+
 def test_wildcards_are_stored_apart_from_hosts() -> None:
     table = AcmeTable(wildcards={WILD: HostState(issued=True)}, covered={"x.a.org": WILD})
     assert "hosts" not in msgspec.to_builtins(table)

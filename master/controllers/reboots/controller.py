@@ -20,7 +20,19 @@ from kybern.api.helpers import reboots, replication
 from kybern.api.helpers.backups import recovery
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import transfer_of
-from kybern.api.helpers.reboots import CHANGES, NAME, NAMESPACE, REQUEST, STATE, Answer, Phase, Request, Run, State
+from kybern.api.helpers.reboots import (
+    CHANGES,
+    NAME,
+    NAMESPACE,
+    REQUEST,
+    STATE,
+    Answer,
+    Phase,
+    Request,
+    Run,
+    State,
+    Target,
+)
 from kybern.api.helpers.volume_binding import claim_key
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import ConfigMap, Node
@@ -39,8 +51,9 @@ from kybern.struct import replace
 from master.controllers.reboots import marks, requests, turns, window
 from master.controllers.reboots.draining import Drains
 from master.controllers.reboots.findings import findings
-from master.controllers.reboots.machines import Machine, MachineAccess, machines_of
+from master.controllers.reboots.machines import Machine, MachineAccess, Masters, machines_of, namesakes
 from master.controllers.reboots.safety import Situation
+from master.controllers.storage.persistent_volumes import node_of
 from master.controllers.util.volumes import Item
 
 log = logging.getLogger(__name__)
@@ -123,7 +136,7 @@ class RebootController(Controller):
             run, order = await self._take_turn(self._access, run, self._revision or record.revision)
             state = replace(state, run=run)
         elif state.window not in (None, self._asked_in) or self._until_asking(state) <= 0:
-            machines = machines_of(await self._access.masters(), self._nodes.all())
+            machines = await self._machines(self._access, await self._access.masters())
             state = window.asked(state, machines, await self._describe(self._access, machines.values()), now)
             self._asked_at, self._asked_in = self.clock.monotonic(), state.window
         self._revision = record.revision
@@ -194,13 +207,26 @@ class RebootController(Controller):
 
     async def _start(self, access: MachineAccess, state: State, request: Request) -> State:
         masters, nodes = await access.masters(), self._nodes_by_name()
-        machines = requests.chosen(request, state, machines_of(masters, nodes.values()), nodes)
+        machines = requests.chosen(request, state, await self._machines(access, masters), nodes)
         run = requests.started(request, machines, await self._describe(access, machines), masters)
         of_pods = chain.from_iterable(self._drains.outages(machine.node) for machine in machines if machine.node)
         outages = list(islice(chain(requests.api_outages(machines, masters), of_pods), _MAX_OUTAGES + 1))
         outages[_MAX_OUTAGES:] = ["further pods are down for a while" for _ in outages[_MAX_OUTAGES:]]
         answer = Answer(request.id, machines=tuple(machine.name for machine in machines), outages=tuple(outages))
         return replace(state, answer=answer, run=run if request.action == "reboot" else state.run)
+
+    async def _machines(self, access: MachineAccess, masters: Masters) -> dict[str, Machine]:
+        """All machines. A master and a node of one name are two machines if they answer with different boot IDs.
+
+        Different addresses do not prove that, because a machine may have several.
+        """
+        nodes = list(self._nodes.all())
+        machines, apart = machines_of(masters, nodes), set()
+        for namesake in namesakes(masters, nodes):
+            answers = await self._describe(access, (namesake, machines[namesake.node]))
+            if len({answer.boot_id for answer in answers.values() if not isinstance(answer, str)}) > 1:
+                apart.add(namesake.node)
+        return machines_of(masters, nodes, apart)
 
     def _nodes_by_name(self) -> dict[str, Node]:
         return {node.name: node for node in self._nodes.all()}
@@ -225,13 +251,14 @@ class RebootController(Controller):
     ) -> tuple[Run, tuple[Machine, str] | None]:
         """The run a step further, and the machine and boot to end once that is stored."""
         target, masters = run.left[0], await access.masters()
-        machines = machines_of(masters, self._nodes.all())
+        # A machine that reboots cannot be asked whether it is a master's, so the run's own record decides.
+        machines = machines_of(masters, self._nodes.all(), () if target.is_master else (target.node,))
         machine = machines.get(target.name)
         asked = (one for name, one in machines.items() if name == target.name or name in masters.serving)
         described = await self._describe(access, asked)
         upgrading = [name for name, one in described.items() if not isinstance(one, str) and one.upgrading]
         description = described.get(target.name, "it is not in the cluster")
-        restores = [*self._transfers(), *await self._recovery()]
+        restores = [*self._transfers(target, masters), *await self._recovery()]
         nodes, degraded = self._nodes_by_name(), self._degraded(target.node)
         now = Situation(run, target, masters, nodes, description, revision, restores, upgrading, degraded)
         pods = tuple(pod.uid for pod in self._drains.pods_on(target.node))
@@ -253,9 +280,14 @@ class RebootController(Controller):
             if record.needs(node) or not (record.whole or node in record.faults)
         )
 
-    def _transfers(self) -> Iterator[str]:
+    def _transfers(self, target: Target, masters: Masters) -> Iterator[str]:
+        """The transfers that a reboot would interrupt: those from or to its node, and all that it leads."""
         for volume in self._volumes.all():
-            if (transfer := transfer_of(volume.metadata.annotations)) is not None and not transfer.ended:
+            if (transfer := transfer_of(volume.metadata.annotations)) is None or transfer.ended:
+                continue
+            record = replication.record_of(volume.metadata.annotations)
+            nodes = {transfer.target.node, node_of(volume), *(record.nodes if record else ())} - {""}
+            if target.node in nodes or (target.is_master and masters.leader in ("", target.name)):
                 yield f"the restore or move of volume {volume.name}"
 
     async def _recovery(self) -> list[str]:

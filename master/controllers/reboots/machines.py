@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -50,17 +50,33 @@ class Machine:
     node: str = ""
 
 
-def machines_of(masters: Masters, nodes: Iterable[Node]) -> dict[str, Machine]:
-    """All machines by name, in the order of their reboots: the leader is last, so that the lead changes once. Pure."""
+def machines_of(masters: Masters, nodes: Iterable[Node], apart: Container[str] = ()) -> dict[str, Machine]:
+    """All machines by name, in the order of their reboots: the leader is last, so that the lead changes once. Pure.
+
+    `apart` has the nodes that are known to be another machine than the master of their name.
+    """
     unpaired = {node.name: node for node in sorted(nodes, key=lambda node: node.name)}
+    by_name = {name for name in masters.addresses if name in unpaired and name not in apart}
     of_masters = {}
     for name in sorted(masters.addresses, key=lambda name: (name == masters.leader, name)):
         address = masters.addresses[name]
         alike = (n.name for n in unpaired.values() if n.internal_ip == split(address)[0])
-        node = name if name in unpaired else next((n for n in alike if n not in masters.addresses), "")
+        node = name if name in by_name else next((n for n in alike if n not in by_name), "")
         unpaired.pop(node, None)
         of_masters[name] = Machine(name, AgentAddress("", address), is_master=True, node=node)
-    return {name: Machine(name, _agent_of(node), node=name) for name, node in unpaired.items()} | of_masters
+    of_nodes = (_machine_of(node, masters) for node in unpaired.values())
+    return {machine.name: machine for machine in of_nodes} | of_masters
+
+
+def namesakes(masters: Masters, nodes: Iterable[Node]) -> list[Machine]:
+    """The nodes that have a master's name and another address, each as the machine that it may be. Pure."""
+    hosts = {name: split(address)[0] for name, address in masters.addresses.items()}
+    return [_machine_of(node, masters) for node in nodes if hosts.get(node.name) not in (None, node.internal_ip)]
+
+
+def _machine_of(node: Node, masters: Masters) -> Machine:
+    name = f"node/{node.name}" if node.name in masters.addresses else node.name
+    return Machine(name, _agent_of(node), node=node.name)
 
 
 def _agent_of(node: Node) -> AgentAddress:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import secrets
 from collections.abc import AsyncIterator
 from typing import Any
@@ -40,6 +41,8 @@ class Site:
         self.broken: set[str] = set()
         self.required: set[str] = set()
         self.lagging: set[str] = set()
+        # The nodes that have the name of a master, and are another machine.
+        self.namesakes: set[str] = set()
         # By how much a reboot changes the boot id.
         self.boot_step = 1
         self.calls = 0
@@ -60,6 +63,8 @@ class Site:
 
     async def describe(self, machine: Machine) -> MachineDescription:
         self.calls += 1
+        if not machine.is_master and machine.node not in self.namesakes:
+            machine = dataclasses.replace(machine, name=machine.node)
         if machine.name in self.down:
             raise errors.unavailable("no connection")
         required = machine.name in self.required
@@ -79,16 +84,20 @@ class Site:
 
     def switch_off(self, name: str) -> None:
         self.down.add(name)
-        self.world.agents.down.add(name)
+        self.world.agents.down.add(self._node_on(name))
+
+    def _node_on(self, machine: str) -> str:
+        return "" if machine in self.namesakes else machine.removeprefix("node/")
 
     async def switch_on(self, name: str, after: float = 0) -> None:
         await asyncio.sleep(after)
         self.boots[name] += self.boot_step
         self.down.discard(name)
-        self.world.agents.down.discard(name)
-        if self.world.client.read(resources.NODES, name):
+        node = self._node_on(name)
+        self.world.agents.down.discard(node)
+        if self.world.client.read(resources.NODES, node):
             status = {"status": {"nodeInfo": {"bootID": self._boot_id(name)}}}
-            await self.world.client.patch(resources.NODES, name, status, subresource="status")
+            await self.world.client.patch(resources.NODES, node, status, subresource="status")
 
     @contextlib.asynccontextmanager
     async def leading(self) -> AsyncIterator[None]:

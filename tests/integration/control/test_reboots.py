@@ -10,10 +10,13 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.helpers import reboots
+from kybern.api.helpers.backups.volume_backups import encode
+from kybern.api.helpers.backups.volume_transfers import TRANSFER, Directory, Transfer
 from kybern.api.helpers.reboots import Phase
 from kybern.errors import UserError
 from tests.integration.control.rebooting import Site, site
 from tests.integration.control.test_evictions import BUDGETS
+from tests.unit.kybern.fleet.test_removal import VOLUMES, volume
 from tests.unit.master.cluster import NAMESPACE, deployment
 from tests.virtual_time import virtual
 
@@ -267,3 +270,25 @@ async def test_a_drain_that_outlasts_the_window_is_given_up() -> None:
         assert "disruption budget web" in cluster.findings["RebootOverdue"]
         await cluster.world.until(lambda: not cluster.marked)
         assert cluster.rebooted == []
+
+
+@pytest.mark.parametrize(("machine", "waits"), [("n1", True), ("n2", True), ("m1", True), ("n3", False), ("m2", False)])
+@virtual
+async def test_a_transfer_holds_up_only_its_nodes_and_the_leader(machine: str, waits: bool) -> None:
+    async with site(3, ("m1", "m2", "m3")) as cluster, cluster.leading():
+        moved = volume("db", "n1")
+        moved["metadata"]["annotations"][TRANSFER] = encode(Transfer("1", Directory("n2", "/v/new")))
+        await cluster.world.client.create(VOLUMES, moved)
+        await cluster.begin(machine)
+        await asyncio.sleep(30)
+        assert cluster.rebooted == ([] if waits else [machine])
+
+
+@virtual
+async def test_a_node_with_the_name_of_a_master_may_be_another_machine() -> None:
+    async with site(2, ("n1",)) as cluster, cluster.leading():
+        cluster.namesakes.add("n1")
+        cluster.boots["node/n1"] = 0
+        await cluster.command("reboot")
+        await cluster.command("reboot", "node/n1")
+        assert (cluster.rebooted, cluster.marked) == (["node/n1", "n2", "n1", "node/n1"], [])

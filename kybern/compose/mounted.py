@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-
-from kybern.document import Document
+from typing import Any
 
 
 @dataclass(frozen=True)
@@ -18,7 +17,7 @@ class Mounted:
     services: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
-def claims_by_target(workload: Document) -> dict[str, str]:
+def claims_by_target(workload: Mapping[str, Any]) -> dict[str, str]:
     """The claim at each mount path of a workload. The name is empty where another kind of volume is mounted."""
     pod = workload["spec"]["template"]["spec"]
     claims = {v["name"]: v.get("persistentVolumeClaim", {}).get("claimName", "") for v in pod.get("volumes") or ()}

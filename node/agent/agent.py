@@ -154,6 +154,8 @@ class Agent:
         if static is not None:
             # They outlive the Node, as under a kubelet, but must not run on two machines.
             static.enabled = lambda: self.claim.standing is not Standing.REFUSED
+            if self._node.log_keeper is not None:
+                self._node.log_keeper.static_pods = lambda: static.documents
         self._mirrors = MirrorPodManager(
             client,
             self._node.statuses,

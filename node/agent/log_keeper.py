@@ -19,10 +19,12 @@ from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.rules.thresholds import IMAGE_DISK, IMAGE_INODES, NODE_DISK, NODE_INODES, Threshold
+from kybern.document import Document
 from kybern.findings import Finding, Next, Severity
 from kybern.problems import problems
 from node.agent.eviction.manager import SignalObservation, threshold_met
 from node.agent.pleg import PLEG
+from node.agent.staticpods.mirror_pods import is_mirror
 from node.runtime.interface import Container
 from node.runtime.logs.archive import LogArchive, Origin
 from node.volumes.interface import Blocking
@@ -58,6 +60,8 @@ class LogKeeper:
         self._blocking = blocking
         self._new_pods = asyncio.Event()
         self._failing = False
+        # Gives the documents of the node's static pods by UID; None while their files are unread.
+        self.static_pods: Callable[[], Mapping[str, Document] | None] = dict
         pods.on_change(self._pod_changed)
 
     def _pod_changed(self, old: Pod | None, new: Pod | None) -> None:
@@ -113,7 +117,7 @@ class LogKeeper:
         noted = await self._blocking(self.archive.noted)
         by_namespace: defaultdict[str, list[Pod]] = defaultdict(list)
         for pod in pods:
-            if pod.uid_on_node not in noted and self.archive.limits.max_bytes:
+            if pod.uid_on_node not in noted and self.archive.limits.max_bytes and self._is_genuine(pod):
                 by_namespace[pod.namespace].append(pod)
         for name, new_pods in by_namespace.items():
             try:
@@ -124,6 +128,13 @@ class LogKeeper:
                 continue
             for origin in origins:
                 await self._blocking(partial(self.archive.note, origin))
+
+    def _is_genuine(self, pod: Pod) -> bool:
+        """False for a pod that claims to mirror a static pod and does not. Any user can set that annotation."""
+        if not is_mirror(pod):
+            return True
+        metadata = (self.static_pods() or {}).get(pod.uid_on_node, {}).get("metadata", {})
+        return (metadata.get("namespace"), metadata.get("name")) == (pod.namespace, pod.name)
 
     async def _origins(self, name: str, pods: Iterable[Pod]) -> list[Origin]:
         namespace = decode(await self._client.get(resources.NAMESPACES, name), Object)

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from kybern.api.syntax import static_uids
 from kybern.api.types.base import Condition, Object, ObjectMeta, View
 
 # Set on a mirror pod: the uid of the static pod that it represents.
@@ -698,8 +699,12 @@ class Pod(Object):
 
     @property
     def uid_on_node(self) -> str:
-        """The uid used by its node and in events. For a mirror pod, this is the static pod's uid."""
-        return self.metadata.annotations.get(MIRROR) or self.uid
+        """The uid used by its node and in events. For a mirror pod, this is the static pod's uid.
+
+        Any user can set the annotation, so the result identifies a pod only together with the namespace.
+        """
+        mirrored = self.metadata.annotations.get(MIRROR, "")
+        return mirrored if static_uids.is_static_uid(mirrored) else self.uid
 
     def condition(self, kind: str) -> Condition | None:
         """The condition of that type."""

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kybern.api import errors, resources
+from kybern.api.syntax.static_uids import is_static_uid
 from kybern.api.types.pods import MIRROR
 from master.apiserver.registry.context import ServerContext
 from master.interface import PodLocation, Target
@@ -38,7 +39,8 @@ class PodLocator:
         if node is None:
             raise errors.not_found("nodes", "", name)
         # A static pod has a different uid than its mirror pod.
-        uid = (pod["metadata"].get("annotations") or {}).get(MIRROR) or pod["metadata"]["uid"]
+        mirrored = (pod["metadata"].get("annotations") or {}).get(MIRROR, "")
+        uid = mirrored if is_static_uid(mirrored) else pod["metadata"]["uid"]
         addresses = tuple(entry["ip"] for entry in (pod.get("status") or {}).get("podIPs") or ())
         return PodLocation(name, agent_address(node.document()), uid, chosen, addresses)
 

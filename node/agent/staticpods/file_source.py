@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
-import re
 import shlex
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -20,6 +19,7 @@ import yaml
 
 from kybern.api import resources
 from kybern.api.defaults import apply_defaults
+from kybern.api.syntax.static_uids import is_static_uid
 from kybern.api.types import Pod
 from kybern.explain.formatting import count, sentence
 from kybern.findings import Finding
@@ -33,8 +33,6 @@ INTERVAL = 5.0
 _SUFFIXES = frozenset({".yaml", ".yml", ".json"})
 _MAX_FILE_BYTES = 1024 * 1024
 SOURCE = "kubernetes.io/config.source"
-# A hash of the file. The API server's uids have dashes.
-_STATIC_UID = re.compile(r"[0-9a-f]{32}")
 
 
 class _File(NamedTuple):
@@ -102,7 +100,7 @@ class StaticPodSource:
 
 def is_static(pod: Pod) -> bool:
     """Whether a pod comes from a file. Any user can set the annotation, but not the uid."""
-    return pod.metadata.annotations.get(SOURCE) == "file" and _STATIC_UID.fullmatch(pod.uid) is not None
+    return pod.metadata.annotations.get(SOURCE) == "file" and is_static_uid(pod.uid)
 
 
 def _text(path: Path) -> bytes:

@@ -12,13 +12,14 @@ from __future__ import annotations
 import heapq
 import threading
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TypeVar
 
 import msgspec
 
+from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types.base import OwnerReference
 from kybern.config.models import KeptLogs
 from kybern.struct import Frozen, replace
@@ -98,21 +99,21 @@ class LogArchive:
         """Remember a pod's origin. Without it, its logs are not kept."""
         with self._lock:
             self._load()
-            (self.folder / "pods" / f"{origin.pod_uid}.json").write_bytes(msgspec.json.encode(origin))
+            self._origin_path(origin.pod_uid).write_bytes(msgspec.json.encode(origin))
             self._origins[origin.pod_uid] = origin
 
     def forget(self, pod_uids: Collection[str]) -> None:
         """Drop the origins of pods that have left the node."""
         with self._lock:
             for uid in pod_uids:
-                (self.folder / "pods" / f"{uid}.json").unlink(missing_ok=True)
+                self._origin_path(uid).unlink(missing_ok=True)
                 self._origins.pop(uid, None)
 
     def keep(self, container: Container, now: datetime) -> None:
         """Copy the end of a container's log, and make room for it."""
         with self._lock:
             self._load()
-            origin = self._origins.get(container.pod.uid)
+            origin = self._origin_of(container)
             if origin is None or container.log_path is None or container.id in self._logs:
                 return
             data, is_cut = reader.last_bytes(container.log_path, min(MAX_CONTAINER_BYTES, self.limits.max_bytes // 16))
@@ -164,14 +165,22 @@ class LogArchive:
         """
         with self._lock:
             self._load()
-            known = ((c, origin) for c in ended if (origin := self._origins.get(c.pod.uid)) is not None)
+            known = ((c, origin) for c in ended if (origin := self._origin_of(c)) is not None)
             every = {c.id: _described(c, origin, c.created_at, 0) for c, origin in known} | self._logs
         logs = [log for log in every.values() if log.origin.namespace == namespace]
         return sorted(logs, key=lambda log: log.finished_at, reverse=True)
 
     def path(self, log: KeptLog) -> Path:
         """The file with its lines."""
-        return self.folder / f"{log.container_id}.log"
+        return below(self.folder, FileName(f"{log.container_id}.log"))
+
+    def _origin_path(self, pod_uid: str) -> Path:
+        return below(self.folder / "pods", FileName(f"{pod_uid}.json"))
+
+    def _origin_of(self, container: Container) -> Origin | None:
+        """The origin of a container's pod. It decides who may read the log, so the runtime must agree with it."""
+        origin = self._origins.get(container.pod.uid)
+        return origin if origin is not None and origin.namespace == container.pod.namespace else None
 
     def _remove(self, logs: Iterable[KeptLog]) -> None:
         for log in logs:
@@ -185,8 +194,8 @@ class LogArchive:
             return
         self.folder.mkdir(mode=0o700, exist_ok=True)
         (self.folder / "pods").mkdir(exist_ok=True)
-        self._origins = {origin.pod_uid: origin for origin in _records(self.folder / "pods", Origin)}
-        self._logs = {log.container_id: log for log in _records(self.folder, KeptLog)}
+        self._origins = _records(self.folder / "pods", Origin, lambda origin: origin.pod_uid)
+        self._logs = _records(self.folder, KeptLog, lambda log: log.container_id)
         for path in self.folder.glob("*.log"):
             if path.stem not in self._logs:
                 path.unlink()
@@ -198,10 +207,16 @@ def _described(container: Container, origin: Origin, now: datetime, size: int) -
     return KeptLog(origin, container.name, container.id, started, finished, container.exit_code or 0, now, size)
 
 
-def _records(folder: Path, kind: type[T]) -> Iterator[T]:
-    """The records in a folder; damaged ones are removed."""
+def _records(folder: Path, kind: type[T], name_of: Callable[[T], str]) -> dict[str, T]:
+    """The records in a folder, by name. A record that is damaged, or is not named like its file, is removed."""
+    records = {}
     for path in folder.glob("*.json"):
         try:
-            yield msgspec.json.decode(path.read_bytes(), type=kind)
+            record = msgspec.json.decode(path.read_bytes(), type=kind)
         except msgspec.MsgspecError:
+            record = None
+        if record is not None and name_of(record) == path.stem:
+            records[path.stem] = record
+        else:
             path.unlink()
+    return records

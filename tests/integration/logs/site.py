@@ -50,7 +50,9 @@ class LogNode:
         self.pods = Informer(world.client, kinds.PODS, fields=f"spec.nodeName={name}")
         self._archive = LogArchive(folder / f"logs-{name}", KeptLogs())
         pleg = PLEG(self.runtime, UnwiredPodNetwork(name, Informer(world.client, kinds.NODES)))
+        self.static_pods: dict[str, Document] = {}
         self.keeper = LogKeeper(self._archive, world.client, self.pods, pleg, self._clock, run_in_thread)
+        self.keeper.static_pods = lambda: self.static_pods
         self._tls = node_tls(folder, name)
 
     async def start_agent(self) -> None:

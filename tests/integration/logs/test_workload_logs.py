@@ -17,6 +17,7 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.log_records import Line, Notice
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.rbac import CLUSTER_ROLES
+from kybern.api.types.pods import MIRROR
 from kybern.cli.commands.logs import Printer, harmless, show
 from kybern.client.interface import Propagation
 from kybern.client.kubeconfig import read_access
@@ -286,3 +287,16 @@ async def test_bad_requests_name_the_mistake(site: Site) -> None:
 )
 def test_terminal_escapes_cannot_forge_a_prefix(written: str, shown: str) -> None:
     assert harmless(written) == shown
+
+
+async def test_the_mirror_annotation_counts_only_for_the_own_static_pods_of_a_node(site: Site, tmp_path: Path) -> None:
+    own, foreign, unknown = "a" * 32, "b" * 32, "c" * 32
+    site.n1.static_pods[own] = {"metadata": {"namespace": "shop", "name": "p0"}}
+    site.n1.static_pods[foreign] = {"metadata": {"namespace": "kube-system", "name": "p1"}}
+    spec = {"nodeName": site.n1.name, "containers": [{"name": "main", "image": "x"}]}
+    for number, value in enumerate((own, foreign, unknown, str(tmp_path / "outside"))):
+        metadata = {"name": f"p{number}", "annotations": {MIRROR: value}}
+        await site.world.client.create(resources.PODS, {"metadata": metadata, "spec": spec}, "shop")
+    ordinary = await site.n1.start("shop", "ordinary", None)
+    assert site.n1.keeper.archive.noted() == {own, ordinary.pod.uid}
+    assert not (tmp_path / "outside.json").exists()

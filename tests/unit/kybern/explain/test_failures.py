@@ -77,11 +77,11 @@ async def test_static_pod_events_are_found() -> None:
     before = await cluster.why("pod", name, "failing")
     assert before.finding is not None
     assert "GET /healthy" in before.finding.cause
-    mark = {"kubernetes.io/config.mirror": "0123"}
+    mark = {"kubernetes.io/config.mirror": "0123" * 8}
     cluster.add({**pod, "metadata": {**pod["metadata"], "annotations": mark}})
     for event in cluster.all(EVENTS):
         if event["involvedObject"].get("uid") == uid:
-            cluster.add({**event, "involvedObject": {**event["involvedObject"], "uid": "0123"}})
+            cluster.add({**event, "involvedObject": {**event["involvedObject"], "uid": "0123" * 8}})
     assert (await cluster.why("pod", name, "failing")).finding == before.finding
 
 

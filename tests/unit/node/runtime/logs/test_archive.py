@@ -6,6 +6,9 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import msgspec
+import pytest
+
 from kybern.config.models import KeptLogs
 from node.runtime.interface import Container, ContainerState, PodIdentity
 from node.runtime.logs.archive import MIN_WEIGHT, LogArchive, Origin
@@ -62,3 +65,31 @@ def test_logs_outlive_the_agent_until_their_age_and_a_crash_leaves_nothing(tmp_p
     assert kept(after, "shop") == ["future", "new"]
     after.trim(NOW + timedelta(minutes=122))
     assert [path.name for path in after.folder.iterdir()] == ["pods"]
+
+
+def test_a_uid_that_is_a_path_touches_no_file(tmp_path: Path) -> None:
+    archive, outside = LogArchive(tmp_path / "logs", LIMITS), tmp_path / "outside.json"
+    outside.write_text("marker")
+    for uid in (str(tmp_path / "outside"), "../../outside"):
+        with pytest.raises(OSError, match="is not a file name"):
+            archive.note(Origin("shop", "uid", "web", uid))
+        with pytest.raises(OSError, match="is not a file name"):
+            archive.forget([uid])
+    assert outside.read_text() == "marker"
+
+
+def test_a_stored_origin_whose_uid_is_a_path_is_removed(tmp_path: Path) -> None:
+    (tmp_path / "pods").mkdir()
+    (tmp_path / "pods/a.json").write_bytes(msgspec.json.encode(Origin("shop", "uid", "web", "../pods/a")))
+    assert LogArchive(tmp_path, LIMITS).noted() == set()
+    assert not (tmp_path / "pods/a.json").exists()
+
+
+def test_a_log_is_not_kept_for_an_origin_in_another_namespace(tmp_path: Path) -> None:
+    archive, path = LogArchive(tmp_path / "logs", LIMITS), tmp_path / "current.log"
+    path.write_bytes(b"line\n")
+    archive.note(Origin("shop", "uid", "web", "1"))
+    pod = PodIdentity("bank", "web", "1")
+    container = Container("c", "", pod, "main", 0, ContainerState.EXITED, "", "", NOW, log_path=path)
+    archive.keep(container, NOW)
+    assert archive.of("shop", [container]) == []

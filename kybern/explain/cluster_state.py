@@ -19,7 +19,9 @@ from kybern.api.resources import EVENTS, Registry, Resource
 from kybern.api.types import Event, Pod
 from kybern.api.types.base import Condition, Object, decode
 from kybern.clock import is_from_the_future
+from kybern.explain import messages
 from kybern.findings import Ref
+from kybern.struct import replace
 
 T = TypeVar("T", bound=Object)
 
@@ -219,10 +221,10 @@ class ClusterState:
         return () if parsed is None else self.find(resource, view, namespace, labels=selectors.to_text(parsed))
 
     def events(self, about: Object) -> Sequence[Event]:
-        """What happened to an object, the latest first."""
+        """What happened to an object, the latest first. Long messages are cut."""
         fields = f"involvedObject.uid={about.uid_on_node if isinstance(about, Pod) else about.uid}"
         events = self.find(EVENTS, Event, about.namespace or "default", fields=fields)
-        return sorted(events, key=self.time_of, reverse=True)
+        return sorted((replace(e, message=messages.cut(e.message)) for e in events), key=self.time_of, reverse=True)
 
     def time_of(self, event: Event) -> datetime:
         """When an event happened last, by the masters' clock if its writer's was ahead."""

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import re
-
 from kybern.api.helpers.pull_faults import PullFault, Reason, of_runtime
 from kybern.api.helpers.volume_faults import VolumeFault
+from kybern.explain import messages
 
-_DATA_MISSING = re.compile(
+_DATA_MISSING = (
     r"its data is missing: (?P<found>.*)\. Mount its disk .* To accept the loss and start with (?P<instead>[a-z ]+): "
     r"kubectl annotate pv (?P<volume>\S+) --overwrite \S+=(?P<identity>\w+)$"
 )
-_HANGS = re.compile(r"the file system of (?P<path>.+) has not answered for ")
-_ELSEWHERE = re.compile(r"node (?P<node>\S+) does not match the node affinity of volume (?P<volume>\S+)$")
+_HANGS = r"the file system of (?P<path>.+) has not answered for "
+_ELSEWHERE = r"node (?P<node>\S+) does not match the node affinity of volume (?P<volume>\S+)$"
 
 _AGENT_SAYS: dict[str, Reason] = {
     "the masters cannot tell": "NotResolved",
@@ -20,32 +19,31 @@ _AGENT_SAYS: dict[str, Reason] = {
     "of the pushed image": "PushedUnavailable",
     "the setting registries is wrong": "SettingWrong",
 }
-_CERTIFICATE_HOST = re.compile(r"https://(?P<host>[\w.:\[\]-]+?)(?::443)?: certificate verify failed")
-_CLUSTER_LOGIN = re.compile(r"with the cluster's login in Secret kube-system/(?P<name>[a-z0-9.-]+)")
+_CERTIFICATE_HOST = r"https://(?P<host>[\w.:\[\]-]+?)(?::443)?: certificate verify failed"
+_CLUSTER_LOGIN = r"with the cluster's login in Secret kube-system/(?P<name>[a-z0-9.-]+)"
 # A mirror need not have every image; the registry's own answer follows.
-_NOT_MIRRORED = re.compile(r"mirror \S+: not found[^;]*; ")
-_MAX_MESSAGE_LENGTH = 4000
+_NOT_MIRRORED = r"mirror \S+: not found[^;]*; "
 
 
 def volume_fault(message: str) -> VolumeFault | None:
     """The fault that a message describes, if any."""
-    if match := _DATA_MISSING.search(message):
+    if match := messages.search(_DATA_MISSING, message):
         return VolumeFault("VolumeDataMissing", **match.groupdict())
-    if match := _ELSEWHERE.search(message):
+    if match := messages.search(_ELSEWHERE, message):
         return VolumeFault("VolumeElsewhere", **match.groupdict())
-    match = _HANGS.search(message)
+    match = messages.search(_HANGS, message)
     return VolumeFault("VolumeHangs", **match.groupdict()) if match else None
 
 
 def pull_fault(reason: str, message: str) -> PullFault:
     """The fault that a container's waiting reason and message describe. Also for a kubelet, or a lost event."""
-    said = _NOT_MIRRORED.sub("", message[:_MAX_MESSAGE_LENGTH])
+    said = messages.substitute(_NOT_MIRRORED, "", message)
     found = next((found for words, found in _AGENT_SAYS.items() if words in said), of_runtime(said).reason)
     if found == "Other" and reason == "RegistryUnavailable":
         return PullFault("Unreachable")
     if found == "Denied" and "with a pull secret of the pod" in said:
         return PullFault(found, secret="NAME")  # noqa: S106 - a placeholder
-    if found == "Denied" and (shared := _CLUSTER_LOGIN.search(said)):
+    if found == "Denied" and (shared := messages.search(_CLUSTER_LOGIN, said)):
         return PullFault(found, secret=shared["name"], of_cluster=True)
-    named = _CERTIFICATE_HOST.search(said)
+    named = messages.search(_CERTIFICATE_HOST, said)
     return PullFault(found, named["host"] if named else "")

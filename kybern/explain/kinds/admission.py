@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from kybern.explain import messages
 from kybern.explain.formatting import kubectl, sentence
 from kybern.explain.owners import edit
 from kybern.findings import WEBHOOK, Finding, Next, Ref
 
-_SUBJECT = re.compile(r'^(?:Error creating: )?(?P<what>[\w.]+) "[^"]*" is (?P<how>forbidden|invalid): ')
+_SUBJECT = r'^(?:Error creating: )?(?P<what>[\w.]+) "[^"]*" is (?P<how>forbidden|invalid): '
 # How the message of a status with the reason InternalError begins.
 _INTERNAL_ERROR = "Internal error occurred: "
 
@@ -19,7 +19,7 @@ _INTERNAL_ERROR = "Internal error occurred: "
 class _Case:
     """`where` is what people edit."""
 
-    found: re.Match[str]
+    found: Mapping[str, str]
     where: Ref
 
     def __getitem__(self, name: str) -> str:
@@ -50,7 +50,7 @@ def _range(case: _Case) -> Finding:
 
 
 def _security(case: _Case) -> Finding:
-    level, rules = case["level"], [r.strip() for r in re.split(r"\), ", case["rules"])]
+    level, rules = case["level"], [r.strip() for r in case["rules"].split("), ")]
     broken = ", ".join(r.partition(" (")[0] for r in rules)
     cause = (
         f"Namespace {case.where.namespace} enforces the pod security standard {level}, which the pod breaks: {broken}."
@@ -113,16 +113,16 @@ _CASES: tuple[tuple[str, Callable[[_Case], Finding]], ...] = (
     (r'admission webhook "(?P<name>[^"]*)" denied the request:? ?(?P<why>.*)', _webhook),
     (r'failed calling webhook "(?P<name>[^"]*)":? ?(?P<why>.*)', _silent_webhook),
     (r"ValidatingAdmissionPolicy '(?P<name>[^']*)'.* denied request:? ?(?P<why>.*)", _policy),
-    (r"(?P<why>.*because it is being terminated)", _terminating),
+    (r"because it is being terminated", _terminating),
 )  # fmt: skip
 
 
 def by_admission(message: str, where: Ref) -> Finding | None:
     """The finding about a refusal by admission that a message quotes, whatever was written; None without one."""
-    text = " ".join(message.split())
+    text = " ".join(messages.cut(message).split())
     for pattern, explain in _CASES:
-        if matched := re.search(pattern, text):
-            return explain(_Case(matched, where))
+        if matched := messages.search(pattern, text):
+            return explain(_Case(matched.groupdict(""), where))
     return None
 
 
@@ -130,8 +130,8 @@ def refused(message: str, where: Ref) -> Finding:
     """Why pods (or other objects) of `where` are not created."""
     if (finding := by_admission(message, where)) is not None:
         return finding
-    text = " ".join(message.split())
-    reason = _SUBJECT.sub("", text).removeprefix("Error creating: ")
+    text = " ".join(messages.cut(message).split())
+    reason = messages.substitute(_SUBJECT, "", text).removeprefix("Error creating: ")
     if _INTERNAL_ERROR in reason:
         cause = f"The API fails to create it: {sentence(reason.partition(_INTERNAL_ERROR)[2])}."
         return Finding("ApiFails", cause, Next("The fault is the cluster's, so look at that", "kybern status"))

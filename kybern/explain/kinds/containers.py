@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from kybern.api import quantity
 from kybern.api.types import Container, ContainerStatus, Event, Pod
 from kybern.api.types.pods import Probe, StateTerminated
+from kybern.explain import messages
 from kybern.explain.cluster_state import ClusterState, when
 from kybern.explain.formatting import ago, kubectl, limit_of, sentence
 from kybern.explain.kinds.images import image_problem
@@ -21,15 +21,13 @@ _PULLING = frozenset(
 )
 _NOT_STARTED = frozenset({"RunContainerError", "StartError", "CreateContainerError", "ContainerCannotRun"})
 _ON_ITS_WAY = frozenset({"", "ContainerCreating", "PodInitializing"})
-_KEY = re.compile(r"couldn't find key (?P<key>\S+) in (?P<kind>Secret|ConfigMap) (?:[^/\s]+/)?(?P<name>\S+)")
-_OBJECT = re.compile(r'(?P<kind>secret|configmap)s? "(?P<name>[^"]+)" (?:was )?not found', re.IGNORECASE)
-_DRIVER = re.compile(r"driver name (?P<name>\S+) not found in the list of registered CSI drivers")
+_KEY = r"couldn't find key (?P<key>\S+) in (?P<kind>Secret|ConfigMap) (?:[^/\s]+/)?(?P<name>\S+)"
+_OBJECT = r'(?i)(?P<kind>secret|configmap)s? "(?P<name>[^"]+)" (?:was )?not found'
+_DRIVER = r"driver name (?P<name>\S+) not found in the list of registered CSI drivers"
 # A container restarted this recently counts as unhealthy, whatever its current state.
 _RECENT = timedelta(minutes=10)
 # What a node's Killing event says of a container that has done nothing wrong.
-_ON_PURPOSE = re.compile(
-    r"definition changed|resize requires restart|all containers will be restarted|volume is stopped"
-)
+_ON_PURPOSE = r"definition changed|resize requires restart|all containers will be restarted|volume is stopped"
 _SANDBOX_LOST = "SandboxChanged"
 # The reasons of a container that has gone down with its node or its runtime.
 _LOST = frozenset({"ContainerStatusUnknown", "Unknown"})
@@ -81,7 +79,7 @@ def _counts(world: ClusterState, pod: Pod, status: ContainerStatus, ended: State
 
 def is_stop_by_node(reason: str, message: str) -> bool:
     """Whether an event says that containers have ended for no fault of their own."""
-    return reason == _SANDBOX_LOST or (reason == "Killing" and _ON_PURPOSE.search(message) is not None)
+    return reason == _SANDBOX_LOST or (reason == "Killing" and messages.search(_ON_PURPOSE, message) is not None)
 
 
 def _blameless(world: ClusterState, pod: Pod, status: ContainerStatus, ended: StateTerminated) -> bool:
@@ -112,13 +110,13 @@ def _between(event: Event, start: datetime | None, end: datetime | None) -> bool
 def configuration(message: str, where: Ref) -> Finding:
     """Find missing keys, Secrets, ConfigMaps or volumes that a container needs."""
     namespace = where.namespace
-    if matched := _KEY.search(message):
+    if matched := messages.search(_KEY, message):
         kind, name, key = matched["kind"], matched["name"], matched["key"]
         cause = f"{kind} {name} has no key {key}."
         line = kubectl(namespace, "edit", f"{kind.lower()}/{name}")
         step = Next(f"Add the key, or name one that {name} has", line)
         return Finding("KeyMissing", cause, step, Ref(kind, name, namespace))
-    if matched := _OBJECT.search(message):
+    if matched := messages.search(_OBJECT, message):
         kind = "Secret" if matched["kind"].lower() == "secret" else "ConfigMap"
         words = ("secret", "generic") if kind == "Secret" else ("configmap",)
         line = kubectl(namespace, "create", *words, matched["name"], "--from-literal=KEY=VALUE")
@@ -128,7 +126,7 @@ def configuration(message: str, where: Ref) -> Finding:
             Ref(kind, matched["name"], namespace),
         )
         return Finding("SecretMissing" if kind == "Secret" else "ConfigMapMissing", cause, step, about)
-    if matched := _DRIVER.search(message):
+    if matched := messages.search(_DRIVER, message):
         return driver_missing(matched["name"], "the pod's node", namespace)
     if "runAsNonRoot" in message:
         cause = f"The pod may not run as root, and its image does: {sentence(message)}."
@@ -145,7 +143,7 @@ def configuration(message: str, where: Ref) -> Finding:
 
 
 def _not_started(spec: Container, message: str, where: Ref) -> Finding:
-    program = re.search(r'exec: "?(?P<name>[^":]+)"?:', message)
+    program = messages.search(r'exec: "?(?P<name>[^":]+)"?:', message)
     name = program["name"] if program else (spec.command or ("its program",))[0]
     step = edit(where, f"Fix the command of container {spec.name}, or use an image that has the program")
     if "no such file" in message or "not found" in message:
@@ -212,7 +210,7 @@ def _out_of_memory(spec: Container, where: Ref) -> Finding:
 
 
 def _doubled(amount: str) -> str:
-    matched = re.fullmatch(r"(\d+)(\D*)", amount)
+    matched = messages.search(r"^(\d+)(\D*)$", amount)
     return f"{int(matched[1]) * 2}{matched[2]}" if matched else str(int(quantity.of(amount) * 2))
 
 

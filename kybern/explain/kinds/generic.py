@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import re
-
 from kybern.api.resources import PODS
 from kybern.api.types import Pod
 from kybern.api.types.base import Condition
+from kybern.explain import messages
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.formatting import count, kubectl, ref, sentence
 from kybern.explain.kinds.admission import by_admission
@@ -129,11 +128,11 @@ def explain_namespace(world: ClusterState, namespace: AnyObject) -> Diagnosis:
 
 def _unblocking(world: ClusterState, message: str) -> Next:
     """Leads to the extension that keeps a namespace from being emptied."""
-    if (named := re.search(r"conversion webhook for (\S+), Kind=(\w+)", message)) and (
+    if (named := messages.search(r"conversion webhook for (\S+), Kind=(\w+)", message)) and (
         resource := world.registry.by_kind(named[1], named[2])
     ):
         return Next("Repair the conversion webhook", f"kybern why crd/{resource.qualified}")
-    if named := re.search(r"APIService ([\w.-]+) does not answer", message):
+    if named := messages.search(r"APIService ([\w.-]+) does not answer", message):
         return Next("Repair its server, or delete the APIService", f"kybern why apiservice/{named[1]}")
     if "webhook" in message or "AdmissionPolicy" in message:
         kinds = "validatingwebhookconfigurations,mutatingwebhookconfigurations,validatingadmissionpolicybindings"

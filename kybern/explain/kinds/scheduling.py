@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
@@ -14,6 +13,7 @@ from kybern.api.helpers.pods.tolerations import tolerated
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import NODES
 from kybern.api.types import Node, Pod, Taint
+from kybern.explain import messages
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.formatting import count, labels, sentence, several, size
 from kybern.explain.kinds.admission import by_admission
@@ -22,9 +22,9 @@ from kybern.explain.owners import edit, set_in
 from kybern.findings import Finding, Next, Ref
 from kybern.struct import replace
 
-_PART = re.compile(r"(?P<number>\d+) (?P<text>.+)")
+_PART = r"^(?P<number>\d+) (?P<text>.+)$"
 # How the scheduler says that something else than the choice of a node has failed.
-_FAILURE = re.compile(r"^not bound to |a plugin failed: ")
+_FAILURE = r"^not bound to |a plugin failed: "
 _HINDERING = ("NoSchedule", "NoExecute")
 # Taints that the cluster itself puts on nodes.
 # Taints that follow from a node's conditions. Tolerating or removing one cures nothing.
@@ -78,10 +78,12 @@ _RULES: Mapping[str, tuple[str, str, str]] = {
 def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Ref) -> Finding:
     """Why a pod gets no node. `message` is the scheduler's."""
     scheduled = pod.condition("PodScheduled")
-    failed = bool(_FAILURE.search(message)) or (scheduled is not None and scheduled.reason == "SchedulerError")
+    failed = bool(messages.search(_FAILURE, message)) or (
+        scheduled is not None and scheduled.reason == "SchedulerError"
+    )
     if failed and (finding := by_admission(message, where)) is not None:
         return finding
-    if "persistentvolumeclaim" in message.lower() or (failed and re.search(r"\b(persistent)?volumes? ", message)):
+    if "persistentvolumeclaim" in message.lower() or (failed and messages.search(r"\b(persistent)?volumes? ", message)):
         return Finding(
             "VolumeNotBound", f"Its volume is not ready yet: {_told(message)}.", edit(where, "Fix the claim")
         )
@@ -227,7 +229,9 @@ def _written(resource: str, amount: int) -> str:
 
 def _by_message(message: str, where: Ref) -> Finding:
     """Fall back to the most frequent reason in the scheduler's message."""
-    parts = [_PART.fullmatch(p.strip().rstrip(".")) for p in re.split(r",(?= \d)", _told(message))]
+    # A comma begins a new reason only if a count follows it.
+    reasons = messages.substitute(r", (\d)", "\n\\1", _told(message)).splitlines()
+    parts = [messages.search(_PART, reason.strip().rstrip(".")) for reason in reasons]
     counted = sorted(((int(p["number"]), p["text"]) for p in parts if p), reverse=True)
     for _, text in counted:
         if text.startswith("Insufficient "):
@@ -245,5 +249,7 @@ def _by_message(message: str, where: Ref) -> Finding:
 
 def _told(message: str) -> str:
     """The scheduler's reasons, without the node count and the preemption part."""
-    text = re.sub(r"^\d+/\d+ nodes are available: ", "", sentence(message.partition(" preemption: ")[0], 400))
+    text = messages.substitute(
+        r"^\d+/\d+ nodes are available: ", "", sentence(message.partition(" preemption: ")[0], 400)
+    )
     return text.rstrip(". ")

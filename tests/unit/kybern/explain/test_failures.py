@@ -144,6 +144,7 @@ def with_pod(status, *events) -> Cluster:
         metadata = {"name": f"e{number}", "namespace": "default", "annotations": notes}
         event = {
             "involvedObject": about | {"fieldPath": "spec.containers{c}"},
+            "lastTimestamp": THEN.isoformat(),
             "type": "Warning",
             "reason": reason,
             "message": message,

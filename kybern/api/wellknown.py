@@ -76,3 +76,5 @@ NODE_SHUTDOWN = "kybern.io/shutdown"
 
 # The reason of the garbage collector's event about an owner whose foreground or orphaning deletion does not finish.
 EVENT_DELETION_BLOCKED = "DeletionBlocked"
+# The API server sets it on an event that a user has written whose right to do so is limited to namespaces.
+ANNOTATION_TENANT_EVENT: Final = "kybern.io/written-by-tenant"

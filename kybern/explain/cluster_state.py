@@ -18,6 +18,7 @@ from kybern.api import selectors
 from kybern.api.resources import EVENTS, Registry, Resource
 from kybern.api.types import Event, Pod
 from kybern.api.types.base import Condition, Object, decode
+from kybern.api.wellknown import ANNOTATION_TENANT_EVENT
 from kybern.clock import is_from_the_future
 from kybern.explain import messages
 from kybern.findings import Ref
@@ -220,10 +221,16 @@ class ClusterState:
             return ()
         return () if parsed is None else self.find(resource, view, namespace, labels=selectors.to_text(parsed))
 
-    def events(self, about: Object) -> Sequence[Event]:
-        """What happened to an object, the latest first. Long messages are cut."""
+    def events(self, about: Object, *, of_tenants: bool = False) -> Sequence[Event]:
+        """What happened to an object, the latest first. Long messages are cut.
+
+        `of_tenants` adds the events that tenants have written about an object in their namespace. Quote these, and
+        conclude nothing from them.
+        """
         fields = f"involvedObject.uid={about.uid_on_node if isinstance(about, Pod) else about.uid}"
         events = self.find(EVENTS, Event, about.namespace or "default", fields=fields)
+        if not (of_tenants and about.namespace):
+            events = [event for event in events if ANNOTATION_TENANT_EVENT not in event.metadata.annotations]
         return sorted((replace(e, message=messages.cut(e.message)) for e in events), key=self.time_of, reverse=True)
 
     def time_of(self, event: Event) -> datetime:

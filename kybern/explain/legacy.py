@@ -19,8 +19,7 @@ _AGENT_SAYS: dict[str, Reason] = {
     "of the pushed image": "PushedUnavailable",
     "the setting registries is wrong": "SettingWrong",
 }
-_CERTIFICATE_HOST = r"https://(?P<host>[\w.:\[\]-]+?)(?::443)?: certificate verify failed"
-_CLUSTER_LOGIN = r"with the cluster's login in Secret kube-system/(?P<name>[a-z0-9.-]+)"
+_MIRROR_CERTIFICATE = r"mirror https://\S+: certificate verify failed"
 # A mirror need not have every image; the registry's own answer follows.
 _NOT_MIRRORED = r"mirror \S+: not found[^;]*; "
 
@@ -43,7 +42,7 @@ def pull_fault(reason: str, message: str) -> PullFault:
         return PullFault("Unreachable")
     if found == "Denied" and "with a pull secret of the pod" in said:
         return PullFault(found, secret="NAME")  # noqa: S106 - a placeholder
-    if found == "Denied" and (shared := messages.search(_CLUSTER_LOGIN, said)):
-        return PullFault(found, secret=shared["name"], of_cluster=True)
-    named = messages.search(_CERTIFICATE_HOST, said)
-    return PullFault(found, named["host"] if named else "")
+    # The message quotes the registry, which the tenant has chosen. So no name of a Secret or a host is taken from it.
+    if found == "Denied" and "with the cluster's login in Secret" in said:
+        return PullFault(found, secret="NAME", of_cluster=True)  # noqa: S106 - a placeholder
+    return PullFault(found, "MIRROR" if messages.search(_MIRROR_CERTIFICATE, said) else "")

@@ -29,6 +29,7 @@ from master.admission.plugins.rbac_escalation import RbacEscalationCheck
 from master.admission.plugins.resource_quota import ResourceQuotaAdmission
 from master.admission.plugins.route_claims import RouteClaims
 from master.admission.plugins.service_account import ServiceAccountAdmission
+from master.admission.plugins.tenant_events import TenantEvents
 from master.admission.policy.mutating import MutatingPolicyAdmission
 from master.admission.policy.validating import ValidatingPolicyAdmission
 from master.admission.webhook.dispatcher import MutatingWebhookAdmission, ValidatingWebhookAdmission
@@ -127,6 +128,7 @@ def default_chain(
             LimitRangerDefaults(lookup),
             DefaultClasses(lookup),
             RouteClaims(clock or SystemClock()),
+            TenantEvents(authorizer),
         ],
         [
             RbacEscalationCheck(authorizer),

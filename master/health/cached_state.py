@@ -23,13 +23,17 @@ _MAX_EVENTS = 30
 
 
 class CachedState:
-    """`events` are the latest first, by the uid of their object. `listening` knows ports without asking a node."""
+    """The cluster as the watch cache has it.
+
+    `events` are the latest first, by their namespace and the uid of their object. `listening` knows ports without
+    asking a node.
+    """
 
     def __init__(
         self,
         cacher: Cacher,
         registry: Registry,
-        events: Mapping[str, Sequence[Entry]],
+        events: Mapping[tuple[str, str], Sequence[Entry]],
         suspect_pods: Container[bytes],
         listening: Callable[[Ports], Answer],
     ) -> None:
@@ -68,7 +72,8 @@ class CachedState:
     def _find(self, question: Find) -> Answer:
         resource = question.resource
         if resource == resources.EVENTS:
-            return [entry.raw for entry in self._events.get(question.fields.partition("=")[2], ())[:_MAX_EVENTS]]
+            uid = question.fields.partition("=")[2]
+            return [entry.raw for entry in self._events.get((question.namespace, uid), ())[:_MAX_EVENTS]]
         if resource == JOBS:
             # A CronJob's Jobs are suspects of their own.
             return ()

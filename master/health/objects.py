@@ -13,11 +13,11 @@ from datetime import datetime
 from functools import partial
 
 from kybern.api.resources import EVENTS, PODS, Registry, Resource
-from kybern.api.types.base import Object, ObjectMeta, View, decode
+from kybern.api.types.base import Object, ObjectMeta, decode
 from kybern.api.types.cluster import ObjectReference
 from kybern.api.types.ingresses import SERVED
 from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED
-from kybern.api.wellknown import EVENT_DELETION_BLOCKED
+from kybern.api.wellknown import ANNOTATION_TENANT_EVENT, EVENT_DELETION_BLOCKED
 from kybern.clock import Clock
 from kybern.explain.cluster_state import Answer, Ports
 from kybern.explain.kinds.containers import is_stop_by_node
@@ -50,7 +50,7 @@ _ENDING = frozenset({SERVED, RULES_APPLIED, "SuccessfulCreate", "SuccessfulAttac
 _Group = tuple[str, str, str, str]
 
 
-class _Event(View):
+class _Event(Object):
     involved_object: ObjectReference = ObjectReference()
     reason: str = ""
     type: str = ""
@@ -134,10 +134,10 @@ class ObjectChecks:
         suspect = suspects.of_object(resource, entry.raw, self._clock.now())
         return (entry.namespace, entry.name, suspect) if suspect is not None else None
 
-    def _by_uid(self) -> dict[str, list[Entry]]:
+    def _by_uid(self) -> dict[tuple[str, str], list[Entry]]:
         events = defaultdict(list)
         for about, _, entry in sorted(self._events.kept.values(), key=lambda event: -event[2].revision):
-            events[about.uid].append(entry)
+            events[entry.namespace, about.uid].append(entry)
         return events
 
     async def _subjects(
@@ -240,6 +240,8 @@ class ObjectChecks:
 
 def _event(entry: Entry) -> tuple[ObjectReference, str, Entry] | None:
     event = decode(entry.raw, _Event)
+    if ANNOTATION_TENANT_EVENT in event.metadata.annotations:
+        return None
     about = event.involved_object
     # Whoever may write events must not put words about another namespace's objects into findings.
     genuine = (about.namespace or "default") == entry.namespace

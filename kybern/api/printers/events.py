@@ -26,7 +26,6 @@ class _Event(Event):
     source: _Source = msgspec.field(default_factory=_Source)
     series: _Series | None = None
     reporting_component: str = ""
-    reporting_instance: str = ""
 
 
 def _event(event: _Event, now: datetime) -> Sequence[Cell]:

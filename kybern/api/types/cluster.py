@@ -165,3 +165,4 @@ class Event(Object):
     first_timestamp: datetime | None = None
     last_timestamp: datetime | None = None
     event_time: datetime | None = None
+    reporting_instance: str = ""

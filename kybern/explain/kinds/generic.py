@@ -156,7 +156,8 @@ def explain_any(world: ClusterState, about: AnyObject) -> Diagnosis:
         return late
     if good is not None and good.true:
         return fine(named, f"is {good.type}")
-    warning = next(warnings_about(world, about), None)
+    # The operator of a custom resource may have rights in this namespace only.
+    warning = next(warnings_about(world, about, of_tenants=True), None)
     if warning is not None:
         cause = f"Its latest event: {warning.reason}: {sentence(warning.message)}."
         finding = Finding("Warned", cause, step, named, severity=Severity.WARNING)

@@ -31,9 +31,9 @@ EVENT_REASONS = {
 }
 
 
-def warnings_about(world: ClusterState, subject: Object) -> Iterator[Event]:
+def warnings_about(world: ClusterState, subject: Object, *, of_tenants: bool = False) -> Iterator[Event]:
     """The object's warnings, the latest first, without those that it shows to be over."""
-    for event in world.events(subject):
+    for event in world.events(subject, of_tenants=of_tenants):
         if event.type == "Warning" and (event.reason != LEFTOVER_EVENT or TRANSFER in subject.metadata.annotations):
             yield event
 

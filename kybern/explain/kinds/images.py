@@ -116,7 +116,9 @@ def _of_login(fault: PullFault, image: str, why: str, namespace: str) -> Finding
             return Finding("ImageDenied", cause + _or_push(image), step)
         case "Denied" if fault.secret:
             cause = f"The registry refuses the login for image {image}: it is wrong, or gives no access: {why}."
-            return Finding("RegistryLoginRefused", cause, correct, about if name != "NAME" else None)
+            return Finding(
+                "RegistryLoginRefused", cause, correct, about if fault.of_cluster or name != "NAME" else None
+            )
         case "Denied":
             cause = f"The registry does not let the cluster read image {image}, or there is no such image: {why}."
             step = Next("Create a Secret with credentials and add it to imagePullSecrets", another)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from kybern.api.resources import EVENTS
 from kybern.api.types import Event
 from kybern.api.types.base import Object
 from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED, RULES_REFUSED_INTERVAL
@@ -14,10 +13,6 @@ from kybern.findings import Finding, Next
 _WITH_RULES = frozenset({"Service", "NetworkPolicy", "Pod", "Namespace"})
 # A node repeats its event while the problem lasts; one may be lost.
 _MAX_AGE = 2.5 * RULES_REFUSED_INTERVAL
-
-
-class _NodeEvent(Event):
-    reporting_instance: str = ""
 
 
 def with_network_problems(world: ClusterState, subject: Object, verdict: Diagnosis) -> Diagnosis:
@@ -33,10 +28,9 @@ def with_network_problems(world: ClusterState, subject: Object, verdict: Diagnos
 
 
 def _refused(world: ClusterState, subject: Object, kind: str) -> Finding | None:
-    latest: dict[str, _NodeEvent] = {}
-    events = world.find(EVENTS, _NodeEvent, subject.namespace or "default", fields=f"involvedObject.uid={subject.uid}")
+    latest: dict[str, Event] = {}
     # Times are whole seconds, so the order of writing decides.
-    for event in sorted(events, key=lambda e: e.revision):
+    for event in sorted(world.events(subject), key=lambda e: e.revision):
         if event.reason in (RULES_REFUSED, RULES_APPLIED):
             latest[event.reporting_instance] = event
     for node, event in sorted(latest.items()):

@@ -32,8 +32,18 @@ def volume_problem(world: ClusterState, pod: Pod, message: str) -> Finding | Non
     # The event may be about an earlier failure.
     current = latest is not None and latest.message[:200] in message
     fault = volume_faults.fault_of(latest.metadata.annotations) if latest is not None and current else None
-    fault = fault or legacy.volume_fault(message)
-    return finding_of(fault) if fault is not None else None
+    if fault is not None:
+        return finding_of(fault)
+    # The message quotes names and paths from the pod's spec, so a tenant can make it name any volume.
+    fault = legacy.volume_fault(message)
+    if fault is None or (fault.volume and fault.volume not in _bound_volumes(world, pod)):
+        return None
+    return finding_of(fault)
+
+
+def _bound_volumes(world: ClusterState, pod: Pod) -> set[str]:
+    """The names of a pod's PersistentVolumes. A claim that is not bound can name any volume."""
+    return {c.wanted.get("volumeName", "") for c in claims_of(world, pod) if c.found.get("phase") == "Bound"}
 
 
 def finding_of(fault: VolumeFault) -> Finding:

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import json
+
+import pytest
+
 from kybern.api import resources
+from kybern.api.kinds import events
+from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES
 from kybern.api.types.pods import MIRROR
-from master.interface import Target
+from kybern.api.wellknown import ANNOTATION_TENANT_EVENT
+from master.auth.users import CONTROLLERS, SCHEDULER
+from master.interface import Target, User
 from tests.integration.apiserver.api import Api, node, pod
+from tests.integration.apiserver.test_authorization import N1
 from tests.integration.apiserver.test_node_restriction import at
 
 
@@ -19,3 +28,24 @@ async def test_the_mirror_annotation_does_not_lead_to_another_pod(api: Api) -> N
     backend = await api.handlers.reach(api.user, Target(resources.PODS, "default", "a:80", "proxy"), verb="get")
     assert backend.location is not None
     assert backend.location.pod_uid == created["metadata"]["uid"]
+
+
+@pytest.mark.parametrize("user", [N1, CONTROLLERS, SCHEDULER], ids=lambda user: user.name)
+async def test_the_events_of_nodes_and_controllers_are_not_marked(api: Api, user: User) -> None:
+    await api.bootstrap()
+    event = {"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}}
+    assert ANNOTATION_TENANT_EVENT not in json.dumps(await api.as_user(user).create(resources.EVENTS, event))
+
+
+async def test_the_events_of_an_add_on_with_rights_only_in_the_newer_api_group_are_not_marked(api: Api) -> None:
+    named = {"metadata": {"name": "add-on"}}
+    rule = {"apiGroups": ["events.k8s.io"], "resources": ["events"], "verbs": ["create"]}
+    await api.create(CLUSTER_ROLES, named | {"rules": [rule]})
+    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "add-on"}
+    await api.create(
+        CLUSTER_ROLE_BINDINGS, {**named, "roleRef": role, "subjects": [{"kind": "User", "name": "add-on"}]}
+    )
+    await api.server.cacher.fresh()
+    event = {**named, "regarding": {"namespace": "default"}, "eventTime": "2026-01-01T00:00:00.000000Z"}
+    created = await api.as_user(User("add-on", ())).create(events.EVENTS, event | {"reportingController": "add-on"})
+    assert ANNOTATION_TENANT_EVENT not in json.dumps(created)

@@ -2,7 +2,9 @@
 
 import pytest
 
-from kybern.api.types import Container
+from kybern.api.helpers.pull_faults import PullFault, annotations_of
+from kybern.api.types import Container, Event
+from kybern.api.types.base import ObjectMeta
 from kybern.explain.kinds.images import image_problem
 from kybern.findings import Ref
 
@@ -36,12 +38,25 @@ def test_the_cause(message, reason):
     assert why(message).reason == reason
 
 
-def test_the_next_step_names_the_mirror_whose_ca_is_wrong_and_the_secret_that_is_refused():
+def test_a_message_alone_names_no_mirror_and_no_secret_of_the_cluster_in_the_next_step():
     untrusted = why("mirror https://m.example:443: certificate verify failed: unknown; dial tcp: i/o timeout")
-    assert untrusted.next.command.endswith("kybern config set registries.m.example.ca_secret=NAME")
-    assert "-n kube-system create secret docker-registry corp " in why(f"unauthorized{SHARED}").next.command
+    assert untrusted.next.command.endswith("kybern config set registries.MIRROR.ca_secret=NAME")
+    assert "-n kube-system create secret docker-registry NAME " in why(f"unauthorized{SHARED}").next.command
 
 
 def test_an_image_without_a_registry_may_need_a_push():
     assert "`kybern image push shop:1`" in why("pull access denied for shop", "shop:1").cause
     assert "push" not in why("pull access denied").cause
+
+
+@pytest.mark.parametrize(
+    ("fault", "part"),
+    [
+        (PullFault("CAUntrusted", "m.example"), "kybern config set registries.m.example.ca_secret=NAME"),
+        (PullFault("Denied", secret="corp", of_cluster=True), "-n kube-system create secret docker-registry corp "),
+    ],
+)
+def test_the_event_of_the_node_names_the_mirror_and_the_secret(fault, part):
+    event = Event(metadata=ObjectMeta(annotations=annotations_of(fault)), message='Failed to pull image "app": no')
+    finding = image_problem(Container(name="c", image="app"), "ErrImagePull", "no", Ref("Pod", "p", "shop"), [event])
+    assert part in finding.next.command

@@ -140,7 +140,7 @@ class ClusterState:
     """The cluster at a moment, as one user may see it.
 
     With a `source`, that answers at once what has not been fetched. Without `quotes`, causes leave out what containers
-    have written.
+    have written, and the arguments of probes.
     """
 
     def __init__(

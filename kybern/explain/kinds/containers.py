@@ -28,6 +28,8 @@ _DRIVER = r"driver name (?P<name>\S+) not found in the list of registered CSI dr
 _RECENT = timedelta(minutes=10)
 # What a node's Killing event says of a container that has done nothing wrong.
 _ON_PURPOSE = r"definition changed|resize requires restart|all containers will be restarted|volume is stopped"
+# The query of the URL that the error of an HTTP probe quotes.
+_QUERY = r'\?[^"]*'
 _SANDBOX_LOST = "SandboxChanged"
 # The reasons of a container that has gone down with its node or its runtime.
 _LOST = frozenset({"ContainerStatusUnknown", "Unknown"})
@@ -230,7 +232,7 @@ def _killed_by_probe(
             continue
         probe = spec.liveness_probe if kind == "liveness" else spec.startup_probe
         why = _probe_result(world, probe, event)
-        cause = f"The {kind} probe ({asked(probe)}) fails, so container {spec.name} is restarted: {why}."
+        cause = f"The {kind} probe ({_asked(world, probe)}) fails, so container {spec.name} is restarted: {why}."
         probe_window = f"{probe.failure_threshold} × {probe.period_seconds} s" if probe is not None else "its time"
         step = f"Fix the probe, or give the program more time than {probe_window}"
         return Finding("LivenessProbeFails" if kind == "liveness" else "StartupProbeFails", cause, edit(where, step))
@@ -240,7 +242,8 @@ def _killed_by_probe(
 def _probe_result(world: ClusterState, probe: Probe | None, event: Event) -> str:
     if not world.quotes and (probe is None or probe.exec is not None):
         return "the pod's events have its output"
-    return sentence(event.message.partition(": ")[2] or event.message)
+    result = event.message.partition(": ")[2] or event.message
+    return sentence(result if world.quotes else messages.substitute(_QUERY, "", result))
 
 
 def _about(events: Sequence[Event], container: str) -> list[Event]:
@@ -257,7 +260,7 @@ def _unready(world: ClusterState, pod: Pod, spec: Container, status: ContainerSt
     if probe is None or detail is None:
         return None
     why = _probe_result(world, probe, detail)
-    cause = f"The {kind} probe of container {spec.name} ({asked(probe)}) fails: {why}."
+    cause = f"The {kind} probe of container {spec.name} ({_asked(world, probe)}) fails: {why}."
     ready, running = pod.condition("Ready"), status.state.running
     since, started = ready and ready.last_transition_time, running and running.started_at
     if kind == "readiness" and since and started and since > started:
@@ -270,17 +273,21 @@ def _unready(world: ClusterState, pod: Pod, spec: Container, status: ContainerSt
     return Finding("StartupProbeFails" if kind == "startup" else "ReadinessProbeFails", cause, edit(where, hint))
 
 
-def asked(probe: Probe | None) -> str:
-    """Describe a probe, such as `GET /healthy on port 8080`."""
+def _asked(world: ClusterState, probe: Probe | None) -> str:
+    """Describe a probe, such as `GET /healthy on port 8080`. Its arguments and its query may hold a password."""
     if probe is None:
         return "that it had"
     if probe.http_get is not None:
-        return f"GET {probe.http_get.path} on port {probe.http_get.port}"
+        path = probe.http_get.path if world.quotes else probe.http_get.path.partition("?")[0]
+        return f"GET {path} on port {probe.http_get.port}"
     if probe.tcp_socket is not None:
         return f"a connection to port {probe.tcp_socket.port}"
     if probe.grpc is not None:
         return f"a gRPC health check on port {probe.grpc.port}"
-    return f"the command {sentence(' '.join(probe.exec.command), 80)}" if probe.exec is not None else "nothing"
+    if probe.exec is None:
+        return "nothing"
+    command = sentence(" ".join(probe.exec.command), 80)
+    return f"the command {command if world.quotes else command.partition(' ')[0]}"
 
 
 def _describe(pod: Pod) -> str:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kybern.api.resources import PODS
+from kybern.api.resources import EVENTS, PODS
+from kybern.api.types import Pod, decode
+from kybern.explain.cluster_state import ClusterState, Facts
 from kybern.explain.kinds.admission import by_admission
+from kybern.explain.kinds.containers import container_problem
 from kybern.findings import Ref
 from tests.unit.kybern.explain.test_failures import READY, with_pod
 
@@ -42,3 +45,24 @@ async def test_the_loss_of_data_is_offered_only_for_a_volume_of_the_pod(volume: 
     finding = (await cluster.why("pod", "p")).finding
     assert finding is not None
     assert ("accept-data-loss" in finding.next.command) == offered
+
+
+@pytest.mark.parametrize(
+    ("probe", "shown"),
+    [
+        ({"exec": {"command": ["ping", "--password=marker"]}}, "(the command ping)"),
+        ({"exec": {"command": ["ping --password=marker"]}}, "(the command ping)"),
+        ({"httpGet": {"path": "/up?token=marker", "port": 80}}, '(GET /up on port 80) fails: Get "http://pod/up": EOF'),
+    ],
+)
+async def test_findings_for_alerts_have_no_arguments_of_a_probe(probe: dict, shown: str) -> None:
+    event = "Unhealthy", 'Readiness probe failed: Get "http://pod/up?token=marker": EOF', dict[str, str]()
+    cluster = with_pod({"containerStatuses": [{"name": "c", "state": {"running": {}}}]}, event)
+    patch = {"spec": {"containers": [{"name": "c", "readinessProbe": probe}]}}
+    pod = decode(await cluster.patch(PODS, "p", patch, "default"), Pod)
+    events = (await cluster.list(EVENTS)).items
+    world = ClusterState(cluster.registry, cluster.now, Facts(), lambda _: events, quotes=False)
+    finding = container_problem(world, pod, pod.spec.containers[0], pod.status.container_statuses[0], WHERE)
+    assert shown in str(finding)
+    assert "marker" not in str(finding)
+    assert "marker" in str((await cluster.why("pod", "p")).finding)

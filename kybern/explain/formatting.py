@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import string
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
@@ -11,6 +12,11 @@ from kybern.api.types.base import Object
 from kybern.findings import Ref
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB")
+# Stands in a command for a word that must not be there.
+_PLACEHOLDER = "NAME"
+# What the names of objects, hosts and images consist of.
+_ARGUMENT_CHARACTERS = frozenset(string.ascii_letters + string.digits + "._-:/@[]")
+_MAX_ARGUMENT_LENGTH = 1024
 
 
 def ref(about: Object, kind: str = "") -> Ref:
@@ -18,10 +24,23 @@ def ref(about: Object, kind: str = "") -> Ref:
     return Ref(about.kind or kind, about.name, about.namespace)
 
 
+def argument(name: str) -> str:
+    """A name as part of a suggested command; a placeholder if it could be taken for an option or for shell syntax.
+
+    Administrators run these commands, and the API accepts any text in many fields that refer to an object.
+    """
+    is_plain = 0 < len(name) <= _MAX_ARGUMENT_LENGTH and _ARGUMENT_CHARACTERS.issuperset(name)
+    return name if is_plain and not name.startswith("-") else _PLACEHOLDER
+
+
+def command_line(*words: str) -> str:
+    """A command, quoted for a shell. A terminal acts on control characters even in quotes, so they are left out."""
+    return shlex.join(word if word.isprintable() else _PLACEHOLDER for word in words)
+
+
 def kubectl(namespace: str, *words: str) -> str:
     """A kubectl command; CAPITALS are placeholders."""
-    scope = ["-n", shlex.quote(namespace)] if namespace else []
-    return " ".join(["kubectl", *scope, *(shlex.quote(w) for w in words)])
+    return command_line("kubectl", *(("-n", namespace) if namespace else ()), *words)
 
 
 def count(number: int, noun: str) -> str:

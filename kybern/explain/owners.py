@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import shlex
-
 from kybern.api.types.base import Object
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import kubectl, ref
+from kybern.explain.formatting import command_line, kubectl, ref
 from kybern.explain.model import Link, State
 from kybern.findings import Next, Ref
 
@@ -60,7 +58,7 @@ def edit(where: Ref, text: str) -> Next:
 def read_log(where: Ref, text: str, pod: str, *options: str) -> Next:
     """The step that shows a failed pod's log. A CronJob's next failure deletes the pod, but nodes keep its log."""
     if where.kind == "CronJob":
-        return Next(text, shlex.join(["kybern", "logs", str(where), "-n", where.namespace, "--since", "24h"]))
+        return Next(text, command_line("kybern", "logs", str(where), "-n", where.namespace, "--since", "24h"))
     return Next(text, kubectl(where.namespace, "logs", pod, *options))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -17,7 +16,7 @@ from kybern.api.types.base import Object
 from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState, Ports
 from kybern.explain.dispatch import diagnose, with_events
-from kybern.explain.formatting import ref
+from kybern.explain.formatting import command_line, ref
 from kybern.explain.kinds.finalizers import explain_blocked
 from kybern.explain.model import Diagnosis, State, fine
 from kybern.explain.owners import home
@@ -185,7 +184,7 @@ def home_of_pod(world: ClusterState, pod: Ref) -> Ref:
 
 def why(about: Ref) -> str:
     """The command that explains an object."""
-    return shlex.join(["kybern", "why", str(about), *(("-n", about.namespace) if about.namespace else ())])
+    return command_line("kybern", "why", str(about), *(("-n", about.namespace) if about.namespace else ()))
 
 
 def joined(results: Sequence[Result]) -> Iterator[Finding]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from kybern.explain import messages
-from kybern.explain.formatting import kubectl, sentence
+from kybern.explain.formatting import argument, kubectl, sentence
 from kybern.explain.owners import edit
 from kybern.findings import WEBHOOK, Finding, Next, Ref
 
@@ -61,7 +61,7 @@ def _security(case: _Case) -> Finding:
 
 def _priority(case: _Case) -> Finding:
     cause = f"There is no PriorityClass {case['name']}."
-    line = kubectl("", "create", "priorityclass", case["name"], "--value=1000")
+    line = kubectl("", "create", "priorityclass", argument(case["name"]), "--value=1000")
     about = Ref("PriorityClass", case["name"], case.where.namespace)
     return Finding("PriorityClassMissing", cause, Next("Create it, or name one that exists", line), about)
 
@@ -69,7 +69,7 @@ def _priority(case: _Case) -> Finding:
 def _account(case: _Case) -> Finding:
     namespace, name = case.where.namespace, case["name"]
     cause = f"There is no ServiceAccount {name} in namespace {namespace}."
-    line = kubectl(namespace, "create", "serviceaccount", name)
+    line = kubectl(namespace, "create", "serviceaccount", argument(name))
     return Finding("ServiceAccountMissing", cause, Next("Create it, or name one that exists", line))
 
 
@@ -95,9 +95,7 @@ def _policy(case: _Case) -> Finding:
 def _terminating(case: _Case) -> Finding:
     namespace = case.where.namespace
     cause = f"Namespace {namespace} is being deleted, so nothing new is created in it."
-    return Finding(
-        "NamespaceTerminating", cause, Next("Use another namespace", f"kybern why {Ref('Namespace', namespace)}")
-    )
+    return Finding("NamespaceTerminating", cause, Next("Use another namespace", f"kybern why namespace/{namespace}"))
 
 
 _CASES: tuple[tuple[str, Callable[[_Case], Finding]], ...] = (

@@ -14,7 +14,7 @@ from kybern.api.types import Secret
 from kybern.api.types.gateways import GatewaySpec
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import kubectl, sentence, several
+from kybern.explain.formatting import argument, kubectl, sentence, several
 from kybern.findings import Finding, Next, Ref
 from kybern.tls_secrets import MAX_PEM_BYTES
 
@@ -59,7 +59,7 @@ def _mismatch(world: ClusterState, about: Ref, named: Iterable[tuple[str, Sequen
     secret, names = wrong[host]
     others = sentence(several(sorted(names)), 200) if names else "no host"
     cause = f"The certificate in Secret {secret} is for {others}, not for {host}, so clients refuse it."
-    line = kubectl(about.namespace, "create", "secret", "tls", secret, "--cert=FILE", "--key=FILE")
+    line = kubectl(about.namespace, "create", "secret", "tls", argument(secret), "--cert=FILE", "--key=FILE")
     step = Next("Correct the host, or replace it", f"{line} --dry-run=client -o yaml | kubectl replace -f -")
     yield Finding("CertificateUnusable", cause, step, about)
 

@@ -16,7 +16,7 @@ from kybern.api.types import ConfigMap, Secret, acme
 from kybern.api.types.gateways import GatewaySpec
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, kubectl
+from kybern.explain.formatting import ago, argument, kubectl
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.key import Key
 from kybern.tls_secrets import MAX_PEM_BYTES
@@ -70,7 +70,7 @@ def _of_secrets(world: ClusterState, keys: Iterable[Key]) -> Iterator[Finding]:
         if secret is None:
             continue
         renewed = _CERT_MANAGER in secret.metadata.annotations
-        line = kubectl(key.namespace, "create", "secret", "tls", key.name, "--cert=FILE", "--key=FILE")
+        line = kubectl(key.namespace, "create", "secret", "tls", argument(key.name), "--cert=FILE", "--key=FILE")
         step = Next("Replace it", f"{line} --dry-run=client -o yaml | kubectl replace -f -")
         if renewed:
             step = Next("See why cert-manager does not renew it", kubectl(key.namespace, "describe", "certificates"))

@@ -10,7 +10,7 @@ from kybern.api.types import Container, ContainerStatus, Event, Pod
 from kybern.api.types.pods import Probe, StateTerminated
 from kybern.explain import messages
 from kybern.explain.cluster_state import ClusterState, when
-from kybern.explain.formatting import ago, kubectl, limit_of, sentence
+from kybern.explain.formatting import ago, argument, kubectl, limit_of, sentence
 from kybern.explain.kinds.images import image_problem
 from kybern.explain.kinds.volumes import driver_missing, volume_problem
 from kybern.explain.owners import edit, read_log, set_in
@@ -115,13 +115,13 @@ def configuration(message: str, where: Ref) -> Finding:
     if matched := messages.search(_KEY, message):
         kind, name, key = matched["kind"], matched["name"], matched["key"]
         cause = f"{kind} {name} has no key {key}."
-        line = kubectl(namespace, "edit", f"{kind.lower()}/{name}")
+        line = kubectl(namespace, "edit", f"{kind.lower()}/{argument(name)}")
         step = Next(f"Add the key, or name one that {name} has", line)
         return Finding("KeyMissing", cause, step, Ref(kind, name, namespace))
     if matched := messages.search(_OBJECT, message):
         kind = "Secret" if matched["kind"].lower() == "secret" else "ConfigMap"
         words = ("secret", "generic") if kind == "Secret" else ("configmap",)
-        line = kubectl(namespace, "create", *words, matched["name"], "--from-literal=KEY=VALUE")
+        line = kubectl(namespace, "create", *words, argument(matched["name"]), "--from-literal=KEY=VALUE")
         cause = f"There is no {kind} {matched['name']} in namespace {namespace}."
         step, about = (
             Next("Create it, or fix its name in the pod template", line),

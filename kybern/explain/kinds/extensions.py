@@ -23,7 +23,7 @@ from kybern.api.types import Service
 from kybern.api.types.base import Object, View
 from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, count, kubectl, ref
+from kybern.explain.formatting import ago, argument, count, kubectl, ref
 from kybern.explain.kinds.finalizers import explain_terminating
 from kybern.explain.kinds.generic import explain_any
 from kybern.explain.kinds.services import explain_service, ready_endpoints
@@ -95,7 +95,7 @@ def _outage(world: ClusterState, target: _ServiceReference | None, owner: Ref) -
     state = explain_service(world, service).state
     if state is State.FINE:
         return None
-    step = Next("See why, and repair its server", f"kybern why service/{target.name} -n {target.namespace}")
+    step = Next("See why, and repair its server", f"kybern why service/{argument(target.name)} -n {target.namespace}")
     return _Outage(f"{named} has no ready endpoints", step, starting=state is State.WAITING)
 
 

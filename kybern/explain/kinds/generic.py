@@ -7,7 +7,7 @@ from kybern.api.types import Pod
 from kybern.api.types.base import Condition
 from kybern.explain import messages
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import count, kubectl, ref, sentence
+from kybern.explain.formatting import argument, count, kubectl, ref, sentence
 from kybern.explain.kinds.admission import by_admission
 from kybern.explain.kinds.ignored import warnings_about
 from kybern.explain.kinds.pods import explain_pods
@@ -68,7 +68,7 @@ def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
             f"It scales on {amount} usage as a percentage of the request, "
             f"and container {which} of {kind} {name} requests none."
         )
-        step = set_in(ref(scaled), "Set a request", "resources", "-c", which, f"--requests={amount}=AMOUNT")
+        step = set_in(ref(scaled), "Set a request", "resources", "-c", argument(which), f"--requests={amount}=AMOUNT")
         return broken(about, "cannot compute utilization", Finding("NoRequest", cause, step))
     for condition_type in ("AbleToScale", "ScalingActive"):
         condition = scaler.condition(condition_type)
@@ -133,7 +133,7 @@ def _unblocking(world: ClusterState, message: str) -> Next:
     ):
         return Next("Repair the conversion webhook", f"kybern why crd/{resource.qualified}")
     if named := messages.search(r"APIService ([\w.-]+) does not answer", message):
-        return Next("Repair its server, or delete the APIService", f"kybern why apiservice/{named[1]}")
+        return Next("Repair its server, or delete the APIService", f"kybern why apiservice/{argument(named[1])}")
     if "webhook" in message or "AdmissionPolicy" in message:
         kinds = "validatingwebhookconfigurations,mutatingwebhookconfigurations,validatingadmissionpolicybindings"
         return Next("Repair the webhook or policy, or let it admit the deletion", f"kubectl get {kinds}")

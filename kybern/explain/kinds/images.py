@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import shlex
 from collections.abc import Sequence
 
 from kybern.api.helpers import pull_faults
 from kybern.api.helpers.pull_faults import PullFault
 from kybern.api.types import Container, Event
 from kybern.explain import legacy
-from kybern.explain.formatting import kubectl, sentence
+from kybern.explain.formatting import argument, command_line, kubectl, sentence
 from kybern.explain.owners import edit, set_in
 from kybern.findings import IMAGE, REGISTRY, Finding, Next, Ref
 from kybern.images import references
@@ -51,7 +50,7 @@ def _reported(events: Sequence[Event], message: str) -> PullFault | None:
 
 
 def _of_pushed(fault: PullFault, image: str, why: str, namespace: str) -> Finding | None:
-    push, about = f"kybern image push {shlex.quote(image)}", Ref(IMAGE, image, namespace)
+    push, about = command_line("kybern", "image", "push", argument(image)), Ref(IMAGE, image, namespace)
     if fault.reason == "NotResolved":
         step = Next("Look at the masters", "kybern status")
         return Finding("ImageNotResolved", f"Image {image} waits: {why}.", step, Ref(REGISTRY, "cluster", namespace))
@@ -81,7 +80,9 @@ def _of_registry(fault: PullFault, image: str, why: str, namespace: str) -> Find
             line = f"{secret} && {_configure(host, 'ca_secret=NAME')}"
             return Finding("RegistryCAUntrusted", cause, Next("Give the cluster the CA that signed it", line), about)
         case "WithoutTLS":
-            step = Next("Give it a certificate, or allow plain HTTP", _configure(host, f"mirrors=http://{host}"))
+            step = Next(
+                "Give it a certificate, or allow plain HTTP", _configure(host, f"mirrors=http://{argument(host)}")
+            )
             return Finding("RegistryWithoutTLS", f"The registry {host} answers without TLS: {why}.", step, about)
         case "RateLimited":
             step = Next("Wait, or give the cluster a login or a mirror for it", _configure(host, "mirrors=URL"))
@@ -127,16 +128,18 @@ def _of_login(fault: PullFault, image: str, why: str, namespace: str) -> Finding
 
 
 def _create_login(namespace: str, name: str, host: str) -> str:
-    return f"{kubectl(namespace, 'create', 'secret', 'docker-registry', name, f'--docker-server={host}')} {_LOGIN}"
+    line = kubectl(namespace, "create", "secret", "docker-registry", argument(name), f"--docker-server={host}")
+    return f"{line} {_LOGIN}"
 
 
 def _configure(host: str, setting: str) -> str:
-    return f"kybern config set {shlex.quote(f'registries.{host}.{setting}')}"
+    return command_line("kybern", "config", "set", f"registries.{argument(host)}.{setting}")
 
 
 def _by_hand(image: str) -> Next:
     return Next(
-        "On the node, try the pull by hand (with crictl if it has no Docker)", f"docker pull {shlex.quote(image)}"
+        "On the node, try the pull by hand (with crictl if it has no Docker)",
+        command_line("docker", "pull", argument(image)),
     )
 
 
@@ -149,4 +152,5 @@ def _registry(image: str) -> str:
 def _or_push(image: str) -> str:
     """A name without a registry is often that of an image which was built locally."""
     is_local = _registry(image) == references.DEFAULT_DOMAIN and not image.startswith("docker.io/") and "@" not in image
-    return f" If you built it yourself, `kybern image push {image}` sends it to the cluster." if is_local else ""
+    hint = f" If you built it yourself, `kybern image push {argument(image)}` sends it to the cluster."
+    return hint if is_local else ""

@@ -8,7 +8,7 @@ from kybern.api.helpers.backups import drills
 from kybern.api.helpers.schedules import FAILED_RUN, check, due
 from kybern.api.kinds.batch import JOBS
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, count, kubectl, ref, sentence
+from kybern.explain.formatting import ago, command_line, count, kubectl, ref, sentence
 from kybern.explain.kinds.admission import refused
 from kybern.explain.kinds.pods import explain_pods
 from kybern.explain.kinds.workloads import pods_of
@@ -41,7 +41,7 @@ def explain_job(world: ClusterState, job: AnyObject) -> Diagnosis:
         own = Finding(f"Job{failed.reason}", f"Job {job.name} has failed: {why}.", step, about)
         # A deadline, and failures under restartPolicy OnFailure, make the controller delete them.
         if not pods and (lines := world.kept_log(job)):
-            command = f"kybern logs {about} -n {job.namespace} --since 3d"
+            command = command_line("kybern", "logs", str(about), "-n", job.namespace, "--since", "3d")
             own = replace(
                 own, lines=lines, next=Next("Read its pods' logs, fix the error and recreate the Job", command)
             )
@@ -106,7 +106,10 @@ def explain_cron_job(world: ClusterState, cron: AnyObject) -> Diagnosis:
         return broken(about, "its last finished Job has failed, and no later one is done", explain_job(world, finished))
     if (failed := cron.metadata.annotations.get(FAILED_RUN)) and world.missing(JOBS, failed, cron.namespace):
         cause = f"No run of CronJob {cron.name} has succeeded since Job {sentence(failed, 63)} failed."
-        step = Next("Read the logs and fix the error", f"kybern logs {about} -n {cron.namespace} --since 3d")
+        step = Next(
+            "Read the logs and fix the error",
+            command_line("kybern", "logs", str(about), "-n", cron.namespace, "--since", "3d"),
+        )
         return broken(about, "its last run has failed", Finding("RunFailed", cause, step, about))
     if (missed := missed_run(cron, world.now)) is not None:
         return broken(about, "has not started its last run", missed, *([below] if below is not None else []))

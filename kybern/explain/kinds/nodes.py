@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from datetime import datetime
 
 from kybern.api import selectors
@@ -14,7 +13,7 @@ from kybern.api.types import Node, Pod
 from kybern.api.types.ingresses import proxy_problem
 from kybern.api.types.network import NETWORK_DEGRADED
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, count, ref, sentence, several
+from kybern.explain.formatting import ago, command_line, count, ref, sentence, several
 from kybern.explain.model import Diagnosis, State, also, broken, fine
 from kybern.findings import Finding, Next, Severity
 
@@ -162,6 +161,6 @@ def _budget(world: ClusterState, pod: Pod) -> Finding | None:
         cause = (
             f"Pod {pod.name} cannot be evicted: the disruption budget {budget.name} currently allows no disruptions."
         )
-        step = Next("See why it allows none", f"kybern why pdb/{shlex.quote(budget.name)} -n {pod.namespace}")
+        step = Next("See why it allows none", command_line("kybern", "why", f"pdb/{budget.name}", "-n", pod.namespace))
         return Finding("BudgetHolds", cause, step, ref(budget))
     return None

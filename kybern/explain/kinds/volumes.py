@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from datetime import timedelta
 
@@ -14,7 +13,7 @@ from kybern.api.kinds.storage import CSI_NODES, STORAGE_CLASSES
 from kybern.api.types import Pod
 from kybern.explain import legacy
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, kubectl, ref, sentence, several
+from kybern.explain.formatting import ago, argument, command_line, kubectl, ref, sentence, several
 from kybern.explain.kinds import backups
 from kybern.explain.kinds.finalizers import explain_terminating
 from kybern.explain.model import Diagnosis, State, broken, fine, waiting
@@ -51,16 +50,18 @@ def finding_of(fault: VolumeFault) -> Finding:
     if fault.reason == "VolumeDataMissing":
         cause = f"The data of volume {fault.volume} is missing: {fault.found}."
         step = f"Mount its disk or restore the directory. Only to accept the loss and start with {fault.instead}"
-        line = kubectl("", "annotate", "pv", fault.volume, "--overwrite", f"{ACCEPT_DATA_LOSS}={fault.identity}")
+        line = kubectl(
+            "", "annotate", "pv", argument(fault.volume), "--overwrite", f"{ACCEPT_DATA_LOSS}={fault.identity}"
+        )
         return Finding("VolumeDataMissing", cause, Next(step, line))
     if fault.reason == "VolumeElsewhere":
         cause = f"Volume {fault.volume} is not on node {fault.node}: the node does not match its node affinity."
         step = "Recreate the pod without nodeName, or on the node that the volume names"
-        return Finding("VolumeElsewhere", cause, Next(step, kubectl("", "describe", "pv", fault.volume)))
+        return Finding("VolumeElsewhere", cause, Next(step, kubectl("", "describe", "pv", argument(fault.volume))))
     if fault.reason == "VolumeNotMounted":
         namespace, _, claim = fault.claim.partition("/")
         cause = f"The replicated volume of {claim} is not mounted on node {fault.node}: {sentence(fault.found, 500)}."
-        line = shlex.join(["kybern", "why", f"pvc/{claim}", "-n", namespace])
+        line = command_line("kybern", "why", f"pvc/{claim}", "-n", namespace)
         return Finding("VolumeNotMounted", cause, Next("See what the volume needs", line))
     cause = f"The file system of {fault.path} does not answer on the pod's node."
     step = "Bring its server or disk back, and the pod starts by itself. On the node, see what is mounted"

@@ -17,7 +17,7 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.pull_faults import PullFault
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod, Secret
-from kybern.explain.formatting import kubectl
+from kybern.explain.formatting import argument, kubectl
 from kybern.findings import Finding, Next, Ref
 from kybern.key import Key
 from node.agent.api_sources import registry_logins
@@ -306,7 +306,7 @@ class ImageManager:
                 self._unusable.discard(key)
                 continue
             cause = f"The pull secret {key.name} has the wrong type or cannot be read, so pulls do without it."
-            line = kubectl(key.namespace, "get", "secret", key.name)
+            line = kubectl(key.namespace, "get", "secret", argument(key.name))
             step = Next("Make it again with `kubectl create secret docker-registry`. To see its type", line)
             found.append(warning("PullSecretUnusable", cause, step, Ref("Secret", key.name, key.namespace)))
         return found

@@ -130,7 +130,7 @@ async def test_an_image_name_stays_one_word_of_the_suggested_command() -> None:
     waiting = {"name": "c", "state": {"waiting": {"reason": "RegistryUnavailable"}}}
     spec = {"nodeName": "n", "containers": [{"name": "c", "image": "app; date"}]}
     finding = await finding_for(spec, {"phase": "Pending", "containerStatuses": [waiting]})
-    assert finding.next.command == "docker pull 'app; date'"
+    assert finding.next.command == "docker pull NAME"
 
 
 def with_pod(status, *events) -> Cluster:

@@ -7,8 +7,9 @@ import pytest
 from kybern.api.resources import EVENTS, PODS
 from kybern.api.types import Pod, decode
 from kybern.explain.cluster_state import ClusterState, Facts
+from kybern.explain.formatting import kubectl
 from kybern.explain.kinds.admission import by_admission
-from kybern.explain.kinds.containers import container_problem
+from kybern.explain.kinds.containers import configuration, container_problem
 from kybern.findings import Ref
 from tests.unit.kybern.explain.test_failures import READY, with_pod
 
@@ -66,3 +67,14 @@ async def test_findings_for_alerts_have_no_arguments_of_a_probe(probe: dict, sho
     assert shown in str(finding)
     assert "marker" not in str(finding)
     assert "marker" in str((await cluster.why("pod", "p")).finding)
+
+
+@pytest.mark.parametrize("name", ["--namespace=kube-system", "-A", "a\x03b", "a b", "a" * 2000], ids=lambda n: n[:9])
+def test_a_secret_name_from_a_pod_spec_adds_nothing_to_the_next_command(name: str) -> None:
+    command = configuration(f'secret "{name}" not found', WHERE).next.command
+    assert command == "kubectl -n default create secret generic NAME --from-literal=KEY=VALUE"
+
+
+def test_a_command_has_no_control_characters() -> None:
+    assert kubectl("shop", "edit", "role/a\x03b\n") == "kubectl -n shop edit NAME"
+    assert kubectl("shop", "edit", "role/a;b") == "kubectl -n shop edit 'role/a;b'"

@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from kybern import atomic_file
+from kybern.api.syntax.file_names import FileName, below
 from kybern.backoff import Backoff
 from kybern.backups.errors import BackupError
 from kybern.findings import Finding, Next, Ref
@@ -205,7 +206,7 @@ class Hooks:
             await self._blocking(lambda: processes.kill_orphans(container_id, pids))
 
     def _file(self, pod_uid: str) -> Path:
-        return self._folder / f"{pod_uid}.json"
+        return below(self._folder, FileName(f"{pod_uid}.json"))
 
     async def _settle(self, owed: _PendingHook, *, pre_may_run: bool) -> None:
         """Run a post-hook. One that fails is reported; one that cannot run yet is tried again later."""

@@ -25,6 +25,7 @@ from kybern import atomic_file
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.volume_binding import unique_name
+from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Node, Pod, decode
 from kybern.api.types.pods import Volume
 from kybern.pb.csi import csi_pb2 as pb
@@ -363,23 +364,23 @@ class CsiVolumes:
     # --- places
 
     def _pod(self, uid: str) -> Path:
-        return self._root / "pods" / uid / "volumes" / "kubernetes.io~csi"
+        return below(self._root / "pods", FileName(uid)) / "volumes" / "kubernetes.io~csi"
 
     def _target(self, uid: str, volume_spec: CsiVolumeSpec) -> Path:
         if volume_spec.block:
-            return self._root / _PLUGINS / "volumeDevices" / "publish" / volume_spec.name / uid
-        return self._pod(uid) / volume_spec.name / "mount"
+            return below(self._root / _PLUGINS / "volumeDevices/publish", FileName(volume_spec.name), FileName(uid))
+        return below(self._pod(uid), FileName(volume_spec.name)) / "mount"
 
     def _staged(self, volume_spec: CsiVolumeSpec) -> Path:
         if volume_spec.block:
-            return self._root / _PLUGINS / "volumeDevices" / "staging" / volume_spec.name
+            return below(self._root / _PLUGINS / "volumeDevices/staging", FileName(volume_spec.name))
         digest = hashlib.sha256(volume_spec.handle.encode()).hexdigest()
-        return self._root / _PLUGINS / volume_spec.driver / digest / "globalmount"
+        return below(self._root / _PLUGINS, FileName(volume_spec.driver), FileName(digest)) / "globalmount"
 
     def _save_volume_data(
         self, uid: str, volume_spec: CsiVolumeSpec, target: Path, staged: Path | None, attached: bool
     ) -> None:
-        folder = self._pod(uid) / volume_spec.name
+        folder = below(self._pod(uid), FileName(volume_spec.name))
         for path in (folder, target.parent, *([staged] if staged is not None else [])):
             # Not `exist_ok`, whose stat would hang on a staged volume whose server is down.
             atomic_file.make_directories(path.parent)

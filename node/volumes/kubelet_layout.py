@@ -10,6 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types.pods import Volume
 from node.volumes.interface import Mounter, VolumeError
 
@@ -50,7 +51,7 @@ class KubeletLayout:
         Raises:
             OSError: when the disk refuses.
         """
-        (self._pods / uid).mkdir(_MODE, parents=True, exist_ok=True)
+        below(self._pods, FileName(uid)).mkdir(_MODE, parents=True, exist_ok=True)
 
     def show(self, uid: str, place: str, source: Path) -> None:
         """Let a place in the pod's folder lead to a volume's directory or device, and no longer to an earlier one.
@@ -58,7 +59,7 @@ class KubeletLayout:
         Raises:
             VolumeError, OSError: when that fails. The place is then missing, so no tool takes it for an empty volume.
         """
-        target = self._pods / uid / place
+        target = below(self._pods, FileName(uid), *map(FileName, place.split("/")))
         with suppress(OSError):
             if target.samefile(source):
                 return
@@ -84,9 +85,9 @@ class KubeletLayout:
         Raises:
             VolumeError: when something cannot be unmounted.
         """
-        root = self._pods / uid
+        root = below(self._pods, FileName(uid))
         for name in (*_OF_POD.values(), LOCAL, NFS, *_DEVICES):
-            folder = root / name
+            folder = below(root, *map(FileName, name.split("/")))
             with suppress(OSError):
                 entries = list(folder.iterdir())
                 self._mounter.unmount_below(folder)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from kybern.api.syntax.file_names import FileName, below
 from node.runtime.interface import Mount
 from node.volumes import sub_path
 from node.volumes.interface import VolumeError
@@ -24,7 +25,8 @@ def make_mount_points(outer: Mount, mounts: Sequence[Mount]) -> None:
         part = _place(inner).relative_to(_place(outer))
         try:
             with sub_path.opened(outer.host_path, str(part.parent)) as folder, suppress(FileExistsError):
-                (Path.mkdir if inner.host_path.is_dir() else Path.touch)(folder / part.name, exist_ok=False)
+                create = Path.mkdir if inner.host_path.is_dir() else Path.touch
+                create(below(folder, FileName(part.name)), exist_ok=False)
         except (VolumeError, OSError) as error:
             raise VolumeError(f"cannot create the mount point {inner.container_path}: {error}") from error
 

@@ -9,6 +9,7 @@ import os
 from pathlib import Path
 
 from kybern import atomic_file
+from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Container as ContainerSpec
 from kybern.linux import open_regular
 
@@ -34,12 +35,12 @@ def write_etc(pod_dir: Path, *, hosts: str, resolv: str, hostname: str) -> dict[
                 file.truncate()
                 file.write(content)
             os.fchmod(file.fileno(), 0o644)
-    return {f"/etc/{name}": etc / name for name in files}
+    return {f"/etc/{name}": below(etc, FileName(name)) for name in files}
 
 
 def message_path(pod_dir: Path, name: str, attempt: int) -> Path:
     """The file that one attempt of a container may leave a message in."""
-    return pod_dir / "containers" / name / str(attempt)
+    return below(pod_dir / "containers", FileName(name), FileName(str(attempt)))
 
 
 def make_message_file(pod_dir: Path, name: str, attempt: int) -> Path:
@@ -73,17 +74,17 @@ def falls_back_to_logs(spec: ContainerSpec | None, exit_code: int | None) -> boo
 
 def record_stop_reason(pod_dir: Path, container_id: str, why: str) -> None:
     """Remember that the agent itself stops a container, so that the next agent knows it too."""
-    atomic_file.write(pod_dir / "stopped" / container_id, why.encode())
+    atomic_file.write(below(pod_dir / "stopped", FileName(container_id)), why.encode())
 
 
 def remove_stop_reason(pod_dir: Path, container_id: str) -> None:
     """The container is gone."""
-    (pod_dir / "stopped" / container_id).unlink(missing_ok=True)
+    below(pod_dir / "stopped", FileName(container_id)).unlink(missing_ok=True)
 
 
 def set_post_start_pending(pod_dir: Path, container_id: str, pending: bool) -> None:
     """Remember whether a container's postStart hook has yet to succeed, so that the next agent knows it too."""
-    path = pod_dir / "post-start" / container_id
+    path = below(pod_dir / "post-start", FileName(container_id))
     if pending:
         atomic_file.write(path, b"")
     else:

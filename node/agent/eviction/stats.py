@@ -15,6 +15,7 @@ from pathlib import Path
 
 from typing_extensions import override
 
+from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod
 from kybern.config.rules.thresholds import IMAGE_DISK, IMAGE_INODES, MEMORY, NODE_DISK, NODE_INODES, PIDS
 from node.agent.eviction.files import FileCount, count_in_turns
@@ -138,11 +139,12 @@ class NodeStatsProvider(StatsProvider):
             for pod in pods:
                 root = self._volumes.pod_dir(pod.uid)
                 on_disk = [v.name for v in pod.spec.volumes if v.empty_dir is not None and not v.empty_dir.medium]
-                volumes = {name: root / "volumes" / name for name in on_disk}
+                volumes = {name: below(root / "volumes", FileName(name)) for name in on_disk}
                 # Containers can write /etc/hosts and their termination logs too. No volume has such a name.
-                volumes = {f"/{name}": root / name for name in ("etc", "containers")} | volumes
+                volumes = {f"/{name}": below(root, FileName(name)) for name in ("etc", "containers")} | volumes
                 layers = [(c, _writable_layer(pids.get(c.id, 0), known)) for c in containers[pod.uid]]
-                images = [p for v in pod.spec.volumes if v.image for p in directories_of(root / "volumes" / v.name)]
+                of_images = [below(root / "volumes", FileName(v.name)) for v in pod.spec.volumes if v.image]
+                images = [path for volume in of_images for path in directories_of(volume)]
                 roots = dict.fromkeys([*volumes.values(), *(layer for _, layer in layers if layer), *images])
                 counted.append(_PodFiles(pod, layers, volumes, images, FileCount(roots)))
             deadline = time.monotonic() + COUNT_TIMEOUT

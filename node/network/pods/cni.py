@@ -23,6 +23,7 @@ import msgspec
 from typing_extensions import override
 
 from kybern import atomic_file
+from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod
 from kybern.config.models import DockerRuntime, NodeConfig
 from kybern.document import Document
@@ -193,7 +194,7 @@ class CniWiring(Wiring):
         return answer
 
     def _file(self, sandbox: str) -> Path:
-        return self._records / f"{sandbox}.json"
+        return below(self._records, FileName(f"{sandbox}.json"))
 
     def _write(self, sandbox: str, record: _Record) -> None:
         # A plugin's configuration may hold credentials.

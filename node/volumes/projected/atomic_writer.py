@@ -16,6 +16,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
+from kybern.api.syntax.file_names import FileName, below
 from kybern.linux import open_regular
 from node.volumes import sub_path
 from node.volumes.fs import tree
@@ -59,7 +60,7 @@ def write(root: Path, files: Mapping[str, FileEntry]) -> bool:
     for name, entry in files.items():
         path = PurePosixPath(fresh, name)
         with sub_path.opened(root, str(path.parent)) as folder:
-            _write_file(folder / path.name, entry)
+            _write_file(below(folder, FileName(path.name)), entry)
     pointer = root / _NEW
     pointer.unlink(missing_ok=True)
     pointer.symlink_to(fresh)
@@ -113,12 +114,12 @@ def _write_file(path: Path, entry: FileEntry) -> None:
 
 
 def _link(root: Path, files: Mapping[str, FileEntry]) -> None:
-    visible_names = {PurePosixPath(name).parts[0] for name in files}
+    visible_names = {FileName(PurePosixPath(name).parts[0]) for name in files}
     for name in visible_names:
-        link = root / name
+        link = below(root, name)
         # The name may be taken by the mount point of another volume, which hides the key anyway.
         if not os.path.lexists(link):
-            link.symlink_to(Path(DATA) / name)
+            link.symlink_to(below(Path(DATA), name))
     for path in root.iterdir():
         if path.is_symlink() and path.name not in visible_names and not path.name.startswith(".."):
             path.unlink()

@@ -53,6 +53,8 @@ def of_gateway(world: ClusterState, gateway: AnyObject) -> Iterator[Finding]:
         status.get("name")
         for status in (statuses if isinstance(statuses, list) else ())
         if (condition := AnyObject(status=status).condition("ResolvedRefs")) is not None and condition.true
+        # An older status is about other references, and stays if the Gateway's class no longer has a controller.
+        if condition.observed_generation == gateway.metadata.generation
     }
     keys = (
         Key(reference.namespace or about.namespace, reference.name)

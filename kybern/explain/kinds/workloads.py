@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from kybern.api import wellknown
 from kybern.api.resources import NODES, PODS, REPLICA_SETS
+from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Node, Pod
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.formatting import count, kubectl, ref
@@ -74,7 +75,7 @@ def _with_rollback(verdict: Diagnosis, about: Ref) -> Diagnosis:
 
 def _revision(owner: AnyObject) -> int:
     text = owner.metadata.annotations.get(wellknown.ANNOTATION_DEPLOYMENT_REVISION, "")
-    return int(text) if text.isdecimal() else 0
+    return parse_count(text)
 
 
 def _paused(deployment: AnyObject, about: Ref, newest: AnyObject | None, desired: int) -> Diagnosis:

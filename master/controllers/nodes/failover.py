@@ -66,7 +66,7 @@ def _last_applied_tolerations(pod: Pod) -> set[Toleration]:
         return _stated_tolerations(
             msgspec.json.decode(pod.metadata.annotations.get(wellknown.ANNOTATION_LAST_APPLIED, "{}"))
         )
-    except (msgspec.DecodeError, AttributeError):
+    except (msgspec.DecodeError, AttributeError, RecursionError):
         # The annotation is the user's text.
         return set()
 

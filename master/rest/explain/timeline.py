@@ -11,9 +11,10 @@ from kybern.api import offload, selectors
 from kybern.api.errors import StatusError, bad_request
 from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, REPLICA_SETS, STATEFUL_SETS
 from kybern.api.resources import ENDPOINT_SLICES, EVENTS, LEASES, PODS, Resource
+from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Event, Pod
 from kybern.api.types.base import Object, decode
-from kybern.api.wellknown import ANNOTATION_DEPLOYMENT_REVISION
+from kybern.api.wellknown import ANNOTATION_DEPLOYMENT_REVISION, ANNOTATION_TENANT_EVENT
 from kybern.client.interface import Past
 from kybern.clock import Clock, rfc3339_micro
 from kybern.explain.cluster_state import AnyObject
@@ -116,7 +117,7 @@ class TimelineBuilder:
         ]
         newest = max(
             owned,
-            key=lambda s: int(s.metadata.annotations.get(ANNOTATION_DEPLOYMENT_REVISION, "0")),
+            key=lambda s: parse_count(s.metadata.annotations.get(ANNOTATION_DEPLOYMENT_REVISION, "")),
             default=None,
         )
         if newest is None:
@@ -163,7 +164,7 @@ class TimelineBuilder:
             return {}
         by_pod: dict[str, list[Event]] = {}
         for event in await _decoded(listed.items, Event):
-            if event.involved_object.uid in uids:
+            if event.involved_object.uid in uids and ANNOTATION_TENANT_EVENT not in event.metadata.annotations:
                 by_pod.setdefault(event.involved_object.uid, []).append(event)
         return by_pod
 

@@ -145,6 +145,9 @@ class MirrorPodManager(StatusManager):
 
     async def _remove(self, pod: Pod) -> None:
         self._statuses.forget(pod.uid)
+        if pod.deleting and pod.metadata.finalizers and not pod.metadata.deletion_grace_period_seconds:
+            # Only a finalizer holds the pod. Any user can create such pods, and each would cost a request per sync.
+            return
         try:
             await self._api.delete(
                 resources.PODS, pod.name, pod.namespace, uid=pod.uid, grace_seconds=0, options=_OPTIONS

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from itertools import chain
 
+from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Pod
 
 INDEX = "batch.kubernetes.io/job-completion-index"
@@ -38,9 +39,4 @@ def write(indexes: Collection[int]) -> str:
 
 def of(pod: Pod) -> int:
     """The index of a pod; -1 when it has none."""
-    return _number(pod.metadata.annotations, INDEX)
-
-
-def _number(texts: Mapping[str, str], key: str) -> int:
-    value = texts.get(key, "")
-    return int(value) if value.isdecimal() else -1
+    return parse_count(pod.metadata.annotations.get(INDEX, ""), -1)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from kybern import backoff
 from kybern.api import wellknown
+from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Pod
 from kybern.api.types.workloads import Job, Uncounted
 from kybern.clock import is_from_the_future
@@ -135,7 +136,7 @@ class Attempt(NamedTuple):
 def attempt_of(pod: Pod) -> Attempt:
     """Which attempt at its index a pod is."""
     texts = (pod.metadata.annotations.get(key, "") for key in (FAILURES, IGNORED_FAILURES))
-    return Attempt(*(int(text) if text.isdecimal() else 0 for text in texts))
+    return Attempt(*map(parse_count, texts))
 
 
 def latest_by_index(job: Job, owned: Iterable[Pod]) -> Mapping[int, Pod]:

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import json
+from base64 import b64encode
+from datetime import timedelta
+
 import pytest
 
-from kybern.api.resources import EVENTS, PODS
+from kybern import pki
+from kybern.api.resources import BUILT_IN, EVENTS, PODS, Registry
 from kybern.api.types import Pod, decode
-from kybern.explain.cluster_state import ClusterState, Facts
+from kybern.api.types.base import ObjectMeta
+from kybern.explain.cluster_state import AnyObject, ClusterState, Facts
 from kybern.explain.formatting import kubectl
+from kybern.explain.kinds import certificates
 from kybern.explain.kinds.admission import by_admission
 from kybern.explain.kinds.containers import configuration, container_problem
 from kybern.findings import Ref
+from tests.unit.kybern.explain.clusters import THEN
 from tests.unit.kybern.explain.test_failures import READY, with_pod
 
 WHERE = Ref("Pod", "p", "default")
@@ -78,3 +86,19 @@ def test_a_secret_name_from_a_pod_spec_adds_nothing_to_the_next_command(name: st
 def test_a_command_has_no_control_characters() -> None:
     assert kubectl("shop", "edit", "role/a\x03b\n") == "kubectl -n shop edit NAME"
     assert kubectl("shop", "edit", "role/a;b") == "kubectl -n shop edit 'role/a;b'"
+
+
+@pytest.mark.parametrize(("generation", "reasons"), [(1, ["CertificateExpired"]), (2, [])])
+def test_a_gateway_status_grants_no_secret_that_was_named_later(generation: int, reasons: list[str]) -> None:
+    issued = THEN - timedelta(days=2)
+    expired = pki.issue(pki.new_ca("ca", issued), pki.Identity("bank"), issued, lifetime=timedelta(days=1))
+    secret = json.dumps({"data": {"tls.crt": b64encode(expired.cert_pem).decode()}}).encode()
+    tls = {"certificateRefs": [{"namespace": "bank", "name": "tls"}]}
+    resolved = {"type": "ResolvedRefs", "status": "True", "observedGeneration": 1}
+    gateway = AnyObject(
+        metadata=ObjectMeta("web", namespace="shop", generation=generation),
+        spec={"gatewayClassName": "none", "listeners": [{"name": "a", "port": 443, "protocol": "HTTPS", "tls": tls}]},
+        status={"listeners": [{"name": "a", "conditions": [resolved]}]},
+    )
+    world = ClusterState(Registry(BUILT_IN), THEN, Facts(), lambda _: secret)
+    assert [finding.reason for finding in certificates.of_gateway(world, gateway)] == reasons

@@ -164,3 +164,4 @@ nav:
       - design/runtime.md
       - design/scheduler.md
       - design/store.md
+      - design/tenants.md

@@ -1,0 +1,1 @@
+"""Checks of the source code that keep what tenants write away from paths, commands and slow patterns."""

@@ -6,6 +6,7 @@ adds and removes hold nothing, and everybody knows where to look first.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -18,6 +19,7 @@ COPIES = 2
 # A copy that was made while a node was away stays, or it would be made again at each of that node's reboots.
 MAX_COPIES = 3
 _DEFAULT_AGENT_PORT = 10250
+_FIRST_DOCKER_WITH_ZSTD = 23
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,14 @@ class Agent:
     address: str
     ready: bool = True
     architecture: str = ""
+    # Such as `docker://20.10.24`.
+    runtime: str = ""
+
+    @property
+    def unpacks_zstd(self) -> bool:
+        """Whether its runtime can unpack layers that are compressed with zstd, as far as that is known."""
+        docker = re.match(r"docker://([0-9]{1,4})\.", self.runtime)
+        return docker is None or int(docker[1]) >= _FIRST_DOCKER_WITH_ZSTD
 
     @property
     def target(self) -> AgentAddress:
@@ -67,9 +77,9 @@ def agents_of(nodes: Iterable[Node]) -> list[Agent]:
     for node in sorted((node for node in nodes if node.internal_ip), key=order):
         host = f"[{node.internal_ip}]" if ":" in node.internal_ip else node.internal_ip
         port = node.status.daemon_endpoints.kubelet_endpoint.port or _DEFAULT_AGENT_PORT
-        agents.append(
-            Agent(node.name, f"{host}:{port}", node.ready, node.metadata.labels.get("kubernetes.io/arch", ""))
-        )
+        architecture = node.metadata.labels.get("kubernetes.io/arch", "")
+        runtime = node.status.node_info.container_runtime_version
+        agents.append(Agent(node.name, f"{host}:{port}", node.ready, architecture, runtime))
     return agents
 
 

@@ -102,6 +102,11 @@ class ImageStore:
         if others := sorted({agent.architecture for agent in self.replicas.agents()} - built):
             hint = f"`docker build --platform linux/{others[0]}` builds for them"
             warnings.append(f"the image is for {', '.join(platforms)}, but there are {others[0]} nodes; {hint}")
+        unable = [agent.node for agent in self.replicas.agents() if not agent.unpacks_zstd]
+        layers = (layer for variant in image.variants for layer in variant.parsed().layers)
+        if unable and any(layer.media_type.endswith("zstd") for layer in layers):
+            hint = "build it with gzip, or upgrade Docker to version 23"
+            warnings.append(f"the image has zstd layers, which the Docker of node {unable[0]} cannot unpack; {hint}")
         return warnings
 
     async def listing(self) -> Sequence[ListedImage]:

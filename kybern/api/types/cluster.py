@@ -65,6 +65,7 @@ class NodeSystemInfo(View):
 
     boot_id: str = msgspec.field(default="", name="bootID")
     kubelet_version: str = ""
+    container_runtime_version: str = ""
 
 
 class AttachedVolume(View):

@@ -11,7 +11,7 @@ import pytest
 
 from kybern.api.errors import StatusError
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES
-from kybern.api.resources import SERVICE_ACCOUNTS
+from kybern.api.resources import NODES, SERVICE_ACCOUNTS
 from kybern.client.rest import Api
 from kybern.client.store import Put
 from kybern.errors import UserError
@@ -247,3 +247,16 @@ async def test_the_number_of_images_is_limited_but_a_tag_can_be_pushed_again(wor
     with pytest.raises(StatusError, match="which is the limit"):
         await world.push(saved("app:2", TWO))
     await world.push(saved("app:1", TWO))
+
+
+async def test_zstd_layers_get_a_warning_where_a_runtime_cannot_unpack_them(world):
+    packed = saved("app:1", b"\x28\xb5\x2f\xfd" + ONE)
+    for runtime, warned in (("docker://23.0.1", False), ("containerd://1.6.20", False), ("docker://20.10.24+d", True)):
+        status = {"status": {"nodeInfo": {"containerRuntimeVersion": runtime}}}
+        await world.client.patch(NODES, "n3", status, subresource="status")
+
+        async def is_right(warned=warned):
+            return ["node n3 cannot unpack" in text for text in (await world.push(packed)).warnings] == [True] * warned
+
+        await eventually_async(is_right, f"the push knows of {runtime}")
+    assert (await world.push(saved("app:2", ONE))).warnings == []

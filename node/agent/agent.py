@@ -33,6 +33,7 @@ from node.agent.eviction.stats import NodeStatsProvider
 from node.agent.images.cluster import ClusterImages
 from node.agent.images.gc import ImageGC
 from node.agent.images.manager import ImageManager
+from node.agent.images.own_images import OwnImages
 from node.agent.images.pull_records import PullRecords
 from node.agent.images.volumes import ImageVolumes
 from node.agent.log_keeper import LogKeeper
@@ -130,8 +131,9 @@ class Agent:
         self._build_registration(config, client, clock, informers, dependencies)
         records = PullRecords(config.data_dir / "image-pulls.json", dependencies.blocking)
         verify = config.image_pull_credentials_verification != "NeverVerify"
+        self._own_images = own = OwnImages(config.data_dir / "own-images.json", dependencies.blocking)
         self._images = ImageManager(
-            runtime, sources, records, dependencies.blocking, verify=verify, cluster=images, confined=confined
+            runtime, sources, records, dependencies.blocking, verify=verify, cluster=images, confined=confined, own=own
         )
         self._drivers = DriverRegistry(
             client, lambda: (config.name, self.registration.uid), config.kubelet_dir, dependencies.blocking
@@ -278,7 +280,9 @@ class Agent:
         stats_provider.pods_memory = self._allocatable.available
         blocking = dependencies.blocking
         self.storage_summary = StorageSummary(stats_provider, self._unfinished_pods, config.data_dir, clock, blocking)
-        self._image_gc = ImageGC(runtime, clock, stats_provider.image_usage, self._images.prune_records)
+        self._image_gc = ImageGC(
+            runtime, clock, stats_provider.image_usage, self._own_images, self._images.prune_records
+        )
         measure, limits = dependencies.measure or stats_provider, thresholds.parse("eviction", config.eviction)
 
         async def reclaim() -> None:

@@ -37,6 +37,11 @@ def is_relayed(name: str) -> bool:
     return name.startswith("127.0.0.1:") and f"/{RELAYED}" in name
 
 
+def is_named_by_agent(image: Image) -> bool:
+    """Whether an image has a name that only the agent gives."""
+    return bool(id_if_renamed(image)) or any(map(is_relayed, image.tags))
+
+
 def _internal(kind: str, reference: Reference) -> str:
     tag = reference.digest.replace(":", "-")[:128] or reference.tag
     # No host has an underscore, so two registries never get one name.

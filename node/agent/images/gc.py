@@ -1,4 +1,4 @@
-"""Removes images that nothing uses when the disk runs full."""
+"""Removes unused images when the disk runs full, but only those that the agent has pulled or run."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from datetime import datetime, timedelta
 
 from kybern.clock import Clock
+from node.agent.images.own_images import OwnImages
 from node.agent.state.failures import ActionError
+from node.images import names
 from node.runtime.interface import ContainerRuntimeError, Image, Runtime
 
 log = logging.getLogger(__name__)
@@ -43,10 +45,16 @@ class ImageGC:
     """`run` looks every five minutes."""
 
     def __init__(
-        self, runtime: Runtime, clock: Clock, usage: Usage, after: Callable[[], Awaitable[None]] | None = None
+        self,
+        runtime: Runtime,
+        clock: Clock,
+        usage: Usage,
+        own: OwnImages,
+        after: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """`after` is called after each periodic look."""
         self._after = after
+        self._own = own
         self._runtime = runtime
         self._clock = clock
         self._usage = usage
@@ -75,11 +83,15 @@ class ImageGC:
                     await self._wake.wait()
 
     async def collect(self, *, everything: bool = False) -> None:
-        """Look once; with `everything` all unused images go, however full the disk is."""
+        """Look once; with `everything` all of the agent's unused images go, however full the disk is."""
         now = self._clock.now()
+        # Before the listing, so that an image that arrives meanwhile does not count as gone.
+        known = await self._own.update()
         images = await self._runtime.images()
         containers = await self._runtime.containers()
         used = {c.image_id for c in containers} | {i.id for i in images for c in containers if c.image in i.tags}
+        own = await self._own.update(add=used, remove=known - {image.id for image in images})
+        images = [image for image in images if image.id in own or names.is_named_by_agent(image)]
         self._last_used = {i.id: now if i.id in used else min(now, self._last_used.get(i.id, now)) for i in images}
         taken, total = await self._usage()
         if not total or (taken < total * HIGH_THRESHOLD and not everything):

@@ -23,6 +23,7 @@ from kybern.key import Key
 from node.agent.api_sources import registry_logins
 from node.agent.confinement import IsConfined, nowhere
 from node.agent.images.cluster import ClusterImages
+from node.agent.images.own_images import OwnImages
 from node.agent.images.pull_records import PullIntent, PullRecords, name_of
 from node.agent.images.pull_secrets import Login, matching_logins
 from node.agent.state.failures import ActionError
@@ -83,7 +84,9 @@ class ImageManager:
         verify: bool = True,
         cluster: ClusterImages | None = None,
         confined: IsConfined = nowhere,
+        own: OwnImages | None = None,
     ) -> None:
+        self._own = own
         self._confined = confined
         self._cluster = cluster
         self._pull_image = cluster.pull if cluster is not None else runtime.pull_image
@@ -105,6 +108,18 @@ class ImageManager:
             ActionError: with reason ErrImagePull, ErrImageNeverPull, ImageInspectError or InvalidImageName.
             ContainerRuntimeError: when the runtime does not answer.
         """
+        return await self._noted(partial(self._find_or_pull, pod, spec, report, in_use))
+
+    async def _noted(self, get: Callable[[], Coroutine[Any, Any, Image]]) -> Image:
+        """Get an image, and note that the garbage collection may remove it."""
+        image = await get()
+        if self._own is not None:
+            await self._own.update(add=[image.id])
+        return image
+
+    async def _find_or_pull(
+        self, pod: Pod, spec: ContainerSpec, report: ReportPullEvent, in_use: Collection[str]
+    ) -> Image:
         try:
             normalize(spec.image)
             reference = parse(spec.image)
@@ -238,7 +253,8 @@ class ImageManager:
     async def _shared(self, key: tuple[str, str], pull: Callable[[], Coroutine[Any, Any, Image]]) -> Image:
         task = self._pulls.get(key)
         if task is None:
-            task = self._pulls[key] = asyncio.create_task(pull())
+            # The image is noted here too, because the pod may be gone when it arrives.
+            task = self._pulls[key] = asyncio.create_task(self._noted(pull))
             task.add_done_callback(lambda done: self._forget(key, done))
         # A pod that goes must not end the pull that another one waits for.
         return await asyncio.shield(task)

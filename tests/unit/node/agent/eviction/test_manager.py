@@ -142,7 +142,7 @@ def test_the_next_pod_is_evicted_once_the_last_is_cleaned_up_and_the_condition_s
 def test_disk_pressure_runs_image_gc_before_eviction(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         node.start()
-        node.runtime.add_image("old:1")
+        node.runtime.add_image("pushed.kybern.invalid/docker.io/library/old:1")
         node.pod("web")
         await node.running("web")
         await asyncio.sleep(600)

@@ -20,11 +20,13 @@ from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer
 from kybern.clock import run_virtual
 from node.agent.images.gc import ImageGC, images_to_remove
+from node.agent.images.own_images import OwnImages
 from node.agent.nodestatus.machine_info import Capacity, Pressure, os_image
 from node.agent.nodestatus.status import NodeHealth, conditions_of, resources_of
 from node.network.fake import UnwiredPodNetwork
 from node.network.interface import NetworkError
 from node.runtime.interface import Image
+from node.volumes.interface import run_inline
 from tests.unit.node.agent.bench import Bench, scenario
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -210,13 +212,16 @@ def test_image_gc_removes_the_least_recently_used_first() -> None:
 def test_image_gc_runs_only_above_the_high_threshold(tmp_path: Path) -> None:
     async def main() -> None:
         node = Bench(tmp_path)
-        node.runtime.add_image("old:1", size_bytes=100)
+        # The record cannot be written, as on a full disk.
+        (tmp_path / "unwritable").mkdir()
+        own = OwnImages(tmp_path / "unwritable", run_inline)
+        await own.update(add=[node.runtime.add_image("old:1", size_bytes=100).id])
         usage = [(50, 100)]
 
         async def measured() -> tuple[int, int]:
             return usage[0]
 
-        garbage = ImageGC(node.runtime, node.clock, measured)
+        garbage = ImageGC(node.runtime, node.clock, measured, own)
         await garbage.collect()
         await asyncio.sleep(600)
         await garbage.collect()

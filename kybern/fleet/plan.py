@@ -243,7 +243,7 @@ def _contradictions(machine: Machine) -> Iterator[Refusal]:
     if machine.host.address not in ("", member.address) and not machine.moves:
         yield Refusal(machine.host.ssh, f"it has joined at {member.address}, not at {machine.host.address}", remedy)
     if member.address_gone and member.role == MASTER:
-        otherwise = f"`kybern cluster remove {member.name}`, which deletes its data, and add it again"
+        otherwise = f"`kybern cluster remove {member.name}`, and add it again"
         if len(member.masters) == 1:
             otherwise = "`sudo kybern master set-address ADDRESS` there"
         problem = f"it is a master at {member.address}, and none of its interfaces has that address"

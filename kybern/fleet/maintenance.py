@@ -44,8 +44,8 @@ class Fleet:
     @property
     def members(self) -> list[Machine]:
         """Those that are in the cluster, under the name that the file gives them."""
-        cas = self.cluster.cas if self.cluster else frozenset()
-        return [m for m in self.machines if m.member and m.member.cas & cas and m.member.name == m.name]
+        members = (m for m in self.machines if m.member and m.member.name == m.name)
+        return [m for m in members if m.member and self.cluster and m.member.is_same_cluster(self.cluster)]
 
     @property
     def masters(self) -> list[Machine]:
@@ -121,7 +121,7 @@ def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostErr
         if member is None or role not in ("", member.role):
             problem = f"has not joined as a {role or 'machine'}: kybern cluster up"
         elif fleet.cluster is not None and machine not in fleet.members:
-            problem = f"it is {member.name} of {'this' if member.cas & fleet.cluster.cas else 'another'} cluster"
+            problem = f"it is {member.name} of {'this' if member.is_same_cluster(fleet.cluster) else 'another'} cluster"
         elif member.address_gone:
             problem = "none of its interfaces has that address: kybern cluster up"
         elif "upgrading" in machine.facts.flags:
@@ -215,7 +215,7 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
     fleet = Fleet(fleet.machines, plan.own_cluster(wanted.name, others) or fleet.cluster)
     found = leaving.facts.membership if leaving else None
     # Never reset a machine that is in another cluster, or that has taken over the address of this one.
-    resets = bool(found and fleet.cluster and found.cas & fleet.cluster.cas and found.name == name)
+    resets = bool(found and fleet.cluster and found.is_same_cluster(fleet.cluster) and found.name == name)
     staying = [machine for machine in fleet.masters if machine.name != name]
     if not staying and (resets or connections.failures or any(machine.member for machine in others)):
         remedy = "to end the cluster, run `sudo kybern reset` on each machine"

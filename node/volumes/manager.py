@@ -16,6 +16,7 @@ from typing import TypeVar
 
 from kybern.api import quantity
 from kybern.api.errors import StatusError
+from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod, PodSpec
 from kybern.api.types.pods import EmptyDirSource, ImageSource, Volume
 from kybern.clock import Clock
@@ -75,7 +76,7 @@ class VolumeManager:
         """The pod's directory."""
         if not uid or "/" in uid or uid.startswith("."):
             raise VolumeError(f"{uid!r} cannot be the uid of a pod")
-        return self._pods / uid
+        return below(self._pods, FileName(uid))
 
     async def known(self) -> set[str]:
         """The uids of the pods that have a directory."""
@@ -177,7 +178,7 @@ class VolumeManager:
             VolumeError: when it leads out of the volume.
             OSError: when it cannot be opened or created.
         """
-        target = self.pod_dir(uid) / "sub-paths" / container / str(index)
+        target = below(self.pod_dir(uid) / "sub-paths", FileName(container), FileName(str(index)))
         sub_path.pin(volume, part, target, self._mounter, create=not self.persistent.is_read_only(uid, volume))
         return target
 
@@ -213,7 +214,7 @@ class VolumeManager:
     # --- one volume
 
     def _volume_dir(self, uid: str, name: str) -> Path:
-        return self.pod_dir(uid) / "volumes" / name
+        return below(self.pod_dir(uid) / "volumes", FileName(name))
 
     async def _set_up_one(self, pod: Pod, volume: Volume) -> Path:
         if volume.host_path is not None:

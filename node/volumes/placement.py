@@ -33,6 +33,7 @@ from kybern.api.kinds.core.volumes import (
     VOLUME_HOLD,
     VOLUME_IDENTITY,
 )
+from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Node, Pod, decode
 from kybern.clock import Clock
 from node.volumes import identity
@@ -99,7 +100,7 @@ class Placement:
         def record() -> None:
             if exclusive and any(u.claim_uid == claim.uid and u.pod != pod.uid for u in read_uses(self._pods)):
                 raise VolumeError(f"claim {claim.name} is ReadWriteOncePod and already in use by another pod")
-            file = self._pods / pod.uid / "claims" / name
+            file = below(self._pods, FileName(pod.uid), FileName("claims"), FileName(name))
             if _read_use(file) != use:
                 # No fsync: a power cut ends the use too.
                 file.parent.mkdir(parents=True, exist_ok=True)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from kybern.api import quantity
+from kybern.api.helpers.backups import drills
 from kybern.api.types import Container, ContainerStatus, Event, Pod
 from kybern.api.types.pods import Probe, StateTerminated
 from kybern.explain import messages
@@ -130,6 +131,9 @@ def configuration(message: str, where: Ref) -> Finding:
         return Finding("SecretMissing" if kind == "Secret" else "ConfigMapMissing", cause, step, about)
     if matched := messages.search(_DRIVER, message):
         return driver_missing(matched["name"], "the pod's node", namespace)
+    if drills.withheld(drills.NO_SHARED_VOLUMES) in message:
+        cause = "The pod names a volume outside the cluster, which is not mounted during a drill."
+        return Finding(drills.REASON, cause, Next("The pod starts by itself once the drill has ended", "kybern status"))
     if "runAsNonRoot" in message:
         cause = f"The pod may not run as root, and its image does: {sentence(message)}."
         return Finding("RunsAsRoot", cause, edit(where, "Set securityContext.runAsUser to a non-root user ID"))

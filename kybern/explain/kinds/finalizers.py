@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 
 from kybern.api import wellknown
 from kybern.api.helpers import replication
 from kybern.api.types.base import Object
+from kybern.explain import messages
 from kybern.explain.cluster_state import ClusterState
 from kybern.explain.formatting import ago, kubectl, ref, sentence, several
 from kybern.explain.kinds import backups
@@ -18,7 +18,7 @@ from kybern.findings import Finding, Next, Ref
 _STUCK_AFTER = 30
 # Seconds for which the garbage collector's event counts: it is repeated while it holds.
 _BLOCKED_LASTS = 600
-_BLOCKER = re.compile(r"waits for (?P<object>\w[\w.-]*/\S+)(?: in namespace (?P<namespace>\S+))?, which")
+_BLOCKER = r"waits for (?P<object>\w[\w.-]*/\S+)(?: in namespace (?P<namespace>\S+))?, which"
 _KNOWN = {
     "foregroundDeletion": "the objects that it manages are deleted first",
     "orphan": "the objects that it manages are freed first",
@@ -56,7 +56,7 @@ def explain_blocked(world: ClusterState, about: Object) -> Diagnosis | None:
     if event is None or (world.now - world.time_of(event)).total_seconds() > _BLOCKED_LASTS:
         return None
     step = Next("See what else is wrong in the cluster", "kybern status")
-    if blocker := _BLOCKER.search(event.message):
+    if blocker := messages.search(_BLOCKER, event.message):
         place = ("-n", blocker["namespace"]) if blocker["namespace"] else ()
         text = "Ask about that object; then delete it, or remove its ownerReference"
         step = Next(text, shlex.join(["kybern", "why", blocker["object"], *place]))

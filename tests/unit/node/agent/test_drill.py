@@ -6,6 +6,8 @@ import pytest
 
 from kybern.api import errors, resources
 from kybern.config import settings
+from kybern.explain.kinds.containers import configuration
+from kybern.findings import Ref
 from node.volumes.manager import VolumeManager
 from tests.unit.node.agent.bench import scenario
 
@@ -40,7 +42,7 @@ def test_inline_nfs_and_writable_csi_volumes_wait_until_the_drill_ends(tmp_path,
         node.pod("vault", volumes=[{"name": "v", "csi": {"driver": "vault", "readOnly": True}}])
         await asyncio.sleep(30)
         assert mounted == {"vault"}
-        assert "this cluster is a drill" in str(node.status("share"))
+        assert configuration(str(node.status("share")["containerStatuses"]), Ref("Pod", "share")).reason == "Drill"
         store_settings(node, "")
         await asyncio.sleep(90)
         assert mounted == {"vault", "share", "disk"}

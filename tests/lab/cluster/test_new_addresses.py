@@ -100,7 +100,7 @@ def test_a_node_follows_a_replaced_master_and_joins_a_moved_one_again(hosts: lis
     as_node = [word if word != "master" else "node" for word in for_master]
     n1(*as_node, "--name=n1", f"--address={NODE}", f"--data-dir={n1.folder}/data", "--no-start")
     file = n1.folder / "node.yaml"
-    config = replace(load(file, NodeConfig), runtime=FakeRuntime(), network=False)
+    config = replace(load(file, NodeConfig), runtime=FakeRuntime(), network=False, kubelet_dir=n1.folder / "kubelet")
     file.write_bytes(edit_config(file, config))
     n1.start("kybern-node")
 

@@ -115,10 +115,10 @@ class Site:
     def apply(self, namespace: str, *objects: dict[str, Any]) -> None:
         items = [{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}}, *objects]
         manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
-        self.cluster.insist("apply", "--validate=false", f"--namespace={namespace}", "-f-", stdin=manifest)
+        self.cluster.after_failover("apply", "--validate=false", f"--namespace={namespace}", "-f-", stdin=manifest)
 
     def rolled_out(self, namespace: str, workload: str = "deployment/app") -> None:
-        self.cluster.insist("rollout", "status", workload, f"--namespace={namespace}", "--timeout=170s")
+        self.cluster.after_failover("rollout", "status", workload, f"--namespace={namespace}", "--timeout=170s")
 
     def stop(self, host: str, *names: str) -> None:
         for name in names:

@@ -49,9 +49,14 @@ class Cluster:
         assert done.returncode == 0, f"kubectl {' '.join(words)}: {done.stderr}"
         return done.stdout
 
-    def insist(self, *words: str, stdin: str = "") -> str:
-        """Standard output of kubectl, once it succeeds: for requests that may be repeated, just after a fault."""
+    def after_failover(self, *words: str, stdin: str = "") -> str:
+        """Standard output of kubectl, once the API answers again. Only for a test that has taken a master away."""
         return _once_it_succeeds(lambda: self.kubectl(*words, stdin=stdin), f"kubectl {' '.join(words)}")
+
+    def until_running(self, namespace: str, pod: str) -> None:
+        """Wait until a pod exists and is ready."""
+        for condition in ("create", "condition=Ready"):
+            self.kubectl("wait", f"--namespace={namespace}", f"pod/{pod}", f"--for={condition}", "--timeout=170s")
 
     def try_kubectl(
         self, *words: str, stdin: str = "", environment: Mapping[str, str] | None = None, timeout: float = 180.0

@@ -44,7 +44,7 @@ def test_one_alert_and_its_end_across_a_change_of_sender(cluster, tmp_path):
 
             sender = cluster.etcdctl("get", "/kybern/alerts/sender", "--print-value-only").strip()
             site.restart(sender, "master")
-            cluster.insist("delete", "deployment/web", "--namespace=shop")
+            cluster.after_failover("delete", "deployment/web", "--namespace=shop")
             cluster.until(lambda: messages()[-1].resolved, "another master says that it is over")
             assert [message.resolved for message in messages()] == [False, True]
             assert not any(inbox.url in cluster.lab.log(m, "master").read_text() for m in cluster.lab.file.masters)

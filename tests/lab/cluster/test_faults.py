@@ -23,7 +23,9 @@ def write(cluster: Cluster) -> bool:
 
 def names(cluster: Cluster) -> set[str]:
     """What the first answer lists. One master may take writes again while another is still reconnecting."""
-    return set(cluster.insist("get", "configmaps", "--selector=kept=yes", f"--output=jsonpath={_NAMES}").split())
+    return set(
+        cluster.after_failover("get", "configmaps", "--selector=kept=yes", f"--output=jsonpath={_NAMES}").split()
+    )
 
 
 @pytest.fixture
@@ -95,7 +97,7 @@ def test_a_paused_leader_is_fenced_when_it_resumes(hello: Cluster) -> None:
     stopped = hello.kill_leader("master", "--signal", "STOP")
     hello.until(lambda: write(hello), "writes while the leading master is stopped")
     # The balancer may not have noticed yet, although a write has gone to another master.
-    hello.insist("scale", "deployment", "hello", "--replicas=6", "--request-timeout=10s")
+    hello.after_failover("scale", "deployment", "hello", "--replicas=6", "--request-timeout=10s")
     hello.until(lambda: sum(hello.placed("app=hello").values()) == 6, "six replicas")
     hello.command("kill", stopped, "master", "--signal", "CONT")
     hello.kubectl("scale", "deployment", "hello", "--replicas=3")

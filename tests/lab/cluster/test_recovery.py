@@ -35,7 +35,7 @@ spec:
       containers:
       - name: db
         image: kybern/busybox:1
-        command: [sh, -c, 'cat /data/rows /log/rows >/at-start; exec sleep 100000']
+        command: [sh, -c, 'cat /data/rows /log/rows >/at-start; : >/started; exec sleep 100000']
         volumeMounts: [{name: data, mountPath: /data}, {name: log, mountPath: /log}]
   volumeClaimTemplates:
   - metadata: {name: data}
@@ -78,7 +78,9 @@ def spare(cluster):
 
 def at_start(cluster, namespace):
     """What the database found when it first started."""
-    return cluster.insist("exec", "-n", namespace, "db-0", "--", "grep", ".", "/at-start")
+    cluster.until_running(namespace, "db-0")
+    script = "until test -e /started; do sleep 0.1; done; cat /at-start"
+    return cluster.kubectl("exec", "-n", namespace, "db-0", "--", "sh", "-c", script)
 
 
 def files_in(folder):
@@ -96,7 +98,8 @@ async def list_pods(folder, address):
 def test_a_namespace_is_copied_and_a_drill_leaves_the_original_alone(cluster, destination, spare):
     cluster.kubectl("create", "namespace", "shop")
     cluster.kubectl("apply", "-n", "shop", "-f", "-", stdin=SHOP)
-    cluster.insist("exec", "-n", "shop", "db-0", "--", "sh", "-c", "echo rows >/data/rows; echo log >/log/rows")
+    assert at_start(cluster, "shop") == ""
+    cluster.kubectl("exec", "-n", "shop", "db-0", "--", "sh", "-c", "echo rows >/data/rows; echo log >/log/rows")
     shell(cluster, f"kybern config set volume_backup.destination={destination} volume_backup.schedule=never")
     assert "cluster: backup " in shell(cluster, typed("kybern backup run")).stdout
 

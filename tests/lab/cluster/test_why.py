@@ -47,8 +47,11 @@ def failing(cluster: Cluster) -> Iterator[Cluster]:
     try:
         assert server.stdout is not None
         cluster.kubectl("taint", "node", "n2", "dedicated=gpu:NoSchedule")
-        # A pod is refused until the controllers, which may be changing their leader, have made its service account.
-        cluster.insist("apply", "-f", "-", stdin=MANIFEST.replace("REGISTRY", server.stdout.readline().strip()))
+        for namespace in namespaces:
+            # A pod is refused until the controllers have made its service account.
+            cluster.kubectl("create", "namespace", namespace, "--save-config")
+            cluster.kubectl("wait", "-n", namespace, "serviceaccount/default", "--for=create", "--timeout=120s")
+        cluster.kubectl("apply", "-f", "-", stdin=MANIFEST.replace("REGISTRY", server.stdout.readline().strip()))
         cluster.kubectl("delete", "configmap", "held", "-n", "failing", "--wait=false")
         yield cluster
     finally:

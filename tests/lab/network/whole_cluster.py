@@ -99,7 +99,7 @@ def test_pods_logs_and_exec_work_at_a_provider_and_behind_two_nats(cluster: Clus
     for one, other in permutations(NODES, 2):
         cluster.until(partial(fetches, one, other), f"{one} fetches from {other}")
     for node in ("n3", "n4"):
-        assert "started" in cluster.insist("logs", pods[node]["metadata"]["name"])
+        assert "started" in cluster.kubectl("logs", pods[node]["metadata"]["name"])
         for server in ("web", f"{cluster.lab.address('n1')}:30080"):
             cluster.until(partial(fetches, node, server), f"{node} fetches from {server}")
         inside(node, "nc -w 5 kubernetes.default.svc.cluster.local 443 </dev/null")

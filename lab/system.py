@@ -46,10 +46,10 @@ PACKAGES: dict[str, dict[str, str]] = {
         "haproxy": "haproxy",
         "ip": "iproute2",
         "curl": "curl",
-        "git": "git",
     },
     # For `make test-slow`.
     "slow": {
+        "git": "git",
         "faketime": "faketime",
         "dig": "bind9-dnsutils",
         "mkfs.ext4": "e2fsprogs",

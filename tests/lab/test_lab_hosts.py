@@ -253,6 +253,12 @@ def test_another_checkout_cannot_take_the_name(hosts: LabCommand, tmp_path: Path
     assert hosts.run("status").returncode == 0
 
 
+def test_settings_are_refused_for_a_lab_that_exists(hosts: LabCommand) -> None:
+    done = hosts.run("up", "--set=leader_lease=30")
+    assert done.returncode != 0
+    assert "kybern config set" in done.stderr
+
+
 def test_env_names_files_that_are_there(hosts: LabCommand) -> None:
     lines = [line.removeprefix("export ") for line in hosts("env").splitlines()]
     values = dict(line.split("=", 1) for line in lines if not line.startswith("PATH="))
@@ -325,6 +331,12 @@ def test_a_clone_has_the_files_and_machine_id_of_its_original_and_down_leaves_no
     assert "1 containers" in result
     assert small.leftovers() == []
     assert "There is no lab named" in small("down")
+
+
+def test_down_keeps_the_logs_if_asked(small: LabCommand, tmp_path: Path) -> None:
+    log = (small.folder() / "hosts/n1/log/node.log").read_text()
+    LabCommand(small.name, {**small.environment, "KYBERN_LAB_KEEP_LOGS": str(tmp_path / "kept")})("down")
+    assert (tmp_path / "kept" / small.name / "n1-node.log").read_text().startswith(log)
 
 
 def test_down_leaves_nothing_after_everything_was_killed(small: LabCommand) -> None:

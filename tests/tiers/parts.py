@@ -1,7 +1,7 @@
 """The parts of each tier. A part is one process: pytest on some paths, or a checker such as mypy.
 
 A test file belongs to the part with the longest path that holds it. One part has the path `tests`, so no file is left
-out. A test that is marked `slow` moves from a quick part to the part `marked-slow`.
+out. Outside tests/lab, a test that is marked `slow` moves from a quick part to the part `marked-slow`.
 """
 
 from __future__ import annotations
@@ -46,17 +46,19 @@ _UNIT = {
 }
 _QUICK = {
     "cluster": [f"tests/lab/cluster/test_{name}.py" for name in ("kubectl", "faults", "volume_backups")],
-    "store": ["tests/integration/store", "tests/conformance"],
+    "store": ["tests/integration/store"],
     "control-plane": ["tests/integration/apiserver", "tests/integration/control"],
     "integration": ["tests"],
 }
 _SLOW = {
     "machines": ["tests/lab/machines"],
+    "upgrades": [f"tests/lab/machines/test_{name}.py" for name in ("upgrade", "upgrade_under_load")],
     "faults": ["tests/fault"],
     "cluster-features": ["tests/lab/cluster"],
     "guides": ["tests/lab/guides"],
     "nodes": ["tests/lab"],
     "network": ["tests/lab/network"],
+    "store-commands": ["tests/conformance"],
     "browser": ["tests/integration/ui"],
 }
 _PATHS = _UNIT | _QUICK | _SLOW
@@ -72,9 +74,11 @@ def _ignoring(own: list[str], others: Mapping[str, list[str]]) -> list[str]:
 
 def _tests(name: str) -> Part:
     paths = _PATHS[name]
-    command = ("pytest", *_ignoring(paths, _PATHS), *([] if name in _SLOW else ["-m", "not slow"]))
+    command = ("pytest", *_ignoring(paths, _PATHS))
     if paths[0].startswith(("tests/lab", "tests/fault")):
         return Part(name, command, needs=("lab", "history") if paths[0].startswith("tests/lab/machines") else ("lab",))
+    if name not in _SLOW:
+        command += ("-m", "not slow")
     return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name == "browser")
 
 

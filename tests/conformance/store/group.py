@@ -20,6 +20,7 @@ from kybern.config.loading import dump
 from kybern.config.models import StoreConfig, Tls
 from tests.integration.store import members
 from tests.integration.store.serving import Certificates
+from tests.needs import require
 from tests.waiting import eventually
 
 # Seconds that anything may take; how long it took is no matter here.
@@ -101,6 +102,7 @@ class Group:
 
     def command(self, *words: str, endpoints: Sequence[str] = ()) -> list[str]:
         """A command line of Debian's etcdctl."""
+        require("etcdctl")
         urls = ",".join(f"https://{e}" for e in endpoints or self.clients.values())
         tls = [f"--cacert={self.tls.ca}", f"--cert={self.tls.cert}", f"--key={self.tls.key}"]
         return ["etcdctl", f"--endpoints={urls}", *tls, "--dial-timeout=5s", "--command-timeout=20s", *words]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kybern.api.resources import BUILT_IN
 from master.auth.default_roles import default_objects
 from tests.fault.isolation import extremes
@@ -20,6 +22,7 @@ def test_cases_cover_every_kind_that_edit_may_create() -> None:
     assert {(kind.group, kind.plural) for kind in KINDS} == allowed & served
 
 
+@pytest.mark.lab
 def test_extreme_objects_of_one_tenant_do_not_stop_another() -> None:
     with own_lab() as lab:
         report = run(lab, [extremes.case(1, number, SHORT_BYTES) for number in range(len(KINDS))])

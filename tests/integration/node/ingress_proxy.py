@@ -29,6 +29,7 @@ from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
 from node.proxy.ingress.haproxy.process import Haproxy
 from node.proxy.ingress.server import IngressServer
+from tests.needs import require
 from tests.ports import free_port
 from tests.unit.node.proxy.objects import service_document
 
@@ -166,6 +167,7 @@ async def _answer(namespace: str, reader: asyncio.StreamReader, writer: asyncio.
 @contextlib.asynccontextmanager
 async def proxy_in(folder: Path) -> AsyncIterator[Proxy]:
     """The namespaces a, b and marker have a Service `web`."""
+    require("haproxy")
     proxy = Proxy(folder)
     async with contextlib.AsyncExitStack() as stack:
         for namespace in ("a", "b", "marker"):

@@ -19,6 +19,7 @@ from yarl import URL
 from kybern.api import resources
 from kybern.api.helpers.ingress_annotations import NGINX
 from tests.integration.node.ingress_proxy import Proxy, proxy_in
+from tests.needs import require
 from tests.ports import free_port
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
@@ -87,6 +88,7 @@ class Scene:
 
     async def by_http2(self, url: str, *headers: str) -> str:
         """What the backend is asked for when a browser asks: HTTP/2 has absolute URLs."""
+        require("curl")
         host, _, path = url.partition("/")
         options = ["-sk", "--http2", "--noproxy", "*", *(f"-H{header}" for header in (f"Host: {host}", *headers))]
         target = f"https://127.0.0.1:{self.proxy.ports[1]}/{path}"

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from node.proxy.ingress.haproxy.process import Haproxy
 
 
+@pytest.mark.needs("haproxy")
 async def test_consecutive_haproxy_reloads_are_not_lost(tmp_path: Path) -> None:
     def configure(version: int) -> Path:
         (tmp_path / "haproxy.cfg").write_text(f"frontend a\n  timeout client 1s\n  bind unix@version-{version}\n")

@@ -17,6 +17,7 @@ from store.raft.interface import Member
 from store.server.core import GROUP_STORE
 from store.server.member import StoreMember
 from tests.local_raft import LocalRaft
+from tests.needs import require
 from tests.ports import free_port
 
 HOST = "127.0.0.1"
@@ -92,6 +93,7 @@ async def our_store(config: StoreConfig) -> AsyncIterator[tuple[StoreMember, Loc
 @contextlib.asynccontextmanager
 async def real_etcd(certificates: Certificates, folder: Path) -> AsyncIterator[Endpoint]:
     """Debian's etcd with TLS both ways."""
+    require("etcd")
     port, peer = free_port(), free_port()
     tls = certificates.member("etcd")
     process = await asyncio.create_subprocess_exec(
@@ -145,6 +147,7 @@ async def etcdctl(endpoint: Endpoint, *arguments: str, stdin: str = "", wait: fl
 
 async def start_etcdctl(endpoint: Endpoint, arguments: Sequence[str]) -> asyncio.subprocess.Process:
     """Start Debian's etcdctl."""
+    require("etcdctl")
     return await asyncio.create_subprocess_exec(
         "etcdctl",
         f"--endpoints=https://{endpoint.address}",

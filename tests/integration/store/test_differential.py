@@ -37,6 +37,7 @@ def use_small_portions(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("seed", range(_SEEDS))
+@pytest.mark.slow
 async def test_responses_match_etcd(seed: int, ours: Endpoint, etcd: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:
         use_small_portions(monkeypatch)

@@ -48,6 +48,8 @@ async def put(client: EtcdClient, key: bytes) -> None:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.slow
+@pytest.mark.needs("namespaces", "mkfs.ext4")
 async def test_clients_fail_over_from_a_member_with_a_hanging_disk(volume: Path, daemons: Daemons, role: str) -> None:
     await lead(daemons, HANGING if role == "leader" else "s2")
     master = daemons.certificates.master()

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.compare import runner, scenario
 from tests.compare.__main__ import HAND_WRITTEN, RECORDING, replay
 from tests.compare.control.generators import AREAS
 
 
+@pytest.mark.slow
 def test_recorded_results_of_kubernetes():
     records = scenario.load(RECORDING)
     assert {record.scenario.name.partition("-")[0] for record in records} >= set(AREAS)

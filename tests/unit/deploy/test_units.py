@@ -32,6 +32,8 @@ def test_there_is_a_unit_for_every_daemon() -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS, ids=lambda u: u.stem)
+@pytest.mark.slow
+@pytest.mark.needs("systemd-analyze")
 def test_systemd_analyze_accepts_the_units(unit: Path, tmp_path: Path) -> None:
     # The daemon is not installed here; systemd wants its program to be there.
     program = tmp_path / "bin" / Path(service(unit)["ExecStart"].split()[0]).name

@@ -8,9 +8,13 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[3]
 
 
+@pytest.mark.slow
+@pytest.mark.needs("vagrant")
 def test_vagrant_accepts_the_file(tmp_path: Path) -> None:
     # A copy: vagrant keeps its state beside the file.
     folder = tmp_path / "checkout" / "vagrant"
@@ -25,6 +29,8 @@ def test_vagrant_accepts_the_file(tmp_path: Path) -> None:
     assert "validated successfully" in result.stdout
 
 
+@pytest.mark.slow
+@pytest.mark.needs("rsync")
 def test_hosts_get_all_that_the_package_is_built_from(tmp_path: Path) -> None:
     left_out = re.search(r"^LEFT_OUT = %w\[(.*)\]", (ROOT / "vagrant/Vagrantfile").read_text(), re.MULTILINE)
     assert left_out is not None

@@ -26,6 +26,8 @@ def test_without_git_every_release_is_missing(tmp_path: Path, monkeypatch: pytes
     assert earlier.missing_commits() == list(earlier.RELEASES)
 
 
+@pytest.mark.slow
+@pytest.mark.needs("git")
 def test_only_the_commits_that_a_repository_lacks_are_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # A git hook sets variables that lead to the real repository.
     environment = {"PATH": os.environ["PATH"]}

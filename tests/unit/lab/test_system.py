@@ -1,7 +1,8 @@
-"""Which of Debian's packages are missing."""
+"""Which of Debian's packages are installed, and what becomes of their services."""
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -28,18 +29,71 @@ def test_packages_of_absent_programs_are_missing(tmp_path: Path, monkeypatch: py
 def test_a_program_may_need_several_packages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(system, "ADMIN_PATH", "")
-    programs(tmp_path, *(set(system.PACKAGES["test"]) - {"vagrant"}))
-    assert system.missing(["test"]) == ["vagrant", "vagrant-libvirt"]
+    programs(tmp_path, *(set(system.PACKAGES["slow"]) - {"vagrant"}))
+    assert system.missing(["slow"]) == ["vagrant", "vagrant-libvirt"]
 
 
 def test_without_apt_the_packages_are_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert system.install(["conntrack"]) == 1
-    assert "conntrack" in capsys.readouterr().err
+    assert system.main(["conformance"]) == 1
+    assert "no apt-get: gcc libc6-dev" in capsys.readouterr().err
+    assert system.main(["--if-possible", "conformance"]) == 0
 
 
 def test_wrong_usage_is_2(capsys: pytest.CaptureFixture[str]) -> None:
     assert system.main([]) == system.main(["everything"]) == 2
     assert "usage" in capsys.readouterr().err
+
+
+def test_nothing_is_installed_for_a_lab_that_cannot_run(monkeypatch, capsys):
+    installed = []
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr(system, "_run", lambda *words: subprocess.CompletedProcess(words, 1, "unshare: not permitted"))
+    monkeypatch.setattr(system, "find_program", lambda _: None)
+    monkeypatch.setattr(system, "install_obstacle", lambda: "")
+    monkeypatch.setattr(system, "install", installed.extend)
+    assert system.main(["run"]) == 1
+    assert "(unshare: not permitted); a container needs --privileged" in capsys.readouterr().err
+    assert installed == []
+    system.main(["--if-possible", "run", "test"])
+    assert "etcd-server" in installed
+    assert "docker.io" not in installed
+
+
+def enable_service(root, name):
+    """What the package of a service leaves."""
+    links = {
+        f"etc/systemd/system/multi-user.target.wants/{name}.service": f"lib/systemd/system/{name}.service",
+        f"etc/rc2.d/S01{name}": f"etc/init.d/{name}",
+    }
+    for link, file in links.items():
+        for path in (link, file):
+            (root / path).parent.mkdir(parents=True, exist_ok=True)
+        (root / file).touch()
+        (root / link).symlink_to(root / file)
+
+
+@pytest.mark.parametrize("code", [0, 100])
+def test_new_services_are_neither_started_nor_enabled_and_old_ones_stay(tmp_path, monkeypatch, code):
+    def run(*words):
+        if "install" not in words or "--download-only" in words:
+            return subprocess.CompletedProcess(words, 0, "")
+        assert subprocess.run([system.POLICY, "haproxy", "start"], check=False).returncode == 101
+        enable_service(tmp_path, "haproxy")
+        return subprocess.CompletedProcess(words, code, "")
+
+    monkeypatch.setattr(system, "ROOT", tmp_path)
+    monkeypatch.setattr(system, "POLICY", tmp_path / "policy-rc.d")
+    monkeypatch.setattr(system, "_run", run)
+    enable_service(tmp_path, "ssh")
+    assert system.install(["haproxy"]) == code
+    assert {path.name for path in tmp_path.rglob("*") if path.is_symlink()} == {"ssh.service", "S01ssh", "K01haproxy"}
+    assert not system.POLICY.exists()
+
+
+def test_the_manual_names_every_package_of_the_two_commands():
+    page = (Path(__file__).parents[3] / "docs/lab.md").read_text()
+    packages = {*system.PACKAGES["run"].values(), *system.PACKAGES["test"].values()}
+    assert {package for package in packages if f" {package}" not in page} == set()

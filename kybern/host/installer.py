@@ -110,6 +110,8 @@ class HostFacts:
     swap: bool = False
     memory: int = 4 << 30
     docker_settings: Mapping[str, object] | None = field(default_factory=dict)
+    # The runtimes that are installed but do not start at boot. `make up` leaves them so.
+    disabled_runtimes: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +164,11 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
         swap=len(_read("/proc/swaps").splitlines()) > 1,
         memory=memory,
         docker_settings=_docker_settings(),
+        disabled_runtimes=frozenset(
+            name
+            for name in (DOCKER, CONTAINERD)
+            if systemd and _output_of("systemctl", "is-enabled", name) == "disabled"
+        ),
     )
 
 
@@ -258,6 +265,8 @@ def plan(host: HostFacts, paths: InstallPaths, units: Path, *, node: bool) -> li
     if docker and host.docker_settings is not None and "live-restore" not in host.docker_settings:
         text = f"keep pods running when Docker restarts (live-restore in {DOCKER_SETTINGS})"
         steps.append(Step(text, lambda: _live_restore(host)))
+    if node and host.runtime in host.disabled_runtimes:
+        steps.append(Step(f"enable and start {host.runtime}.service", lambda: _enable(f"{host.runtime}.service")))
     if node and host.networkd:
         text = f"keep systemd-networkd off the pods' links and routes ({', '.join(map(str, NETWORKD_SETTINGS))})"
         steps.append(Step(text, lambda: _configure_networkd(units.parent / "networkd")))
@@ -272,6 +281,12 @@ def plan(host: HostFacts, paths: InstallPaths, units: Path, *, node: bool) -> li
     steps.append(Step(f"put the commands {names} into {paths.commands}", lambda: _link(paths)))
     steps.append(Step(f"put the systemd units into {paths.units}", lambda: _units(paths, units, host)))
     return steps
+
+
+def _enable(unit: str) -> None:
+    done = subprocess.run(["systemctl", "enable", "--now", unit], check=False, capture_output=True, text=True)
+    if done.returncode != 0:
+        raise OSError(done.stderr.strip())
 
 
 def _install(packages: Sequence[str]) -> None:

@@ -173,3 +173,18 @@ def test_apt_is_waited_for_while_it_is_locked_and_repaired_when_it_was_interrupt
 
 def test_a_kernel_without_wireguard_gets_the_program() -> None:
     assert missing_packages(replace(READY, wireguard=False), node=True) == ["wireguard-go"]
+
+
+@pytest.mark.parametrize(
+    ("runtime", "node", "disabled", "enables"),
+    [
+        ("docker", True, {"docker", "containerd"}, ["docker.service"]),
+        ("containerd", True, {"docker", "containerd"}, ["containerd.service"]),
+        ("docker", True, {"containerd"}, []),
+        ("docker", False, {"docker"}, []),
+    ],
+)
+def test_a_nodes_runtime_is_enabled_if_a_lab_left_it_disabled(runtime, node, disabled, enables):
+    host = replace(READY, runtime=runtime, disabled_runtimes=frozenset(disabled))
+    texts = [step.text for step in plan(host, InstallPaths(), Path(), node=node)]
+    assert [text.split()[-1] for text in texts if text.startswith("enable")] == enables

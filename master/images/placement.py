@@ -6,10 +6,10 @@ adds and removes hold nothing, and everybody knows where to look first.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Node
 from kybern.images.blob_client import StoredBlob
 from kybern.images.manifests import UNUSED_TIMEOUT, Blob
@@ -36,8 +36,9 @@ class Agent:
     @property
     def unpacks_zstd(self) -> bool:
         """Whether its runtime can unpack layers that are compressed with zstd, as far as that is known."""
-        docker = re.match(r"docker://([0-9]{1,4})\.", self.runtime)
-        return docker is None or int(docker[1]) >= _FIRST_DOCKER_WITH_ZSTD
+        name, _, version = self.runtime.partition("://")
+        major = parse_count(version.partition(".")[0], default=_FIRST_DOCKER_WITH_ZSTD)
+        return name != "docker" or major >= _FIRST_DOCKER_WITH_ZSTD
 
     @property
     def target(self) -> AgentAddress:

@@ -162,3 +162,11 @@ async def test_without_the_api_only_a_machine_that_is_gone_is_removed(site):
         await site.remove()
     await site.remove(gone=True)
     assert site.changes == []
+
+
+@pytest.mark.parametrize(("restore_id", "changes"), [("", []), ("earlier", []), ("abc", [RESET])])
+async def test_a_restored_cluster_resets_no_machine_of_its_original(site, monkeypatch, restore_id, changes):
+    machines = {"m1": member(1, restore_id="abc"), "m4": member(4, restore_id=restore_id)}
+    monkeypatch.setattr(facts, "look", AsyncMock(side_effect=lambda shell, _: machines[shell.name]))
+    await site.remove(drain=False)
+    assert site.changes == changes

@@ -11,9 +11,9 @@ from kybern.api import errors
 from kybern.bootstrap.certificates import admin_files
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.config.models import Cluster
-from kybern.fleet import facts, kubeconfig, up
-from kybern.fleet.inventory import Host
-from kybern.fleet.plan import Machine
+from kybern.fleet import facts, kubeconfig, maintenance, up
+from kybern.fleet.inventory import Host, Inventory
+from kybern.fleet.plan import Machine, RefusedError
 from tests.unit.kybern.fleet.test_plan import member, refusals
 
 ORIGINAL = "https://127.0.0.11:6443"
@@ -78,3 +78,11 @@ def test_the_facts_of_a_machine_have_its_restore_id():
     ).membership
     assert membership is not None
     assert membership.restore_id == "abc"
+
+
+def test_a_node_of_the_original_is_named_by_the_status_and_not_upgraded():
+    wanted = Inventory(hosts={"m1": Host("m1", "master"), "m4": Host("m4", "node")})
+    fleet = maintenance._fleet(wanted, {"m1": member(1, restore_id="abc"), "m4": member(4)})
+    assert [row.problem for row in maintenance.machine_rows(wanted, fleet, {})] == ["", "it is m4 of another cluster"]
+    with pytest.raises(RefusedError, match="not in the cluster of m1"):
+        maintenance.upgrade_order(fleet, "99")

@@ -20,6 +20,7 @@ from node.connection.failover import Failover
 from node.health import certificate, devices, pods
 from node.health.claims import ClaimSizeCheck
 from node.health.copies import StrayCopyCheck, write_caches
+from node.health.directories import StrayDirectoryCheck
 from node.health.disks import DiskCheck
 from node.health.masters import MasterCheck
 from node.health.pod_network import PodNetworkCheck
@@ -61,11 +62,14 @@ def checks_of(
     # Simulated nodes share one host.
     if not isinstance(config.runtime, FakeRuntime):
         disks = DiskCheck(agent)
+        directories = StrayDirectoryCheck(volumes.sources.client, config.name, volumes.placement, root)
         checks += [
             Check("disk writes", disks.look, 10),
             # Removing unused images may be enough.
             Check("disk space", disks.shortages, 10, after=25),
             Check("volumes", VolumeCheck(agent, lambda: disks.devices).look, 30),
+            # The source of a transfer has no volume until it is deleted.
+            Check("directories of volumes", directories.look, 60, after=150),
             Check("claim sizes", ClaimSizeCheck(agent).look, 30),
             Check("trash", TrashCheck(volumes.placement.trash, root, replicator, agent.context.blocking).look, 30),
         ]

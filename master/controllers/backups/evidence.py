@@ -57,11 +57,15 @@ def seen_in(response: pb.VolumeResponse) -> Seen:
     return Seen.CONFIRMED if response.confirmed else Seen.UNCONFIRMED
 
 
-def ending_of(targets: Collection[Seen], *, sources_remain: bool) -> Ending:
-    """How a transfer ends. `sources_remain` says that all sources exist, although success would have deleted them."""
-    if Seen.CONFIRMED in targets:
+def ending_of(targets: Collection[Seen], *, sources_exist: bool, deletes_sources: bool) -> Ending:
+    """How a transfer ends. `deletes_sources` says that a success would have deleted all sources."""
+    if Seen.CONFIRMED not in targets:
+        has_failed = sources_exist and deletes_sources
+        return Ending.WAIT if Seen.NO_ANSWER in targets and not has_failed else Ending.CALL_OFF
+    if not sources_exist or all(target.exists for target in targets):
         return Ending.COMPLETE
-    return Ending.WAIT if Seen.NO_ANSWER in targets and not sources_remain else Ending.CALL_OFF
+    # A target that was filled before its agent's upgrade looks confirmed, although the others were never filled.
+    return Ending.WAIT if Seen.NO_ANSWER in targets else Ending.CALL_OFF
 
 
 def disposal_of_source(target: Seen) -> Disposal:

@@ -189,10 +189,12 @@ class Switching:
 
     async def _ending_of(self, members: Sequence[tuple[Item, Transfer]]) -> Ending:
         targets = [await self._look(member, transfer.target) for member, transfer in members]
-        remain = all(member.spec.get("persistentVolumeReclaimPolicy") == "Delete" for member, _ in members)
-        for member, _ in members:
-            remain = remain and (source := await self._look_at_source(member)) is not None and source.exists
-        return evidence.ending_of(targets, sources_remain=remain)
+        sources = [await self._look_at_source(member) for member, _ in members]
+        return evidence.ending_of(
+            targets,
+            sources_exist=all(source is not None and source.exists for source in sources),
+            deletes_sources=all(member.spec.get("persistentVolumeReclaimPolicy") == "Delete" for member, _ in members),
+        )
 
     async def _catch_up(self, members: Sequence[tuple[Item, Transfer]]) -> None:
         """Complete a transfer that has taken effect in a history which the store has lost."""

@@ -11,6 +11,7 @@ from kybern.clock import Clock, SystemClock
 from kybern.config.live import LiveSettings
 from master.admission import heartbeats, skipped
 from master.admission.attributes import AdmissionRequest
+from master.admission.plugins.backup_annotations import LastBackupRestriction, OverwriteRevision
 from master.admission.plugins.certificates import CertificateAdmission
 from master.admission.plugins.cluster_settings import ClusterSettings
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
@@ -129,6 +130,8 @@ def default_chain(
             DefaultClasses(lookup),
             RouteClaims(clock or SystemClock()),
             TenantEvents(authorizer),
+            LastBackupRestriction(authorizer),
+            OverwriteRevision(lookup),
         ],
         [
             RbacEscalationCheck(authorizer),

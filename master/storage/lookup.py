@@ -38,6 +38,11 @@ class Lookup:
         """Wait until the cache holds everything that was stored before this call."""
         await self._cacher.fresh()
 
+    async def revision(self) -> int:
+        """The store's revision as of now."""
+        await self.catch_up()
+        return self._cacher.revision
+
     def cached(self, resource: Resource, namespace: str, name: str) -> Entry | None:
         """An object as the cache has it."""
         return self._cacher.of(resource).get(namespace, name) if self._cacher.ready else None

@@ -7,8 +7,17 @@ from collections.abc import Sequence
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
-from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, REQUEST, RESULT, TRANSFER, Request, Result
+from kybern.api.helpers.backups.volume_transfers import (
+    PROVISIONAL,
+    REQUEST,
+    REQUEST_REVISION,
+    RESULT,
+    TRANSFER,
+    Request,
+    Result,
+)
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.syntax.counts import parse_count
 from kybern.api.types import decode
 from kybern.backups.errors import BackupError
 from kybern.client.events import WARNING
@@ -32,14 +41,6 @@ def _request_of(claim: Item) -> Request | None:
     request = volume_transfers.request_of(claim.metadata.annotations)
     uids = (claim.uid, "") if PROVISIONAL in claim.metadata.annotations else (claim.uid,)
     return request if request is not None and request.claim_uid in uids else None
-
-
-def _is_from_earlier_epoch(claim: Item, request: Request, revision: int) -> bool:
-    """Whether the work on a request with `overwrite` began before the store's revision jumped to `revision`."""
-    result = volume_transfers.result_of(claim.metadata.annotations)
-    if result is None or result.id != request.id or not result.revision:
-        return False
-    return abs(revision - result.revision) >= _MIN_EPOCH_JUMP
 
 
 class Requests:
@@ -162,20 +163,16 @@ class Requests:
 
     async def _perform(self, asked: Asked, absent: str) -> Sequence[Outcome]:
         first, request = asked[0]
-        revision = 0
-        if any(own.overwrite for _, own in asked):
-            revision = (await self._controller.client.list(PERSISTENT_VOLUME_CLAIMS, first.namespace)).revision
 
         async def progress(claim: Item, message: str) -> None:
-            result = Result(request.id, "Running", message, revision=revision)
-            await self._annotate(claim, {RESULT: volume_backups.encode(result)})
+            await self._annotate(claim, {RESULT: volume_backups.encode(Result(request.id, "Running", message))})
 
         if request.action != "backup":
             for claim, _ in asked:
                 await self._transfers.end_earlier(claim)
             if done := await self._end(asked):
                 return done
-        if any(_is_from_earlier_epoch(claim, own, revision) for claim, own in asked):
+        if await self._overwrites_from_earlier_epoch(asked):
             # Its user may have cancelled it in a history that the store has lost, and have gone on with the old files.
             raise BackupError(
                 "the store was restored, or its only machine has booted, since this was asked for, so the claim may "
@@ -194,6 +191,14 @@ class Requests:
         t = self._transfers
         acts = {"restore": t.restore, "move": t.move, "import": t.import_, "convert": t.convert}
         return await acts[request.action](asked, progress)
+
+    async def _overwrites_from_earlier_epoch(self, asked: Asked) -> bool:
+        """Whether the store's revision has jumped since a request with `overwrite` was made."""
+        noted = (claim.metadata.annotations.get(REQUEST_REVISION) for claim, request in asked if request.overwrite)
+        if not (revisions := [parse_count(text) for text in noted if text]):
+            return False
+        listed = await self._controller.client.list(PERSISTENT_VOLUME_CLAIMS, asked[0][0].namespace)
+        return any(abs(listed.revision - revision) >= _MIN_EPOCH_JUMP for revision in revisions)
 
     async def _annotate(self, claim: Item, values: Document, version: str = "") -> None:
         meta = {"uid": claim.uid, "annotations": values} | ({"resourceVersion": version} if version else {})

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import pytest
 
 from kybern.api import resources
+from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, encode
+from kybern.api.helpers.backups.volume_transfers import REQUEST, REQUEST_REVISION, Request, new_claim
 from kybern.api.kinds import events
-from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.types.pods import MIRROR
 from kybern.api.wellknown import ANNOTATION_TENANT_EVENT
 from master.auth.users import CONTROLLERS, SCHEDULER
@@ -49,3 +53,36 @@ async def test_the_events_of_an_add_on_with_rights_only_in_the_newer_api_group_a
     event = {**named, "regarding": {"namespace": "default"}, "eventTime": "2026-01-01T00:00:00.000000Z"}
     created = await api.as_user(User("add-on", ())).create(events.EVENTS, event | {"reportingController": "add-on"})
     assert ANNOTATION_TENANT_EVENT not in json.dumps(created)
+
+
+async def annotate_claim(api: Api, values: dict[str, str | None], **options: Any) -> dict[str, str]:
+    claim = await api.patch(PERSISTENT_VOLUME_CLAIMS, "data", {"metadata": {"annotations": values}}, **options)
+    return dict(claim["metadata"].get("annotations", {}))
+
+
+async def test_a_tenant_cannot_change_the_last_backup_of_a_claim(api: Api) -> None:
+    await api.bootstrap()
+    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}
+    binding = {"metadata": {"name": "tenant"}, "roleRef": role, "subjects": [{"kind": "User", "name": "tenant"}]}
+    await api.create(ROLE_BINDINGS, binding)
+    await api.server.cacher.fresh()
+    tenant, claim = api.as_user(User("tenant", ())), new_claim("data", "1Gi")
+    claim["metadata"]["annotations"] = {LAST_BACKUP: "forged"}
+    warnings: list[str] = []
+    assert "annotations" not in (await tenant.create(PERSISTENT_VOLUME_CLAIMS, claim, warnings=warnings))["metadata"]
+    assert LAST_BACKUP in warnings[0]
+    await annotate_claim(api.as_user(CONTROLLERS), {LAST_BACKUP: "true"})
+    for value in ("forged", None):
+        for sub in ("", "status"):
+            assert await annotate_claim(tenant, {LAST_BACKUP: value}, sub=sub) == {LAST_BACKUP: "true"}
+
+
+async def test_a_request_to_overwrite_keeps_the_revision_at_which_it_was_made(api: Api) -> None:
+    await api.create(PERSISTENT_VOLUME_CLAIMS, new_claim("data", "1Gi"))
+    for name in ("first", "second"):
+        before = int((await api.get(PERSISTENT_VOLUME_CLAIMS, "data"))["metadata"]["resourceVersion"])
+        request = encode(Request(name, "restore", "", overwrite=True))
+        revision = (await annotate_claim(api, {REQUEST: request, REQUEST_REVISION: "0"}))[REQUEST_REVISION]
+        assert int(revision) >= before
+        assert (await annotate_claim(api, {"other": name, REQUEST_REVISION: None}))[REQUEST_REVISION] == revision
+    assert await annotate_claim(api, {REQUEST: None}) == {"other": "second"}

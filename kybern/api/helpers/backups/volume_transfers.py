@@ -24,6 +24,8 @@ MAX_GROUP = 64
 
 # On claims.
 REQUEST = "backup.kybern.io/request"
+# The store's revision when a request with `overwrite` was made. The API server writes it.
+REQUEST_REVISION = "backup.kybern.io/request-revision"
 RESULT = "backup.kybern.io/result"
 # The claim was created for a restore or import, with a hold, and goes again if that fails.
 PROVISIONAL = "backup.kybern.io/provisional"
@@ -89,8 +91,6 @@ class Result(Record, frozen=True):
     phase: Literal["Running", "Succeeded", "Failed"]
     message: str = ""
     warnings: tuple[str, ...] = ()
-    # The store's revision when the work began, while a request with `overwrite` is running.
-    revision: int = 0
 
 
 class Directory(Record, frozen=True):

@@ -4,18 +4,24 @@ import asyncio
 
 import pytest
 
-from kybern.api.helpers.backups.volume_transfers import REQUEST, TRANSFER
+from kybern.api.helpers.backups.volume_transfers import REQUEST, REQUEST_REVISION, TRANSFER
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.evidence import Disposal, Seen, disposal_of_target, seen_in
-from tests.unit.master.controllers.backups import test_replicated
+from tests.unit.master.controllers.backups import test_replicated, test_transfers
 from tests.unit.master.controllers.backups.rig import Rig, Step
 from tests.virtual_time import virtual
 
 
+async def submit(rig, action, **fields):
+    """Make a request, with the annotation that the API server adds."""
+    await rig.annotate(REQUEST_REVISION, str(rig.client.revision))
+    await rig.submit(action, **fields)
+
+
 async def snapshot_during(rig, step, action, **fields):
     rig.slow[step] = 10
-    await rig.submit(action, **fields)
+    await submit(rig, action, **fields)
     await rig.until(lambda: bool(rig.steps(step)))
     return rig.volume(), rig.claim()
 
@@ -96,7 +102,37 @@ async def test_a_cancelled_overwrite_is_not_carried_out_after_a_restore_of_the_s
         await restore_store(rig, snapshot)
         assert rig.data() == "newest"
         assert "Repeat the command" in (await rig.result()).message
-        assert (await rig.run("restore", overwrite=True)).phase == "Succeeded"
+        await submit(rig, "restore", overwrite=True)
+        assert (await rig.result()).phase == "Succeeded"
+
+
+@pytest.mark.parametrize("action", ["restore", "import"])
+@virtual
+async def test_a_queued_overwrite_is_not_carried_out_after_a_restore_of_the_store(action):
+    async with Rig().database() as rig:
+        await rig.run("backup")
+        await rig._stop_leader()
+        await submit(rig, action, overwrite=True)
+        snapshot = rig.volume(), rig.claim()
+        await rig.annotate(REQUEST, None)
+        rig.write("newest")
+        await restore_store(rig, snapshot)
+        assert rig.data() == "newest"
+        assert "Repeat the command" in (await rig.result()).message
+
+
+@virtual
+async def test_a_half_filled_group_is_not_completed_after_an_upgrade_of_its_node():
+    async with Rig().database() as rig:
+        await test_transfers.add_log(rig)
+        rig.slow[Step.RESTORE] = 10
+        await test_transfers.submit_together(rig, "move", node=rig.other_node())
+        await rig.until(lambda: len(rig.steps(Step.RESTORE)) == 2)
+        # The agent that has filled the first target was too old to mark it.
+        rig.unconfirmed.clear()
+        await rig.new_leader()
+        assert (await rig.result()).phase == "Succeeded"
+        assert [rig.data(name) for name in test_transfers.BOTH] == ["later"] * 2
 
 
 @virtual

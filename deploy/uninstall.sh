@@ -8,6 +8,7 @@ set -euo pipefail
 PREFIX=${KYBERN_PREFIX:-/opt/kybern}
 UNITS=${KYBERN_UNITS:-/etc/systemd/system}
 COMMANDS=${KYBERN_COMMANDS:-/usr/local/bin}
+TRASH=/var/lib/kybern/volumes/.trash
 
 die() { echo "uninstall.sh: $*" >&2; exit 1; }
 case ${1-} in '' | --purge) ;; *) die "unknown option $1: there is --purge" ;; esac
@@ -18,6 +19,7 @@ if [ -x "$PREFIX/bin/kybern" ]; then
   [ "${1-}" != --purge ] || keep=
   "$PREFIX/bin/kybern" reset --yes $keep || die "something is left (see above); nothing was uninstalled"
 elif [ "${1-}" = --purge ] && [ -n "$(ls -A /etc/kybern /var/lib/kybern 2>/dev/null | grep -v '^/.*:$')" ]; then
+  [ ! -d $TRASH ] || echo "$TRASH may hold the last copy of a volume." >&2
   die "only the program can tell its files in /etc/kybern and /var/lib/kybern from yours: install it again, or remove them by hand"
 fi
 rm -f "$UNITS"/kybern-{store,master,node,renew,address@,reboot@}.service "$UNITS"/kybern-{renew.timer,{address,reboot}.socket}
@@ -41,6 +43,7 @@ if [ "${1-}" = --purge ]; then
   # `kybern reset` has removed Kybern's own files, and named what else is in these folders.
   rmdir /etc/kybern /var/lib/kybern 2>/dev/null || true
   echo "Removed, with its configuration and data. Files that Kybern did not create stay, and so does Docker."
+  [ ! -d $TRASH ] || echo "$TRASH stays too, because it may hold the last copy of a volume. Delete it if you do not need it."
 else
   echo "Removed. /etc/kybern and /var/lib/kybern are still there; --purge removes them too."
 fi

@@ -1,1 +1,1 @@
-"""File formats that daemons and commands share: image archives, YAML manifests and snapshots of the store."""
+"""File formats that daemons and commands share: image archives, YAML manifests, store snapshots and the trash."""

@@ -16,7 +16,7 @@ from pathlib import Path
 from kybern import command
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.host_files import COPIES_PATTERN
-from kybern.formats import snapshots
+from kybern.formats import snapshots, trash
 from kybern.linux import mount_points
 
 _UID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
@@ -30,6 +30,9 @@ _RUN = r"kybern-(store|master|node)\.(pid|log|ready)"
 # Data directories and their locks. The manual has the store set aside as store.old, which holds Secrets too.
 _LOCKS = {"store": "lock", "store.old": "lock", "node": "agent.lock"}
 _VOLUMES = rf"pvc-{_UID}(_[a-z0-9._-]*)?|\.pvc-{_UID}(_[a-z0-9._-]*)?\.(identity|restoring)"
+# The name of this mark has only the end of a long directory name.
+_UNCONFIRMED = r"\.[a-z0-9._-]+_[0-9a-f]{8}\.unconfirmed"
+_TRASH_ENTRY = r"[0-9]{8}-[0-9a-f]{8}"
 
 
 def config_paths(layout: Layout) -> list[Path]:
@@ -45,12 +48,23 @@ def data_paths(layout: Layout, member: str) -> list[Path]:
     if member and (backups := layout.data / "store-copies").is_dir():
         paths += [Path(backup.file) for backup in snapshots.list_backups(backups, member)]
         paths += _matching(backups, rf"{re.escape(member)}\.epoch")
-    return [*paths, *_matching(layout.data / "run", _RUN), *volume_paths(layout)]
+    return [*paths, *_matching(layout.data / "run", _RUN), *volume_paths(layout), *_needless_entries(layout)]
 
 
 def volume_paths(layout: Layout) -> list[Path]:
     """Those of `data_paths` that belong to volumes."""
-    return list(_matching(layout.data / "volumes", _VOLUMES))
+    return list(_matching(layout.data / "volumes", f"{_VOLUMES}|{_UNCONFIRMED}"))
+
+
+def trash_folder(layout: Layout) -> Path:
+    """The trash of the volumes in the data folder."""
+    return layout.data / "volumes" / trash.FOLDER
+
+
+def _needless_entries(layout: Layout) -> list[Path]:
+    """The entries of the trash that a reset removes. Data that is set aside may be a last copy, so it stays."""
+    kept = {entry.data.parent for entry in trash.entries_in(trash_folder(layout))}
+    return [path for path in _matching(trash_folder(layout), _TRASH_ENTRY) if path not in kept]
 
 
 def remove(path: Path) -> None:
@@ -78,7 +92,7 @@ def remove(path: Path) -> None:
 
 def prune(folder: Path) -> list[Path]:
     """Remove a folder and those that Kybern creates in it, if they are empty; returns what is left in it."""
-    for name in ("pki", "store", "store-copies", "node", "run", "volumes", ""):
+    for name in ("pki", "store", "store-copies", "node", "run", f"volumes/{trash.FOLDER}", "volumes", ""):
         with suppress(OSError):
             (folder / name).rmdir()
     return sorted(folder.iterdir()) if folder.is_dir() else []

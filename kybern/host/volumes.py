@@ -14,12 +14,27 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.api.types import decode
 from kybern.bootstrap.cluster_file import Layout
 from kybern.client.interface import Client
+from kybern.formats import trash
 from kybern.host import cleanup
 
 
 def folders(layout: Layout) -> list[Path]:
     """The folders with users' data that a reset deletes."""
     return [path for path in cleanup.volume_paths(layout) if path.is_dir()]
+
+
+def trash_folders(layout: Layout) -> list[Path]:
+    """The machine's trash folders on all disks. A reset deletes the agent's list of them."""
+    return sorted({cleanup.trash_folder(layout), *trash.indexed_folders(layout.data / "node")})
+
+
+def describe_trash(folder: Path) -> list[str]:
+    """A sentence for each directory that a reset has left in a trash folder."""
+    try:
+        entries = trash.entries_in(folder)
+    except OSError as error:
+        return [f"{folder} may hold the data of volumes, and cannot be read: {error.strerror}"]
+    return [f"{entry.data} stays: Kybern has set it aside, and it may be a volume's last copy" for entry in entries]
 
 
 def is_replica(folder: Path) -> bool:

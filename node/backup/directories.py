@@ -10,10 +10,11 @@ from pathlib import Path
 from kybern import atomic_file
 from kybern.api.helpers.replication import is_replicated
 from kybern.backups.errors import BackupError
+from kybern.formats.trash import Removal
 from node.backup.contents import measure
 from node.volumes import identity
 from node.volumes.fs import tree
-from node.volumes.trash import Removal, Trash
+from node.volumes.trash import Trash
 
 
 def missing(path: Path, expected: str) -> str:

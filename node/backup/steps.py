@@ -15,6 +15,7 @@ from kybern.backups.restic import Restic
 from kybern.backups.steps import RepositorySteps
 from kybern.clock import SystemClock
 from kybern.config.rules.volume_backup import is_directory
+from kybern.formats.trash import Removal
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, contents, directories
@@ -26,7 +27,7 @@ from node.volumes.fs.prober import PROBE_TIMEOUT, PathProber
 from node.volumes.identity import confirm, is_confirmed
 from node.volumes.interface import VolumeError, run_in_thread
 from node.volumes.placement import read_uses
-from node.volumes.trash import Removal, Trash
+from node.volumes.trash import Trash
 
 # In the staging directory.
 _IMPORTED = "imported"

@@ -10,11 +10,12 @@ from pathlib import Path
 
 from kybern.api.helpers.replication import FILES, FOLDER_SUFFIX
 from kybern.findings import Finding
+from kybern.formats.trash import FOLDER, Entry, Removal, entries_in
 from node.findings import on_node, warning
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, VolumeError
 from node.volumes.replicated.replicator import Replicator
-from node.volumes.trash import FOLDER, Entry, Removal, Trash, entries_in
+from node.volumes.trash import Trash
 
 _EXPLANATIONS = {
     Removal.UNVERIFIED: "A restore, move or import has left it, and it may be the only copy or the newest.",

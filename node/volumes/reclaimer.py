@@ -23,11 +23,12 @@ from kybern.client.events import WARNING, EventRecorder
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.client.kinds import Kind
+from kybern.formats.trash import Removal
 from node.volumes import identity
 from node.volumes.interface import Blocking, VolumeError
 from node.volumes.persistent import claim_of
 from node.volumes.placement import Placement, has_started
-from node.volumes.trash import Removal, Trash
+from node.volumes.trash import Trash
 
 log = logging.getLogger(__name__)
 

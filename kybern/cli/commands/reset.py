@@ -171,19 +171,24 @@ def _reset_host(layout: Layout, node: NodeConfig | None, *, keep_data: bool, kee
     next_steps = list(_next_steps(layout, node)) if (layout.folder / "cluster.yaml").exists() else []
     member = membership.local_master_name(layout.folder) if (layout.folder / "store.yaml").exists() else ""
     kept = layout.data / "volumes" if keep_volumes else None
+    trash_folders = volumes.trash_folders(layout)
     # The configuration goes last and only then, so that the command can be run again.
     for folder, paths in (
         (layout.data, [path for path in cleanup.data_paths(layout, member) if kept not in path.parents]),
         (layout.folder, cleanup.config_paths(layout)),
     ):
-        if problems := list(_remove(folder, paths, kept)):
-            yield from problems
-            return
-    for line in next_steps:
-        typer.echo(line)
+        if problems := list(_remove(folder, paths, kept, cleanup.trash_folder(layout))):
+            break
+    for folder in trash_folders:
+        for line in volumes.describe_trash(folder):
+            typer.echo(f"note: {printable(line)}")
+    yield from problems
+    if not problems:
+        for line in next_steps:
+            typer.echo(line)
 
 
-def _remove(folder: Path, paths: list[Path], kept: Path | None) -> Iterator[str]:
+def _remove(folder: Path, paths: list[Path], kept: Path | None, trash: Path) -> Iterator[str]:
     """Remove what Kybern created in a folder and report it; yields what could not be removed."""
     existed, failed = folder.exists(), False
     for path in paths:
@@ -198,11 +203,14 @@ def _remove(folder: Path, paths: list[Path], kept: Path | None) -> Iterator[str]
     if kept in left:
         # `kybern cluster remove` passes notes on.
         typer.echo(f"note: {kept} is not empty, and stays on the disk")
-    if foreign_files := [path.name for path in left if path != kept]:
+    only_trash = trash.is_dir() and list(trash.parent.iterdir()) == [trash]
+    ours = trash.parent if only_trash else kept
+    if foreign_files := [path.name for path in left if path != ours]:
         names = ", ".join(foreign_files[:5]) + (f" and {len(foreign_files) - 5} more" if len(foreign_files) > 5 else "")
-        typer.echo(f"{folder}: Kybern's files removed; it did not create what is left in {names}")
+        exception = f", except for {trash}" if trash.parent in left and trash.is_dir() else ""
+        typer.echo(f"{folder}: Kybern's files removed{exception}; it did not create what is left in {names}")
     elif left:
-        typer.echo(f"{folder}: removed, except for the volumes")
+        typer.echo(f"{folder}: removed, except for {'the volumes' if kept else trash}")
     else:
         typer.echo(f"{folder}: {'removed' if existed else 'was not there'}")
 

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from kybern.api.helpers import replication
 from kybern.api.helpers.replication import Replication
 from kybern.api.helpers.volume_binding import StorageObject
+from kybern.formats.trash import Removal
 from node.volumes import identity
 from node.volumes.replicated.files import Memory
-from node.volumes.trash import Removal
 
 
 def _claim_uid(volume: StorageObject, record: Replication) -> str:

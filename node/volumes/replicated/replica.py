@@ -31,6 +31,7 @@ from kybern.api.types import decode
 from kybern.backoff import Backoff
 from kybern.client.interface import Client
 from kybern.clock import Clock
+from kybern.formats.trash import Removal
 from kybern.tasks import spawn
 from node.volumes.interface import Host
 from node.volumes.replicated import drbd, lineage, protocol
@@ -39,7 +40,7 @@ from node.volumes.replicated.faults import CONNECT_TIMEOUT, Faults, Source, faul
 from node.volumes.replicated.files import CopyFiles, DamagedCopyError, Memory
 from node.volumes.replicated.protocol import Action, Copy, Disk, Facts, Link, Step
 from node.volumes.replicated.upkeep import Upkeep
-from node.volumes.trash import Removal, Trash
+from node.volumes.trash import Trash
 
 log = logging.getLogger(__name__)
 

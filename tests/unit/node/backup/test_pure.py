@@ -7,9 +7,10 @@ import pytest
 from kybern.backups import restic
 from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.clock import SystemClock
+from kybern.formats.trash import Removal
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.backup import directories, processes
-from node.volumes.trash import Removal, Trash
+from node.volumes.trash import Trash
 
 
 def test_restic_gets_explicit_credentials_for_a_bucket_and_nothing_of_the_agents():

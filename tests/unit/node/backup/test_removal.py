@@ -3,9 +3,10 @@
 import pytest
 
 from kybern.clock import SystemClock
+from kybern.formats.trash import Removal
 from node.backup import directories
 from node.volumes import identity
-from node.volumes.trash import Removal, Trash
+from node.volumes.trash import Trash
 
 
 @pytest.mark.parametrize(("actual", "expected", "kept"), [("a", "a", False), ("a", "b", True), ("", "", True)])

@@ -14,6 +14,7 @@ from kybern.explain.dispatch import with_reported
 from kybern.explain.kinds.replication import findings
 from kybern.explain.model import Explanation, State
 from kybern.findings import Finding, Next, Ref
+from kybern.formats.trash import Removal
 from node.backup import directories
 from node.health import volumes
 from node.volumes.replicated import drbd
@@ -22,7 +23,7 @@ from node.volumes.replicated.files import CopyFiles
 from node.volumes.replicated.network import rules_for
 from node.volumes.replicated.protocol import Copy, Disk, Link
 from node.volumes.replicated.upkeep import Upkeep
-from node.volumes.trash import Removal, Trash
+from node.volumes.trash import Trash
 from tests.unit.node.volumes.fake_drbd import FakeMachine
 
 # As Linux 6.1 prints them. A device without a connection has no protocol.

@@ -9,6 +9,7 @@ import pytest
 
 from kybern import atomic_file
 from kybern.clock import SystemClock
+from kybern.formats.trash import FOLDER, RECORD, Removal, entries_in
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.backup import directories
 from node.backup.steps import VolumeSteps
@@ -18,7 +19,7 @@ from node.volumes import identity
 from node.volumes.interface import run_in_thread
 from node.volumes.reclaimer import remove_directory
 from node.volumes.replicated.host import ThisHost
-from node.volumes.trash import FOLDER, RECORD, Removal, Trash, entries_in
+from node.volumes.trash import Trash
 from tests.unit.node.agent.bench import scenario
 from tests.unit.node.volumes.test_identity import provision, runs, start, use
 

@@ -11,7 +11,9 @@ from kybern.cli.commands import reset
 from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
 from kybern.errors import UserError
+from kybern.formats.trash import Removal
 from kybern.host import cleanup, drain
+from node.volumes.trash import Trash
 from tests.unit.kybern.fleet.test_removal import CLAIMS, VOLUMES, claim, node, volume
 from tests.unit.node.volumes.fs.test_tree import nest
 
@@ -138,3 +140,27 @@ def test_reset_stops_if_its_copy_became_the_last_during_the_drain(tmp_path, run,
     with pytest.raises(UserError, match="only current copy of default/db"):
         run(OURS)
     assert files(tmp_path) == sorted(OURS)
+
+
+def discard(root, disk, reason):
+    """Put a volume into the trash; returns its file there."""
+    (path := root / disk / VOLUME).mkdir(parents=True)
+    (path / "rows").touch()
+    entry = Trash(root / "data/node", SystemClock()).discard(path, reason)
+    return entry / path.name / "rows"
+
+
+@pytest.mark.parametrize("keep_volumes", [False, True])
+@pytest.mark.parametrize("disk", ["data", "other disk"])
+def test_reset_keeps_and_names_data_that_is_set_aside(tmp_path, run, capsys, disk, keep_volumes):
+    rows = discard(tmp_path, disk, Removal.UNKNOWN)
+    run([*OURS, "data/node/agent.lock"], keep_volumes=keep_volumes)
+    said = capsys.readouterr().out
+    assert rows.exists()
+    assert f"note: {rows.parent} stays" in said
+    assert "did not create" not in said
+
+
+def test_reset_removes_a_trash_without_data_and_the_marks_of_transfers(tmp_path, run):
+    run(["data/volumes/.trash/20260101-0123abcd/record.json", f"data/{VOLUME.replace('/', '/.')}_0123abcd.unconfirmed"])
+    assert list(tmp_path.iterdir()) == []

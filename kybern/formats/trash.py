@@ -1,0 +1,77 @@
+"""The trash of volumes as it is on a node's disks. The agent writes it, and `kybern reset` reads it too.
+
+A trash folder is next to the volumes' directories. Each entry in it is a folder with one such directory and a record.
+The functions block, and raise OSError.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from pathlib import Path
+
+import msgspec
+
+FOLDER = ".trash"
+RECORD = "record.json"
+# This folder of the agent's data directory lists the trash folders, because a storage class can name any path.
+INDEX = "trash-folders"
+
+
+class Removal(StrEnum):
+    """Why data is removed. The values are stored in records."""
+
+    # Its owner has deleted it.
+    DELETED = "Deleted"
+    # No claim has ever had it.
+    UNUSED = "Unused"
+    # The copy that takes its place has been seen.
+    SURPLUS = "Surplus"
+    # A transfer has left it, and it may be the only copy or the newest.
+    UNVERIFIED = "Unverified"
+    # It is not what the volume's record says, so the record may be older than the data.
+    UNKNOWN = "Unknown"
+    # It is an old copy of a replicated volume, and the new copy is not current yet.
+    SUPERSEDED = "Superseded"
+
+    @property
+    def keeps_data(self) -> bool:
+        """Whether data that goes for this reason is set aside rather than deleted."""
+        return self not in (Removal.DELETED, Removal.UNUSED, Removal.SURPLUS)
+
+
+class Record(msgspec.Struct, frozen=True):
+    """What an entry holds. It is on the disk before the data is renamed."""
+
+    # Where the data was. The last part begins with the volume's name, and is also the data's name in the entry.
+    path: str
+    identity: str
+    reason: Removal
+    time: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A directory that is set aside. `record` is None if it cannot be read."""
+
+    data: Path
+    record: Record | None
+
+
+def indexed_folders(data_dir: Path) -> set[Path]:
+    """The trash folders that the agent with this data directory has used."""
+    return {Path(os.fsdecode(file.read_bytes())) for file in (data_dir / INDEX).glob("[!.]*")}
+
+
+def entries_in(folder: Path) -> list[Entry]:
+    """What a trash folder holds. An entry without data, as a crash before the rename leaves it, is left out."""
+    return [Entry(data, _read_record(data.parent)) for data in sorted(folder.glob("*/*")) if data.is_dir()]
+
+
+def _read_record(entry: Path) -> Record | None:
+    try:
+        return msgspec.json.decode((entry / RECORD).read_bytes(), type=Record)
+    except (OSError, msgspec.DecodeError):
+        return None

@@ -82,6 +82,7 @@ nav:
   - Backups:
       - Backup: backup.md
       - Restore a volume: restore.md
+      - Undelete a volume: undelete.md
       - Disaster recovery: recovery.md
   - Troubleshooting:
       - Why is it failing?: troubleshooting.md

@@ -25,6 +25,7 @@ from kybern.config.loading import load
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.config.models import DockerRuntime as DockerConfig
 from kybern.config.models import NodeConfig
+from kybern.config.rules import thresholds
 from kybern.config.settings import KEY, NODE_RESTART, configz
 from kybern.daemon import StartupError
 from kybern.key import Key
@@ -54,6 +55,7 @@ from node.runtime.interface import Runtime
 from node.serving.server import serving
 from node.serving.service import FollowedChange
 from node.serving.stats import Page
+from node.volumes.trash_keeper import TrashKeeper
 
 NAME = "kybern-node"
 
@@ -139,11 +141,12 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
     masters = MasterDiscovery(config, informers.of(kinds.ENDPOINT_SLICES), client.learn)
     to_peers = TunnelClient(config.tls, masters.addresses)
     pauses, closing = Pauses(), contextlib.AsyncExitStack()
+    base, settings = config.cluster, LiveSettings(config.cluster)
+    trash = _trash_keeper(config, settings, clock)
     try:
         # First: a database that a backup has left frozen or locked must not wait for a master.
-        volume_step = await closing.enter_async_context(steps_on_demand(config.data_dir, runtime, pauses))
+        volume_step = await closing.enter_async_context(steps_on_demand(config.data_dir, runtime, pauses, trash))
         await masters.start()
-        base, settings = config.cluster, LiveSettings(config.cluster)
         follower = SettingsFollower(client, base, settings, config.data_dir / KEY)
         await follower.start(pinned=NODE_RESTART)
         config = replace(config, cluster=settings.current)
@@ -151,7 +154,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         async def settings_page() -> Page:
             return Page("application/json", configz(base, settings.current))
 
-        blobs = BlobService(config, clock, to_peers.open)
+        blobs = BlobService(config, clock, to_peers.open, trash.make_room if trash else None)
         async with (
             serving(
                 config.agent_address,
@@ -167,7 +170,16 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         ):
             images = ClusterImages(client, runtime, blobs)
             agent = Agent(
-                config, client, clock, runtime, network.pods, informers, gate=network.gate, images=images, pauses=pauses
+                config,
+                client,
+                clock,
+                runtime,
+                network.pods,
+                informers,
+                gate=network.gate,
+                images=images,
+                pauses=pauses,
+                trash=trash,
             )
             speak_for(client, agent)
             client.on_tunnel = tunnels.open
@@ -192,6 +204,13 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         await to_peers.close()
         await runtime.close()
         await client.close()
+
+
+def _trash_keeper(config: NodeConfig, settings: LiveSettings, clock: Clock) -> TrashKeeper | None:
+    """None for a simulated node, which shares the host's folder of volumes with others."""
+    if not isinstance(config.runtime, DockerConfig | CriConfig):
+        return None
+    return TrashKeeper(config.data_dir, settings, thresholds.parse("eviction", config.eviction), clock)
 
 
 def speak_for(client: NodeClient, agent: Agent) -> None:

@@ -16,6 +16,8 @@ import msgspec
 
 FOLDER = ".trash"
 RECORD = "record.json"
+# An entry with this file is being purged, so its data is incomplete.
+PURGING = "purging"
 # This folder of the agent's data directory lists the trash folders, because a storage class can name any path.
 INDEX = "trash-folders"
 
@@ -23,8 +25,10 @@ INDEX = "trash-folders"
 class Removal(StrEnum):
     """Why data is removed. The values are stored in records."""
 
-    # Its owner has deleted it.
+    # Its owner has deleted it. It stays for a while, if the disk has room.
     DELETED = "Deleted"
+    # Its owner has deleted it, and it is ephemeral or empty, or the cluster keeps no deleted data.
+    ERASED = "Erased"
     # No claim has ever had it.
     UNUSED = "Unused"
     # The copy that takes its place has been seen.
@@ -38,8 +42,22 @@ class Removal(StrEnum):
 
     @property
     def keeps_data(self) -> bool:
-        """Whether data that goes for this reason is set aside rather than deleted."""
-        return self not in (Removal.DELETED, Removal.UNUSED, Removal.SURPLUS)
+        """Whether data that goes for this reason moves into the trash."""
+        return self not in (Removal.ERASED, Removal.UNUSED, Removal.SURPLUS)
+
+
+class Claim(msgspec.Struct, frozen=True):
+    """What is needed to bring a deleted claim back."""
+
+    # NAMESPACE/NAME.
+    key: str
+    storage: str = ""
+    storage_class: str = ""
+    access_modes: tuple[str, ...] = ()
+    # The name of the volume's directory. The file system of a replicated copy may have others.
+    directory: str = ""
+    # Whether the data is a replicated copy that is not known to have been the last primary.
+    secondary: bool = False
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -50,14 +68,25 @@ class Record(msgspec.Struct, frozen=True):
     identity: str
     reason: Removal
     time: datetime
+    claim: Claim | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A directory that is set aside. `record` is None if it cannot be read."""
+    """A directory in the trash. `record` is None if it cannot be read."""
 
     data: Path
     record: Record | None
+
+    @property
+    def folder(self) -> Path:
+        """The entry's own folder."""
+        return self.data.parent
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether a user has deleted the data. All other data is set aside, and may be a last copy."""
+        return self.record is not None and self.record.reason is Removal.DELETED
 
 
 def indexed_folders(data_dir: Path) -> set[Path]:
@@ -66,8 +95,9 @@ def indexed_folders(data_dir: Path) -> set[Path]:
 
 
 def entries_in(folder: Path) -> list[Entry]:
-    """What a trash folder holds. An entry without data, as a crash before the rename leaves it, is left out."""
-    return [Entry(data, _read_record(data.parent)) for data in sorted(folder.glob("*/*")) if data.is_dir()]
+    """What a trash folder holds, without what a crash has left before a rename or during a purge."""
+    entries = [Entry(data, _read_record(data.parent)) for data in sorted(folder.glob("*/*")) if data.is_dir()]
+    return [entry for entry in entries if not (entry.folder / PURGING).exists()]
 
 
 def _read_record(entry: Path) -> Record | None:

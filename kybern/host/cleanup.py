@@ -63,7 +63,7 @@ def trash_folder(layout: Layout) -> Path:
 
 def _needless_entries(layout: Layout) -> list[Path]:
     """The entries of the trash that a reset removes. Data that is set aside may be a last copy, so it stays."""
-    kept = {entry.data.parent for entry in trash.entries_in(trash_folder(layout))}
+    kept = {entry.folder for entry in trash.entries_in(trash_folder(layout)) if not entry.is_deleted}
     return [path for path in _matching(trash_folder(layout), _TRASH_ENTRY) if path not in kept]
 
 
@@ -79,8 +79,10 @@ def remove(path: Path) -> None:
     real, points = path.resolve(), mount_points()
     if below := next((point for point in points if real in point.parents), None):
         raise OSError(errno.EBUSY, f"{below} is mounted")
-    # The lock marks the folder as ours, should this be interrupted.
-    for entry in sorted(path.iterdir(), key=lambda entry: entry.name in _LOCKS.values()):
+    # The lock or the record says what the folder is, should this be interrupted.
+    for entry in sorted(
+        path.iterdir(), key=lambda entry: entry.name in (*_LOCKS.values(), trash.RECORD, trash.PURGING)
+    ):
         if entry.is_dir() and not entry.is_symlink():
             # A pod can nest folders deeper than shutil.rmtree follows.
             command.run(["rm", "-rf", "--one-file-system", "--", entry], timeout=None)

@@ -34,7 +34,17 @@ def describe_trash(folder: Path) -> list[str]:
         entries = trash.entries_in(folder)
     except OSError as error:
         return [f"{folder} may hold the data of volumes, and cannot be read: {error.strerror}"]
-    return [f"{entry.data} stays: Kybern has set it aside, and it may be a volume's last copy" for entry in entries]
+    return [
+        f"{entry.data} stays: it holds the files of a deleted claim"
+        if entry.is_deleted
+        else f"{entry.data} stays: Kybern has set it aside, and it may be a volume's last copy"
+        for entry in entries
+    ]
+
+
+def deleted_claims(layout: Layout) -> list[Path]:
+    """The directories in the trash that a reset deletes with the volumes."""
+    return [entry.data for entry in trash.entries_in(cleanup.trash_folder(layout)) if entry.is_deleted]
 
 
 def is_replica(folder: Path) -> bool:

@@ -17,6 +17,7 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.alerts import ALERTS_PATH, ALERTS_TEST_PATH
 from kybern.api.helpers.backups.volume_backups import LIST_PATH
 from kybern.api.helpers.backups.volume_transfers import IMPORT_PATH
+from kybern.api.helpers.backups.volume_trash import TRASH_PATH
 from kybern.api.helpers.log_records import LOGS_PATH
 from kybern.api.kinds.metrics import NODE_METRICS
 from kybern.api.resources import LEASES, PODS, Resource
@@ -48,6 +49,7 @@ from master.rest.objects import ObjectHandler, ResourceRequest
 from master.rest.streaming.proxy import ProxyHandler
 from master.rest.volume_backups import BackupListHandler
 from master.rest.volume_imports import ImportHandler
+from master.rest.volume_trash import TrashHandler
 from master.rest.watches import WatchHandler
 
 log = logging.getLogger(__name__)
@@ -93,7 +95,9 @@ class Router:
         monitor: HealthMonitor | None = None,
         alerts: AlertSwitch | None = None,
         logs: WorkloadLogHandler | None = None,
+        trash: TrashHandler | None = None,
     ) -> None:
+        self._trash = trash
         self._monitor = monitor
         self._alerts = alerts
         self._logs = logs
@@ -334,6 +338,8 @@ class Router:
             async with self._uploads.received(request, info):
                 await self._imports.receive(user, request.rel_url.query, await request.read())
             return respond(b"{}")
+        if path == TRASH_PATH and self._trash is not None:
+            return respond(await self._trash.handle(user, request.method, request.rel_url.query))
         if path == LOGS_PATH and self._logs is not None:
             _only_get(request)
             return await self._logs.handle(request, info)

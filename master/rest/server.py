@@ -49,6 +49,7 @@ from master.rest.streaming.proxy import ProxyHandler
 from master.rest.streaming.remotecommand import RemoteCommandHandler
 from master.rest.volume_backups import BackupListHandler
 from master.rest.volume_imports import ImportHandler
+from master.rest.volume_trash import TrashHandler
 from master.rest.watches import WatchHandler
 from master.rest.webhook_client import WebhookClient
 from master.storage.lookup import Lookup
@@ -153,6 +154,7 @@ class RestServer:
             monitor=monitor,
             alerts=alerts,
             logs=WorkloadLogHandler(handlers, self.nodes, self._sessions, clock),
+            trash=TrashHandler(handlers, client, dialer) if client is not None else None,
             imports=ImportHandler(handlers, client, dialer) if client is not None else None,
         )
         self._handle = router.handle

@@ -76,6 +76,7 @@ from node.volumes.kubelet_layout import KubeletLayout
 from node.volumes.manager import VolumeManager
 from node.volumes.reclaimer import Reclaimer
 from node.volumes.replicated.host import has_drbd
+from node.volumes.trash_keeper import TrashKeeper
 
 log = logging.getLogger(__name__)
 
@@ -98,6 +99,7 @@ class Agent:
     """Runs this node's pods until `run` is cancelled, and leaves their containers running.
 
     The caller starts the informers after constructing the agent. `gate` says whether the pod network is ready.
+    Without `trash`, the data of deleted claims is erased at once.
     """
 
     def __init__(
@@ -113,7 +115,9 @@ class Agent:
         dependencies: AgentDependencies | None = None,
         images: ClusterImages | None = None,
         pauses: Pauses | None = None,
+        trash: TrashKeeper | None = None,
     ) -> None:
+        self._trash = trash
         self.pauses = pauses or Pauses()
         dependencies = dependencies or AgentDependencies()
         self._runtime = runtime
@@ -145,7 +149,7 @@ class Agent:
         self._replication: AgentReplication | None = None
         # Simulated nodes share one host, and its kernel.
         if config.network and has_logs:
-            self._replication = AgentReplication(self._node, client, informers.of(kinds.NODES), self.pods)
+            self._replication = AgentReplication(self._node, client, informers.of(kinds.NODES), self.pods, trash)
             self._node.volumes.persistent.replicator = self._replication.replicator
             self.registration.has_drbd = has_drbd
         self.devices = self._node.devices
@@ -286,6 +290,8 @@ class Agent:
         measure, limits = dependencies.measure or stats_provider, thresholds.parse("eviction", config.eviction)
 
         async def reclaim() -> None:
+            if self._trash is not None:
+                await self._trash.give_way()
             await self._image_gc.collect(everything=True)
             if self._node.log_keeper is not None:
                 await self._node.log_keeper.give_way(measure.available, limits)
@@ -302,7 +308,7 @@ class Agent:
         self._eviction_manager.on_change = self.registration.check
         self.registration.low_signals = self._low_signals
         self._reclaimer = Reclaimer(
-            client, config.name, self.pods, self._node.events, dependencies.blocking, self._node.volumes.placement
+            client, config.name, self.pods, self._node.events, blocking, self._node.volumes.placement, self._trash
         )
         self._expander = NodeExpander(client, sources.document, csi, self.pods.all, self._node.events)
         self._node.volumes.grow = self._expander.grow
@@ -332,6 +338,8 @@ class Agent:
             parts["device plugins"] = self._device_plugins.run
             folder, blocking = self._node.config.kubelet_dir, self._node.blocking
             parts["pod resources"] = PodResourcesServer(folder, self.devices, self._unfinished_pods, blocking).run
+        if self._trash is not None:
+            parts["trash"] = self._trash.run
         if self._log_links is not None:
             parts["log links"] = self._log_links.run
         if self._node.log_keeper is not None:

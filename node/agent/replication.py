@@ -24,6 +24,7 @@ from node.volumes.replicated.host import ThisHost
 from node.volumes.replicated.network import ReplicationNetwork
 from node.volumes.replicated.replica import NodeParts, Surroundings
 from node.volumes.replicated.replicator import Replicator
+from node.volumes.trash_keeper import TrashKeeper
 
 _RUNTIME_TIMEOUT = 20.0
 
@@ -31,13 +32,15 @@ _RUNTIME_TIMEOUT = 20.0
 class AgentReplication(Surroundings):
     """Nothing is loaded or written before a volume has a copy here."""
 
-    def __init__(self, node: NodeContext, client: Client, nodes: Informer[Node], pods: Informer[Pod]) -> None:
+    def __init__(
+        self, node: NodeContext, client: Client, nodes: Informer[Node], pods: Informer[Pod], keeper: TrashKeeper | None
+    ) -> None:
         config, clock = node.config, node.clock
         self._folder = config.data_dir / "pods"
         self._pods = pods
         self._pleg = node.pleg
         self._events = node.events
-        self.replicator = Replicator(NodeParts(config.name, client, clock, ThisHost(), self, config.data_dir))
+        self.replicator = Replicator(NodeParts(config.name, client, clock, ThisHost(), self, config.data_dir, keeper))
         self._network = ReplicationNetwork(config, nodes, clock, lambda: [r for _, r in self.replicator.records()])
         self.replicator.volumes.on_change(lambda *_: self._network.changed())
 

@@ -13,6 +13,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE
 from node.runtime.interface import Runtime
+from node.volumes.trash_keeper import TrashKeeper
 
 if TYPE_CHECKING:
     from node.backup.steps import VolumeSteps
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def steps_on_demand(
-    data_dir: Path, runtime: Runtime, pauses: Pauses
+    data_dir: Path, runtime: Runtime, pauses: Pauses, keeper: TrashKeeper | None = None
 ) -> AsyncIterator[Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]]]:
     """`VolumeSteps.run`, once the containers that an earlier agent has left frozen are thawed."""
 
@@ -28,7 +29,7 @@ async def steps_on_demand(
     def load() -> VolumeSteps:
         from node.backup.steps import VolumeSteps  # noqa: PLC0415
 
-        return VolumeSteps(data_dir, runtime, pauses)
+        return VolumeSteps(data_dir, runtime, pauses, keeper)
 
     try:
         if await asyncio.to_thread(lambda: any((data_dir / STATE).glob("*"))):
@@ -36,4 +37,4 @@ async def steps_on_demand(
         yield lambda request: load().run(request)
     finally:
         if load.cache_info().currsize:
-            await load().reader.close()
+            await load().close()

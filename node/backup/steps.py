@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 
 from kybern import command
@@ -21,6 +21,7 @@ from node.agent.prober.pauses import Pauses
 from node.backup import STATE, contents, directories
 from node.backup.imports import Imports
 from node.backup.reading import ROOM, SIZE, Reader
+from node.backup.trash_steps import TrashSteps
 from node.runtime.interface import ContainerRuntimeError, Runtime
 from node.volumes.fs.confinement import Confinement, confined
 from node.volumes.fs.prober import PROBE_TIMEOUT, PathProber
@@ -28,6 +29,7 @@ from node.volumes.identity import confirm, is_confirmed
 from node.volumes.interface import VolumeError, run_in_thread
 from node.volumes.placement import read_uses
 from node.volumes.trash import Trash
+from node.volumes.trash_keeper import TrashKeeper
 
 # In the staging directory.
 _IMPORTED = "imported"
@@ -36,7 +38,10 @@ _IMPORTED = "imported"
 class VolumeSteps:
     """Does the steps. The master sees to it that only one at a time writes to a repository."""
 
-    def __init__(self, data_dir: Path, runtime: Runtime, pauses: Pauses | None = None) -> None:
+    def __init__(
+        self, data_dir: Path, runtime: Runtime, pauses: Pauses | None = None, keeper: TrashKeeper | None = None
+    ) -> None:
+        self._keeper = keeper
         self._data_dir = data_dir
         self.reader = Reader(data_dir / STATE, runtime, pauses or Pauses())
         self._imports = Imports()
@@ -45,11 +50,23 @@ class VolumeSteps:
         self._cache = data_dir / "restic-cache"
         self._repository_steps = RepositorySteps(self._cache)
         step = pb.VolumeRequest
-        self._steps: Mapping[int, Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse | None]]] = {
+        self._steps: dict[int, Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse | None]]] = {
             step.INSPECT: self._inspect, step.BACK_UP: self._back_up, step.RESTORE: self._restore,
             step.REMOVE: self._remove, step.DIGEST: self._digest, step.IMPORT: self._import,
             step.RECEIVE: self._receive, step.SET_ASIDE: self._remove,
         }  # fmt: skip
+        self._trash_steps = trash = TrashSteps(keeper) if keeper else None
+        if trash is not None:
+            self._steps |= {
+                step.LIST_TRASH: trash.list, step.MEASURE_TRASH: trash.measure,
+                step.READ_TRASH: trash.read, step.PURGE_TRASH: trash.purge,
+            }  # fmt: skip
+
+    async def close(self) -> None:
+        """End the work that outlives its step."""
+        await self.reader.close()
+        if self._trash_steps is not None:
+            await self._trash_steps.close()
 
     async def run(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Do one step.
@@ -142,6 +159,8 @@ class VolumeSteps:
     ) -> AsyncIterator[Path]:
         """A staging directory. What the block puts at `inner` in it becomes the request's directory, or else goes."""
         path, identity = _path(request), request.directory.identity
+        if self._keeper is not None and room:
+            await self._keeper.make_room(path.parent, room)
         staging = await self._prober.run(path, lambda: directories.begin_restore(path, room))
         try:
             yield staging

@@ -8,14 +8,14 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from kybern.api.helpers.replication import FILES, FOLDER_SUFFIX
+from kybern.api.helpers.replication import FILES
 from kybern.findings import Finding
 from kybern.formats.trash import FOLDER, Entry, Removal, entries_in
 from node.findings import on_node, warning
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, VolumeError
 from node.volumes.replicated.replicator import Replicator
-from node.volumes.trash import Trash
+from node.volumes.trash import Trash, is_copy
 
 _EXPLANATIONS = {
     Removal.UNVERIFIED: "A restore, move or import has left it, and it may be the only copy or the newest.",
@@ -48,7 +48,7 @@ class TrashCheck:
         for folder in folders:
             with suppress(OSError, VolumeError):
                 self._entries[folder] = await self._prober.run(folder, partial(entries_in, folder))
-        entries = [entry for entries in self._entries.values() for entry in entries]
+        entries = [entry for entries in self._entries.values() for entry in entries if not entry.is_deleted]
         return [_finding(entries)] if entries else []
 
 
@@ -61,8 +61,7 @@ def _finding(entries: Sequence[Entry]) -> Finding:
         folders = ", ".join(sorted({str(entry.data.parent.parent) for entry in others}))
         sentences.append(f"It keeps {len(others)} more in {folders}.")
     source, mount = shlex.quote(str(first.data)), ""
-    # The name of a local volume's directory has its namespace after the first underscore.
-    if first.data.name.endswith(FOLDER_SUFFIX) and first.data.name.count("_") == 1:
+    if is_copy(first):
         source, mount = f"/mnt/{FILES}/DIRECTORY", f"sudo mount -o loop {source}/data /mnt && "
     text = "it keeps its room until you delete it. To get the files back in a new claim"
     command = f"{mount}sudo kybern volume import NEW-CLAIM {source} -n NAMESPACE --kubeconfig KUBECONFIG"

@@ -9,7 +9,7 @@ import logging
 import os
 import secrets
 import shutil
-from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import BinaryIO
 
@@ -25,11 +25,17 @@ log = logging.getLogger(__name__)
 
 _ALGORITHM = "sha256:"
 
+# Tries to give the disk of a path this many free bytes.
+MakeRoom = Callable[[Path, int], Awaitable[None]]
+
 
 class BlobStore:
     """Every method raises StatusError. Times of use are kept in memory: after a restart, all blobs count as new."""
 
-    def __init__(self, directory: Path, eviction: Mapping[str, Threshold], clock: Clock) -> None:
+    def __init__(
+        self, directory: Path, eviction: Mapping[str, Threshold], clock: Clock, make_room: MakeRoom | None = None
+    ) -> None:
+        self._make_room = make_room
         self._directory = directory
         self._eviction = eviction
         self._clock = clock
@@ -68,7 +74,12 @@ class BlobStore:
             await asyncio.to_thread(atomic_file.make_directories, self._directory, mode=0o700)
             disk = await asyncio.to_thread(shutil.disk_usage, self._directory)
         limits = [self._eviction[signal] for signal in (NODE_DISK, IMAGE_DISK) if signal in self._eviction]
-        room = disk.free - self._incoming_bytes - max((limit.least(disk.total) for limit in limits), default=0)
+        reserve = max((limit.least(disk.total) for limit in limits), default=0)
+        if self._make_room is not None and (needed := blob.size + self._incoming_bytes + reserve) > disk.free:
+            await self._make_room(self._directory, needed)
+            with self._disk_errors():
+                disk = await asyncio.to_thread(shutil.disk_usage, self._directory)
+        room = disk.free - self._incoming_bytes - reserve
         if blob.size > room:
             text = f"{self._directory} has {max(room, 0)} bytes above the eviction threshold; a layer needs {blob.size}"
             raise StatusError(NO_ROOM, Reason.INTERNAL, text)

@@ -28,7 +28,7 @@ from kybern.rpc.server import RpcServer
 from kybern.rpc.tunnels import OpenTunnel
 
 if TYPE_CHECKING:
-    from node.images.blob_store import BlobStore
+    from node.images.blob_store import BlobStore, MakeRoom
 
 SERVICE_NAME = "kybern.v1.Blobs"
 BLOBS_FOLDER = "image-blobs"
@@ -37,7 +37,10 @@ BLOBS_FOLDER = "image-blobs"
 class BlobService(images_pb2_grpc.BlobsServicer):
     """Serves the folder `BLOBS_FOLDER` of the node's `data_dir`."""
 
-    def __init__(self, config: NodeConfig, clock: Clock, open_tunnel: OpenTunnel | None = None) -> None:
+    def __init__(
+        self, config: NodeConfig, clock: Clock, open_tunnel: OpenTunnel | None = None, make_room: MakeRoom | None = None
+    ) -> None:
+        self._make_room = make_room
         self._config = config
         self._clock = clock
         self.peers = BlobClient(AgentDialer(config.tls, open_tunnel))
@@ -48,7 +51,7 @@ class BlobService(images_pb2_grpc.BlobsServicer):
         from node.images.blob_store import BlobStore  # noqa: PLC0415
 
         eviction = thresholds.parse("eviction", self._config.eviction)
-        return BlobStore(self._config.data_dir / BLOBS_FOLDER, eviction, self._clock)
+        return BlobStore(self._config.data_dir / BLOBS_FOLDER, eviction, self._clock, self._make_room)
 
     def serve(self, server: RpcServer) -> None:
         """Add the service to a server that has not started."""

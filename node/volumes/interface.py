@@ -128,6 +128,14 @@ async def run_in_thread(work: Callable[[], T]) -> T:
     return await _POOL.run(work)
 
 
+class MakeRoom(Protocol):
+    """Purges deleted claims from the trash for an allocation."""
+
+    async def __call__(self, path: Path, free_bytes: int) -> None:
+        """Return once the disk of a path has this many free bytes, or cannot get them."""
+        ...
+
+
 class Host(Protocol):
     """A machine's programs and files, as replicated volumes use them. Methods raise OSError."""
 

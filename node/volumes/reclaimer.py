@@ -23,12 +23,14 @@ from kybern.client.events import WARNING, EventRecorder
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.client.kinds import Kind
-from kybern.formats.trash import Removal
+from kybern.formats.trash import Claim, Removal
 from node.volumes import identity
+from node.volumes.fs import tree
 from node.volumes.interface import Blocking, VolumeError
 from node.volumes.persistent import claim_of
 from node.volumes.placement import Placement, has_started
-from node.volumes.trash import Trash
+from node.volumes.trash import Trash, claim_to_keep
+from node.volumes.trash_keeper import TrashKeeper
 
 log = logging.getLogger(__name__)
 
@@ -68,8 +70,10 @@ def directory_of(volume: StorageObject, others: Collection[StorageObject]) -> Pa
     return path if ours and not kept and not shared and replication.of_volume(volume) is None else None
 
 
-def remove_directory(trash: Trash, path: Path, recorded: str, claim_uid: str) -> str:
+def remove_directory(trash: Trash, path: Path, recorded: str, claim_uid: str, kept: Claim | None = None) -> str:
     """Remove a volume's directory if it is the one that was made for it; otherwise say why it stays. Blocks.
+
+    With `kept`, its files go to the trash as those of that claim.
 
     Raises:
         OSError: when it cannot be removed yet.
@@ -85,8 +89,10 @@ def remove_directory(trash: Trash, path: Path, recorded: str, claim_uid: str) ->
         # A restored store may have forgotten that the volume was rescued and bound to another claim.
         if claims and claims[-1] != claim_uid:
             return f"another claim has used it last, so it is set aside in {trash.discard(path, Removal.UNKNOWN)}"
-    if disk.exists or not path.exists():
-        trash.discard(path, Removal.DELETED)
+    if disk.exists and kept is not None and not tree.is_empty(path):
+        trash.discard(path, Removal.DELETED, kept)
+    elif disk.exists or not path.exists():
+        trash.discard(path, Removal.ERASED)
     if recorded and not disk.exists and not disk.marked:
         return "it does not exist; if its disk is not mounted, the data is still there"
     return ""
@@ -103,7 +109,9 @@ class Reclaimer:
         events: EventRecorder,
         blocking: Blocking,
         placement: Placement,
+        keeper: TrashKeeper | None,
     ) -> None:
+        self._keeper = keeper
         self._client = client
         self._pods = pods
         self._events = events
@@ -180,7 +188,8 @@ class Reclaimer:
                 raise OSError(errno.EBUSY, "a pod still uses it", str(path))
             recorded = volume.metadata.annotations.get(VOLUME_IDENTITY, "")
             trash, claim_uid = self._placement.trash, (volume.spec.get("claimRef") or {}).get("uid", "")
-            if reason := await self._blocking(lambda: remove_directory(trash, path, recorded, claim_uid)):
+            kept = claim_to_keep(volume, self._keeper.retention if self._keeper else 0)
+            if reason := await self._blocking(lambda: remove_directory(trash, path, recorded, claim_uid, kept)):
                 log.warning("%s is not removed: %s", path, reason)
                 self._events.record(volume, "VolumeFailedDelete", f"{path} is not removed: {reason}", type=WARNING)
             else:

@@ -74,6 +74,9 @@ def reset(
     if doomed:
         lines = (f"  {printable(line)}" for line in asyncio.run(_describe(layout, node, doomed)))
         typer.echo("\n".join(["These volumes will be deleted; --keep-volumes leaves them:", *lines]), err=True)
+    if not (keep_data or keep_volumes) and (deleted := volumes.deleted_claims(layout)):
+        lines = (f"  {printable(str(path))}" for path in deleted)
+        typer.echo("\n".join(["These deleted claims will be purged; --keep-volumes leaves them:", *lines]), err=True)
     if host_name and not yes:
         data_deleted = ", and its data will be deleted" + (", except for the volumes" if keep_volumes else "")
         typer.echo(

@@ -1,4 +1,4 @@
-"""`kybern volume`: backs up, lists, restores, moves, imports and replicates the data of claims."""
+"""`kybern volume`: backs up, lists, restores, moves, imports and replicates the data of claims, and shows the trash."""
 
 from __future__ import annotations
 
@@ -17,9 +17,11 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Result
+from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.syntax import names
-from kybern.cli.util import archives, promotion
+from kybern.cli.util import archives, promotion, trash
+from kybern.cli.util.console import prompt
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption, load_access, printable
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
@@ -31,6 +33,8 @@ from kybern.errors import UserError
 from kybern.host.paths import CONFIG_DIR
 
 volume = typer.Typer(help="Back up, restore, move, import and replicate the data of claims.", no_args_is_help=True)
+
+_DEFAULT_SIZE = "1Gi"
 
 ClaimsArgument = Annotated[list[str], typer.Argument(metavar="CLAIM...", help="Names of PersistentVolumeClaims.")]
 
@@ -202,39 +206,115 @@ def promote(
 def import_(
     claim: Annotated[str, typer.Argument(metavar="CLAIM", help="The PersistentVolumeClaim that gets the files.")],
     source: Annotated[
-        str, typer.Argument(metavar="PATH", help="A directory or tar file on this computer; - for standard input.")
-    ],
+        str, typer.Argument(metavar="[PATH]", help="A directory or tar file on this computer; - for standard input.")
+    ] = "",
+    from_trash: Annotated[
+        str, typer.Option("--from-trash", metavar="ENTRY", help="Instead of PATH: an entry, or its NAMESPACE/CLAIM.")
+    ] = "",
     to: Annotated[str, typer.Option("--to", metavar="NODE", help="Default: its own node, or one that fits.")] = "",
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace the files that the claim has.")] = False,
-    size: Annotated[str, typer.Option("--size", help="What the claim asks for, if it is created.")] = "1Gi",
+    size: Annotated[
+        str, typer.Option("--size", help="What the claim asks for, if it is created. Default: 1Gi, or as in the trash.")
+    ] = "",
     storage_class: Annotated[str, typer.Option("--class", help="Its storage class, if it is created.")] = "",
     namespace: NamespaceOption = "",
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Give a claim the files of a directory or tar file, with their owners and modes. A missing claim is created.
+    """Give a claim the files of a directory, a tar file or a deleted claim, with their owners and modes.
 
-    It needs no backup destination. The pods that use the claim are deleted once its files are ready. An import that
-    fails or is interrupted leaves the claim as it was.
+    A missing claim is created. It needs no backup destination. The pods that use the claim are deleted once its files
+    are ready. An import that fails or is interrupted leaves the claim as it was.
     """
     name = _claim_name(claim)
+    if bool(source) == bool(from_trash):
+        raise UserError("name either a PATH or --from-trash")
     try:
-        quantity.whole(size)
+        quantity.whole(size or _DEFAULT_SIZE)
     except ValueError:
         raise UserError(f"--size: {size!r} is not a quantity such as 10Gi") from None
-    pieces = archives.pieces(source, lambda text: _tell(f"warning: {text}"))
-    # Before anything changes in the cluster.
-    archive = itertools.chain([next(pieces)], pieces)
+    local: Iterator[bytes] | None = None
+    if source:
+        pieces = archives.pieces(source, lambda text: _tell(f"warning: {text}"))
+        # Before anything changes in the cluster.
+        local = itertools.chain([next(pieces)], pieces)
 
     async def run(requests: VolumeRequests) -> None:
         if to:
             await requests.check_node(_node_name("--to", to))
+        archive, document = local, volume_transfers.new_claim(name, size or _DEFAULT_SIZE, storage_class)
+        if from_trash:
+            item = trash.choose(await trash.list_items(requests.api, _tell), from_trash)
+            if not namespace and not item.claim.startswith(f"{requests.namespace}/"):
+                problem = f"{from_trash} is not a deleted claim of namespace {requests.namespace}"
+                raise UserError(problem, "name the namespace that gets the files with -n")
+            if not to:
+                await trash.require_room(requests.api, item)
+            archive = await trash.open_archive(requests.api, item)
+            document = volume_transfers.new_claim(
+                name, size or item.storage or _DEFAULT_SIZE, storage_class or item.storage_class, item.access_modes
+            )
         fields = {name: {"action": "import", "node": to, "overwrite": overwrite}}
-        documents = {name: volume_transfers.new_claim(name, size, storage_class)}
-        _report("import", await requests.run_together(fields, documents, archive))
+        _report("import", await requests.run_together(fields, {name: document}, archive))
 
     _call(run, namespace, kubeconfig, context, folder)
+
+
+@volume.command("trash")
+def list_trash(
+    output: OutputOption = "table",
+    namespace: Annotated[str, typer.Option("--namespace", "-n", help="Only its deleted claims. Default: all.")] = "",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """List the deleted claims that nodes still have, and the data that they have set aside. For administrators.
+
+    To bring one back: kybern volume import CLAIM --from-trash ENTRY
+    """
+
+    async def run(requests: VolumeRequests) -> None:
+        items = await trash.list_items(requests.api, _tell)
+        items = [item for item in items if not namespace or item.claim.startswith(f"{namespace}/")]
+        if output == "json":
+            typer.echo(msgspec.json.encode(items).decode())
+        elif items:
+            typer.echo(trash.table(items, datetime.now(UTC)))
+        else:
+            typer.echo(f"the trash has no claim of namespace {namespace}" if namespace else "the trash is empty")
+
+    _call(run, namespace, kubeconfig, context, folder)
+
+
+@volume.command("purge")
+def purge(
+    entries: Annotated[
+        list[str], typer.Argument(metavar="ENTRY...", help="Entries of the trash; NAMESPACE/CLAIM for all of a claim.")
+    ],
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Delete entries of the trash for good. For administrators."""
+    doomed: list[Item] = []
+
+    async def find(requests: VolumeRequests) -> None:
+        items = await trash.list_items(requests.api, _tell)
+        doomed.extend(dict.fromkeys(item for word in entries for item in trash.matching(items, word)))
+
+    async def run(requests: VolumeRequests) -> None:
+        for item in doomed:
+            await trash.purge(requests.api, item)
+            typer.echo(printable(f"purged {item.name} on node {item.node}"))
+
+    _call(find, "", kubeconfig, context, folder)
+    if not yes:
+        _tell(trash.table(doomed, datetime.now(UTC)))
+        if prompt("These may be the last copies of their files. Type yes to delete them: ") != "yes":
+            raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+    _call(run, "", kubeconfig, context, folder)
 
 
 def _call(

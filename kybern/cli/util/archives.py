@@ -16,11 +16,9 @@ from pathlib import Path
 from typing import IO
 
 from kybern.errors import UserError
+from kybern.formats.tar import PACK, PIECE_BYTES
 
-# Below the API's limit for the body of a request.
-PIECE_BYTES = 2 << 20
 _BLOCK = 512
-_TAR = ("tar", "--create", "--format=pax", "--sparse", "--numeric-owner", "--acls", "--xattrs", "--file=-")
 _NOT_TAR = "it takes a directory, or a tar file that is plain or compressed with gzip, bzip2 or xz"
 
 
@@ -73,7 +71,7 @@ def _packed(directory: Path, warn: Callable[[str], None]) -> Iterator[IO[bytes]]
     """GNU tar's output. Unlike Python's tarfile it keeps holes and attributes, and notices files that change."""
     with tempfile.TemporaryFile() as said:
         try:
-            tar = subprocess.Popen([*_TAR, "."], cwd=directory, stdout=subprocess.PIPE, stderr=said)
+            tar = subprocess.Popen([*PACK, "."], cwd=directory, stdout=subprocess.PIPE, stderr=said)
         except FileNotFoundError:
             raise UserError("importing a directory needs the program tar", "install it, or name a tar file") from None
         # Leaving this closes the pipe, which ends a tar that has more to write.

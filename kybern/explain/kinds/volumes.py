@@ -49,7 +49,10 @@ def finding_of(fault: VolumeFault) -> Finding:
     """A volume's fault in words."""
     if fault.reason == "VolumeDataMissing":
         cause = f"The data of volume {fault.volume} is missing: {fault.found}."
-        step = f"Mount its disk or restore the directory. Only to accept the loss and start with {fault.instead}"
+        step = (
+            "Mount its disk or restore the directory; after a restore of the store, see `kybern volume trash`. "
+            f"Only to accept the loss and start with {fault.instead}"
+        )
         line = kubectl(
             "", "annotate", "pv", argument(fault.volume), "--overwrite", f"{ACCEPT_DATA_LOSS}={fault.identity}"
         )
@@ -118,7 +121,8 @@ def explain_binding(world: ClusterState, claim: AnyObject) -> Diagnosis:
     """Whether a claim has a volume for its pods."""
     about = ref(claim, "PersistentVolumeClaim")
     if not claim.uid:
-        step = Next("Create it, or fix its name in the pod template", kubectl(claim.namespace, "get", "pvc"))
+        text = "Create it, or fix its name in the pod template. If it was deleted, `kybern volume trash` may list it"
+        step = Next(text, kubectl(claim.namespace, "get", "pvc"))
         cause = f"There is no PersistentVolumeClaim {claim.name} in namespace {claim.namespace}."
         return broken(about, "does not exist", Finding("ClaimMissing", cause, step))
     if claim.deleting:

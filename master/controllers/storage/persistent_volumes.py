@@ -14,6 +14,7 @@ from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import default_classes, replication, volume_binding
 from kybern.api.helpers.backups.volume_backups import encode
+from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM
 from kybern.api.helpers.volume_binding import BIND_COMPLETED, BOUND_BY_CONTROLLER, reference, size
 from kybern.api.kinds.core.objects import NODES
 from kybern.api.kinds.core.volumes import (
@@ -113,6 +114,8 @@ def new_volume(claim: Item, kind: Item, node: Node, root: str) -> Document:
     folder = f"{name}_{claim.namespace}_{claim.name}"[:FILE_NAME_LENGTH]
     affinity, named = node_affinity_of(node)
     annotations = {PROVISIONED_BY: PROVISIONER}
+    if claim.controller is not None and claim.controller.kind == "Pod":
+        annotations[EPHEMERAL_CLAIM] = claim.uid
     if kind.provisioner == replication.PROVISIONER:
         record = replicated.new_record(name, claim, kind, node.name, root)
         annotations[replication.RECORD], root, affinity = encode(record), str(record.mount_point), replicated.ANYWHERE

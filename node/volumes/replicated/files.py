@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import errno
 import secrets
+from pathlib import Path
 
 import msgspec
 
 from kybern.api.helpers.replication import FILES
-from node.volumes.interface import Host
+from node.volumes.interface import Host, MakeRoom
 
 # Of a disk, this share stays free. A node evicts pods below it.
 _RESERVE = 0.1
@@ -43,7 +44,10 @@ def metadata_size(size: int) -> int:
 class CopyFiles:
     """Those in one folder. Copies on one disk share `allocating`, or each would count on the same free room."""
 
-    def __init__(self, host: Host, folder: str, allocating: asyncio.Lock | None = None) -> None:
+    def __init__(
+        self, host: Host, folder: str, allocating: asyncio.Lock | None = None, make_room: MakeRoom | None = None
+    ) -> None:
+        self._make_room = make_room
         self._host = host
         self._allocating = allocating or asyncio.Lock()
         self.folder = folder
@@ -113,15 +117,23 @@ class CopyFiles:
     async def _allocate(self, size: int, more: int) -> None:
         """All blocks are taken at once, so a disk that fills up later does not fail the copy."""
         async with self._allocating:
-            said = await self._host.run("stat", "--file-system", "--format=%S %b %a", self.folder)
-            unit, total, free = map(int, said.stdout.split())
-            if more > (room := max(0, int(unit * (free - total * _RESERVE)))):
+            free, reserve = await self._space()
+            if more > free - reserve and self._make_room is not None:
+                await self._make_room(Path(self.folder), more + reserve)
+                free, reserve = await self._space()
+            if more > (room := max(0, free - reserve)):
                 text = (
                     f"its disk has room for {room >> 20} MiB, with a tenth kept free, and {more >> 20} MiB are needed"
                 )
                 raise OSError(errno.ENOSPC, text)
             await self._host.run("fallocate", "--length", str(metadata_size(size)), self.metadata)
             await self._host.run("fallocate", "--length", str(size), self.data)
+
+    async def _space(self) -> tuple[int, int]:
+        """The disk's free bytes, and how many of them must stay free."""
+        said = await self._host.run("stat", "--file-system", "--format=%S %b %a", self.folder)
+        unit, total, free = map(int, said.stdout.split())
+        return unit * free, int(unit * total * _RESERVE)
 
     async def loops_of(self, file: str) -> list[str]:
         """The loop devices of a file."""

@@ -30,7 +30,14 @@ def with_claim(memory: Memory, volume: StorageObject, record: Replication) -> Me
     """The memory of a copy that is up to date, and so holds the data of the volume's claim."""
     if not (claim := _claim_uid(volume, record)):
         return memory
-    return replace(memory, volume=volume.uid, claims=identity.with_claim(memory.claims, claim))
+    claims = identity.with_claim(memory.claims, claim)
+    # No change of term announces the first primary.
+    return replace(memory, volume=volume.uid, claims=claims, primary=memory.primary or record.primary)
+
+
+def was_last_primary(memory: Memory | None, record: Replication, node: str) -> bool:
+    """Whether a copy has every write. The record of a deleted volume keeps its term, but names no primary."""
+    return memory is not None and memory.primary == node and memory.term >= record.term
 
 
 def removal_of(memory: Memory | None, volume: StorageObject, record: Replication, node: str) -> Removal:

@@ -40,7 +40,8 @@ from node.volumes.replicated.faults import CONNECT_TIMEOUT, Faults, Source, faul
 from node.volumes.replicated.files import CopyFiles, DamagedCopyError, Memory
 from node.volumes.replicated.protocol import Action, Copy, Disk, Facts, Link, Step
 from node.volumes.replicated.upkeep import Upkeep
-from node.volumes.trash import Trash
+from node.volumes.trash import Trash, claim_to_keep
+from node.volumes.trash_keeper import TrashKeeper
 
 log = logging.getLogger(__name__)
 
@@ -83,6 +84,8 @@ class NodeParts:
     host: Host
     surroundings: Surroundings
     data_dir: Path
+    # Without a keeper, nothing would purge deleted copies, so they are erased at once.
+    keeper: TrashKeeper | None = None
     # By the parent of the copies' folders.
     allocating: dict[str, asyncio.Lock] = dataclasses.field(default_factory=dict)
 
@@ -94,7 +97,7 @@ class Replica:
         self._node = node
         self.volume, self.record = volume, record
         allocating = node.allocating.setdefault(record.folder.rpartition("/")[0], asyncio.Lock())
-        self._files = CopyFiles(node.host, record.folder, allocating)
+        self._files = CopyFiles(node.host, record.folder, allocating, node.keeper.make_room if node.keeper else None)
         self._device = Device(node.host, volume.name, record.minor, self._files)
         self._upkeep = Upkeep(self._device, self._files, node.clock)
         self._trash = Trash(node.data_dir, node.clock)
@@ -481,8 +484,15 @@ class Replica:
             memory = self._memory
         if await self._files.may_hold_data():
             reason = lineage.removal_of(memory, self.volume, record, self._node.name)
+        kept, keeper = None, self._node.keeper
+        if reason is Removal.DELETED:
+            secondary = not lineage.was_last_primary(memory, record, self._node.name)
+            # The copies of a conversion that was called off have never been the claim's.
+            if keeper is not None and replication.of_volume(self.volume) is not None:
+                kept = claim_to_keep(self.volume, keeper.retention, secondary=secondary)
+            reason = Removal.ERASED if kept is None else reason
         entry = await self._trash.discard_copy(
-            self._node.host, record.folder, reason, memory.identity if memory else ""
+            self._node.host, record.folder, reason, memory.identity if memory else "", kept
         )
         self._memory = None
         if memory is not None and memory.volume == self.volume.uid and reason is not Removal.UNKNOWN:

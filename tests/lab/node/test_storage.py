@@ -50,6 +50,7 @@ def test_an_ephemeral_claim_is_provisioned_and_goes_with_its_pod(node: OneNode) 
     node.kubectl("delete", "pod/short")
     node.wait(f"pv/{claim['spec']['volumeName']}", "delete")
     assert not folder.exists()
+    assert not list(folder.parent.glob(f".trash/*/{folder.name}"))
 
 
 def test_a_local_volume_serves_one_pod_at_a_time_and_is_retained(node: OneNode, tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ import pytest
 
 from kybern.api.errors import StatusError
 from kybern.cli.util import archives
+from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.volumes import identity
 
@@ -127,7 +128,7 @@ async def import_(step, pieces):
 async def test_an_imported_directory_equals_its_original(step, tmp_path):
     old = tmp_path / "volumes/old"
     fill(old)
-    (old / "large").write_bytes(os.urandom(archives.PIECE_BYTES * 2))
+    (old / "large").write_bytes(os.urandom(PIECE_BYTES * 2))
     await import_(step, list(archives.pieces(str(old), pytest.fail)))
     assert await digest(step, "new", "two") == await digest(step)
     assert identity.read(tmp_path / "volumes/new").identity == "two"

@@ -32,6 +32,7 @@ from node.network.interface import FakePodNetwork
 from node.runtime.fake.runtime import FakeRuntime
 from node.runtime.interface import Container, ContainerState
 from node.volumes.interface import run_inline
+from node.volumes.trash_keeper import TrashKeeper
 
 NODE = "n1"
 SERVER = ["httpd"]
@@ -122,7 +123,7 @@ class Bench:
         self.agent: Agent | None = None
         self._tasks: list[asyncio.Task[None]] = []
 
-    def start(self) -> Agent:
+    def start(self, trash: TrashKeeper | None = None) -> Agent:
         """Start an agent (again) on what there is."""
         informers = Informers(self.client)
         edges = AgentDependencies(
@@ -137,6 +138,7 @@ class Bench:
             informers,
             gate=self.gate,
             dependencies=edges,
+            trash=trash,
         )
         self._tasks = [asyncio.create_task(informers.run()), asyncio.create_task(self.agent.run())]
         return self.agent

@@ -48,8 +48,9 @@ class Around:
 
 
 class Site(World):
-    def __init__(self, nodes=3, zones="", without="", **parameters):
+    def __init__(self, nodes=3, zones="", without="", keeper=None, **parameters):
         super().__init__()
+        self._keeper = keeper
         self.cluster, self._replicators = Cluster(), {}
         self.machines: dict[str, FakeMachine] = {}
         self.replicators: dict[str, Replicator] = {}
@@ -82,7 +83,9 @@ class Site(World):
                 task.cancel()
 
     def power_on(self, name):
-        parts = NodeParts(name, self.client, self.clock, self.machines[name], Around(self, name), Path("/node"))
+        parts = NodeParts(
+            name, self.client, self.clock, self.machines[name], Around(self, name), Path("/node"), self._keeper
+        )
         self.replicators[name] = Replicator(parts)
         self._replicators[name] = self._tasks.create_task(self.replicators[name].run())
         self.agents.down.discard(name)

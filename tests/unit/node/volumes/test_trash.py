@@ -131,7 +131,7 @@ def test_data_stays_in_place_if_its_record_cannot_be_written(trash, data, monkey
     with pytest.raises(OSError, match="full"):
         trash.discard(data, Removal.UNKNOWN)
     assert (data / "rows").exists()
-    trash.discard(data, Removal.DELETED)
+    trash.discard(data, Removal.ERASED)
     assert not data.exists()
 
 

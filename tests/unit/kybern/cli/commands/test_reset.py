@@ -164,3 +164,11 @@ def test_reset_keeps_and_names_data_that_is_set_aside(tmp_path, run, capsys, dis
 def test_reset_removes_a_trash_without_data_and_the_marks_of_transfers(tmp_path, run):
     run(["data/volumes/.trash/20260101-0123abcd/record.json", f"data/{VOLUME.replace('/', '/.')}_0123abcd.unconfirmed"])
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("keep_volumes", [False, True])
+def test_reset_names_deleted_claims_and_treats_them_as_the_volumes(tmp_path, run, capsys, keep_volumes):
+    rows = discard(tmp_path, "data", Removal.DELETED)
+    run([*OURS, "data/node/agent.lock"], keep_volumes=keep_volumes)
+    assert str(rows.parent) in "".join(capsys.readouterr())
+    assert rows.exists() == any(tmp_path.iterdir()) == keep_volumes

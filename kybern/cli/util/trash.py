@@ -1,0 +1,114 @@
+"""The client's side of the nodes' trash. Functions raise UserError, and StatusError when the API refuses."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime
+
+import msgspec
+
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Item, Listing, Piece, Room
+from kybern.cli.util.kubeconfig import printable
+from kybern.cli.util.tables import format_size, render
+from kybern.client.rest import Api
+from kybern.duration import format_age
+from kybern.errors import UserError
+
+# A node may have to walk millions of files.
+_TIMEOUT = 360.0
+_RETRY_TIMEOUT = 30.0
+_RETRY_INTERVAL = 1.0
+
+
+async def list_items(api: Api, tell: Callable[[str], None]) -> list[Item]:
+    """The entries of all nodes that answer. `tell` gets a warning for each other node."""
+    try:
+        listing = msgspec.convert(await api.get(TRASH_PATH, {}, _TIMEOUT), Listing)
+    except StatusError as error:
+        if error.code == 404:
+            raise UserError("this master knows no trash", "upgrade the cluster") from error
+        raise
+    for warning in listing.warnings:
+        tell(f"warning: {warning}")
+    return sorted(listing.items, key=lambda item: (item.claim, item.time.timestamp() if item.time else 0))
+
+
+def matching(items: Sequence[Item], word: str) -> list[Item]:
+    """The entries with this name, or of this `NAMESPACE/CLAIM`. There is at least one."""
+    if not (matches := [item for item in items if word and word in (item.name, item.claim)]):
+        hint = "name an entry or a NAMESPACE/CLAIM that `kybern volume trash` lists"
+        raise UserError(f"{word!r} is not in the trash", hint)
+    return matches
+
+
+def choose(items: Sequence[Item], word: str) -> Item:
+    """The one entry that a word means. A secondary copy is taken only by its own name."""
+    matches = matching(items, word)
+    best = [item for item in matches if not item.secondary or item.name == word]
+    if len(best) > 1 or len({item.path.rpartition("/")[2] for item in matches}) > 1:
+        problem = f"{word} is in the trash more than once"
+    elif not best:
+        problem = f"the trash has only a secondary copy of {word}, which may lack writes"
+    else:
+        return best[0]
+    raise UserError(problem, printable(f"name the entry that you want: {', '.join(item.name for item in matches)}"))
+
+
+def table(items: Sequence[Item], now: datetime) -> str:
+    """A row for each entry. An entry without a claim shows the name of its directory."""
+    rows = [("ENTRY", "CLAIM", "NODE", "CAPACITY", "AGE", "REASON")]
+    for item in items:
+        age = format_age(max((now - item.time).total_seconds(), 0)) if item.time else "-"
+        reason = f"{item.reason} (secondary copy)" if item.secondary else item.reason or "-"
+        rows.append(
+            (item.name, item.claim or item.path.rpartition("/")[2], item.node, item.storage or "-", age, reason)
+        )
+    return render([tuple(map(printable, row)) for row in rows])
+
+
+async def require_room(api: Api, item: Item) -> None:
+    """Refuse a copy that could push other deleted claims out of the trash."""
+    room = msgspec.convert(await api.get(TRASH_PATH, _query(item), _TIMEOUT), Room)
+    if room.used > room.spare:
+        raise UserError(
+            f"a copy of the files takes {format_size(room.used)}, and node {item.node} has {format_size(room.spare)} "
+            "left before it purges deleted claims",
+            f"free some room there, or choose a node with --to; --to {item.node} goes on regardless",
+        )
+
+
+async def open_archive(api: Api, item: Item) -> Iterator[bytes]:
+    """The pieces of an entry's archive. The first is read at once. The iterator blocks, and is for another thread."""
+    loop, query = asyncio.get_running_loop(), _query(item) | {"reader": secrets.token_hex(8)}
+
+    async def read(offset: int) -> bytes:
+        deadline = loop.time() + _RETRY_TIMEOUT
+        while True:
+            try:
+                answer = await api.ask("GET", TRASH_PATH, query | {"offset": str(offset)}, seconds=_TIMEOUT)
+                return msgspec.json.decode(answer, type=Piece).data
+            except StatusError as error:
+                if error.code not in (429, 502, 503) or loop.time() > deadline:
+                    raise UserError(printable(f"cannot read the trash of node {item.node}: {error}")) from error
+            await asyncio.sleep(_RETRY_INTERVAL)
+
+    def pieces(data: bytes) -> Iterator[bytes]:
+        offset = 0
+        while data:
+            yield data
+            offset += len(data)
+            data = asyncio.run_coroutine_threadsafe(read(offset), loop).result()
+
+    return pieces(await read(0))
+
+
+async def purge(api: Api, item: Item) -> None:
+    """Delete an entry for good."""
+    await api.ask("DELETE", TRASH_PATH, _query(item), seconds=_TIMEOUT)
+
+
+def _query(item: Item) -> dict[str, str]:
+    return {"node": item.node, "entry": item.name}

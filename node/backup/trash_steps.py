@@ -1,0 +1,179 @@
+"""The steps that list, measure, read and purge the entries of this node's trash. An entry is read as a tar archive."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import subprocess
+
+from kybern.api.helpers.replication import FILES
+from kybern.backups.errors import BackupError
+from kybern.formats.tar import PACK, PIECE_BYTES
+from kybern.formats.trash import Entry
+from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.tasks import spawn
+from node.volumes.trash import is_copy
+from node.volumes.trash_keeper import HOLD_TIMEOUT, TrashKeeper
+
+_MAX_ERROR_LENGTH = 400
+_KILL_TIMEOUT = 5.0
+# This runs in a mount namespace of its own, so the mount and its loop device end with tar. Mounting replays the
+# journal. The first argument is the volume's directory; if it is empty, the file system must have only one directory.
+_IN_COPY = f"""
+set -e
+mkdir -p mount
+mount -t ext4 -o loop,nodev,nosuid,noexec,noatime data mount
+cd mount/{FILES}
+directory=${{1:-$(ls)}}
+shift
+cd "./${{directory:?the copy has no files}}"
+exec "$@"
+"""
+
+
+class TrashSteps:
+    """Does the steps. Methods raise BackupError, OSError and VolumeError."""
+
+    def __init__(self, keeper: TrashKeeper) -> None:
+        self._keeper = keeper
+        # By the entry's name. A file system must not be mounted twice, so a new reader ends the earlier one.
+        self._exports: dict[str, _Export] = {}
+        self._starting = asyncio.Lock()
+
+    async def list(self, _: pb.VolumeRequest) -> pb.VolumeResponse:
+        """All entries."""
+        entries, failures = await self._keeper.entries()
+        return pb.VolumeResponse(trash=map(_message_of, entries), warnings=failures)
+
+    async def measure(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """The size of an entry, and the room on its disk."""
+        entry = await self._find(request.entry)
+        (used, _), (spare, _) = await self._keeper.usage(entry), await self._keeper.spare(entry.folder)
+        return pb.VolumeResponse(used_bytes=used, spare_bytes=max(spare, 0))
+
+    async def read(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """The piece of an entry's archive at an offset."""
+        async with self._starting:
+            export = self._exports.get(request.entry)
+            if export is None or export.reader != request.reader:
+                if request.offset:
+                    raise BackupError(f"the reading of entry {request.entry} was interrupted")
+                entry = await self._find(request.entry)
+                await self._end(request.entry)
+                export = self._exports[request.entry] = _Export(entry, request.reader)
+        await self._keeper.hold(export.entry)
+        if not (data := await export.read(request.offset)):
+            # tar does not miss the files that a purge has taken before tar came to their directory.
+            await self._find(request.entry)
+        return pb.VolumeResponse(archive=data)
+
+    async def purge(self, request: pb.VolumeRequest) -> None:
+        """Delete an entry for good."""
+        entry = await self._find(request.entry)
+        await self._end(request.entry)
+        await self._keeper.purge(entry, "an administrator has asked for it")
+
+    async def close(self) -> None:
+        """End all reading."""
+        for name in tuple(self._exports):
+            await self._end(name)
+
+    async def _end(self, name: str) -> None:
+        if (export := self._exports.pop(name, None)) is not None:
+            export.task.cancel()
+            await asyncio.wait([export.task])
+
+    async def _find(self, name: str) -> Entry:
+        entries, failures = await self._keeper.entries()
+        for entry in entries:
+            if entry.folder.name == name:
+                return entry
+        raise BackupError("; ".join([f"the trash has no entry {name}", *failures]))
+
+
+class _Export:
+    """A run of tar. It keeps one piece, which can be read again until the reader asks for the next."""
+
+    def __init__(self, entry: Entry, reader: str) -> None:
+        self.entry = entry
+        self.reader = reader
+        self._offset = 0
+        self._piece: bytes | None = None
+        self._failure = "the reading was interrupted"
+        self._ready, self._taken = asyncio.Event(), asyncio.Event()
+        self.task = spawn(self._run(), name=f"export-{entry.folder.name}")
+        self.task.add_done_callback(lambda _: self._ready.set())
+
+    async def read(self, offset: int) -> bytes:
+        if self._piece and offset == self._offset + len(self._piece) and not self.task.done():
+            self._offset, self._piece = offset, None
+            self._ready.clear()
+            self._taken.set()
+        await self._ready.wait()
+        if self._piece is None or offset != self._offset:
+            raise BackupError(f"cannot read {self.entry.data}: {self._failure}")
+        return self._piece
+
+    async def _run(self) -> None:
+        last = None
+        try:
+            # The messages are kept in memory, because the disk may be full.
+            with os.fdopen(os.memfd_create("tar"), "rb") as said:
+                if await self._pack(said.fileno()) == 0:
+                    last = b""
+                elif text := os.pread(said.fileno(), _MAX_ERROR_LENGTH, 0).decode(errors="replace"):
+                    self._failure = "; ".join(text.splitlines()[:3])
+        except OSError as error:
+            self._failure = str(error) or f"nothing was read for {HOLD_TIMEOUT:g} s"
+        finally:
+            self._piece = last
+
+    async def _pack(self, stderr: int) -> int:
+        """Offer tar's output piece by piece; returns its exit code."""
+        process = await asyncio.create_subprocess_exec(
+            *_command(self.entry), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr,
+            env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
+        )  # fmt: skip
+        try:
+            while process.stdout is not None and (piece := await _next_piece(process.stdout)):
+                self._piece = piece
+                self._taken.clear()
+                self._ready.set()
+                async with asyncio.timeout(HOLD_TIMEOUT):
+                    await self._taken.wait()
+            return await process.wait()
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_KILL_TIMEOUT):
+                    await process.communicate()
+
+
+async def _next_piece(stream: asyncio.StreamReader) -> bytes:
+    try:
+        return await stream.readexactly(PIECE_BYTES)
+    except asyncio.IncompleteReadError as end:
+        return end.partial
+
+
+def _command(entry: Entry) -> list[str]:
+    words = ["setpriv", "--pdeathsig", "KILL", "env", f"--chdir={entry.data}"]
+    if is_copy(entry):
+        directory = entry.record.claim.directory if entry.record and entry.record.claim else ""
+        # With private mounts, the namespace would keep other volumes busy after the host has unmounted them.
+        words += ["unshare", "--mount", "--propagation=slave", "sh", "-c", _IN_COPY, "sh", directory]
+    return [*words, *PACK, "--one-file-system", "."]
+
+
+def _message_of(entry: Entry) -> pb.TrashEntry:
+    message = pb.TrashEntry(name=entry.folder.name, path=str(entry.data))
+    if (record := entry.record) is not None:
+        message.reason = record.reason.value
+        message.time.FromDatetime(record.time)
+        if (claim := record.claim) is not None:
+            message.claim, message.secondary = claim.key, claim.secondary
+            message.storage, message.storage_class = claim.storage, claim.storage_class
+            message.access_modes.extend(claim.access_modes)
+    return message

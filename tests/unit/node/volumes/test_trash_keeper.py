@@ -1,0 +1,238 @@
+"""What a user has deleted stays in the trash for its time, unless the disk needs the room."""
+
+import asyncio
+import errno
+import io
+import os
+import tarfile
+from contextlib import suppress
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+import pytest
+
+from kybern import atomic_file
+from kybern.api.errors import StatusError
+from kybern.api.helpers import replication
+from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.clock import LoopClock
+from kybern.config.live import LiveSettings
+from kybern.config.models import Cluster
+from kybern.config.rules import thresholds
+from kybern.formats.tar import PIECE_BYTES
+from kybern.formats.trash import FOLDER, RECORD, Claim, Removal, entries_in
+from kybern.pb.v1 import node_agent_pb2 as pb
+from node.backup.steps import VolumeSteps
+from node.health.trash import TrashCheck
+from node.runtime.fake.runtime import FakeRuntime
+from node.volumes.fs import tree
+from node.volumes.interface import run_inline
+from node.volumes.replicated.files import CopyFiles
+from node.volumes.trash import Trash, purge
+from node.volumes.trash_keeper import HOLD_TIMEOUT, TrashKeeper
+from tests.unit.master.cluster import NAMESPACE
+from tests.unit.node.agent.bench import scenario
+from tests.unit.node.volumes.fake_drbd import FakeMachine
+from tests.unit.node.volumes.test_reclaimer import volume
+from tests.unit.node.volumes.test_replicated import CLAIM, Site
+from tests.virtual_time import virtual
+
+TTL = 1800
+
+
+class Disk:
+    """It has 100 bytes and 100 inodes, and each entry of its trash takes 10 of both."""
+
+    def __init__(self, root):
+        self.root, self.free_bytes, self.free_inodes = root, 100, 100
+        self.trash = Trash(root / "node", LoopClock())
+
+    def status(self, _):
+        used = 10 * len(self.names())
+        free = {"f_bavail": self.free_bytes - used, "f_favail": self.free_inodes - used}
+        return SimpleNamespace(f_frsize=1, f_blocks=100, f_files=100, **free)
+
+    def keeper(self, ttl=TTL, eviction=None):
+        settings = LiveSettings(Cluster(volumes_dir=str(self.root), volume_trash_ttl=ttl))
+        return TrashKeeper(self.root / "node", settings, thresholds.parse("", eviction or {}), LoopClock(), run_inline)
+
+    def discard(self, name, reason=Removal.DELETED, content=b"rows"):
+        (self.root / name).mkdir()
+        (self.root / name / "rows").write_bytes(content)
+        return self.trash.discard(self.root / name, reason, Claim(f"shop/{name}"))
+
+    async def fill(self):
+        self.discard("aside", Removal.UNKNOWN)
+        for name in ("old", "middle", "new"):
+            await asyncio.sleep(1)
+            self.discard(name)
+
+    def names(self):
+        return {entry.data.name for entry in entries_in(self.root / FOLDER)}
+
+
+@pytest.fixture
+def disk(tmp_path, monkeypatch):
+    disk = Disk(tmp_path)
+    monkeypatch.setattr(os, "statvfs", disk.status)
+    monkeypatch.setattr(tree, "usage", lambda _: (10, 10))
+    return disk
+
+
+async def run_for(keeper, seconds):
+    with suppress(TimeoutError):
+        await asyncio.wait_for(keeper.run(), seconds)
+
+
+@pytest.mark.parametrize(("ttl", "ephemeral", "kept"), [(TTL, "", 1), (0, "", 0), (TTL, "c", 0), (TTL, "earlier", 1)])
+def test_a_deleted_volume_goes_to_the_trash_without_a_finding(tmp_path, monkeypatch, ttl, ephemeral, kept):
+    monkeypatch.setattr("node.volumes.trash_keeper.spare_room", lambda *_: (1, 1))
+    data = tmp_path / "pv_default_data"
+    atomic_file.write(data / "rows", b"rows")
+
+    async def steps(node):
+        disk, document = Disk(tmp_path), volume("pv", data, capacity={"storage": "3Gi"})
+        document["metadata"]["annotations"][EPHEMERAL_CLAIM] = ephemeral
+        await node.client.create(PERSISTENT_VOLUMES, document)
+        node.start(disk.keeper(ttl))
+        await node.client.delete(PERSISTENT_VOLUMES, "pv")
+        await node.until(lambda: node.client.read(PERSISTENT_VOLUMES, "pv", "") is None)
+        assert not await TrashCheck(disk.trash, tmp_path, None, run_inline).look()
+
+    scenario(tmp_path / "node", steps)
+    assert not data.exists()
+    claims = [entry.record and entry.record.claim for entry in entries_in(tmp_path / FOLDER)]
+    assert claims == [Claim("default/data", "3Gi", directory=data.name)] * kept
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+@virtual
+async def test_both_deleted_copies_are_kept_and_the_last_primary_is_known(disk, fails_over):
+    async with Site(nodes=2, keeper=disk.keeper()).working() as site:
+        first, name = site.record.primary, site.client.all(PERSISTENT_VOLUMES)[0]["metadata"]["name"]
+        await asyncio.sleep(15)
+        if fails_over:
+            site.power_off(first)
+            await site.until(lambda: site.record.primary != first)
+            await asyncio.sleep(15)
+        primary = site.record.primary
+        await site.client.patch(PERSISTENT_VOLUMES, name, {"metadata": {"finalizers": [replication.FINALIZER]}})
+        await site.client.delete(STATEFUL_SETS, "db", NAMESPACE)
+        await site.client.delete(PERSISTENT_VOLUME_CLAIMS, CLAIM.name, NAMESPACE)
+        await site.until(site.machines[primary].set_aside)
+        if fails_over:
+            site.power_on(first)
+        await site.until(lambda: not site.records)
+        for node, machine in site.machines.items():
+            (record,) = (text for path, text in machine.files.items() if path.endswith(RECORD))
+            assert machine.set_aside() == ["Deleted"]
+            assert ('"secondary":false' in record) == (node == primary)
+
+
+@virtual
+async def test_the_time_in_the_trash_outlasts_a_restart_and_ignores_the_wall_clock(disk, monkeypatch):
+    disk.discard("deleted")
+    disk.discard("aside", Removal.UNVERIFIED)
+    (disk.discard("damaged") / RECORD).write_text("{")
+    monkeypatch.setattr(LoopClock, "now", lambda _: datetime(2999, 1, 1, tzinfo=UTC))
+    await run_for(disk.keeper(), 0.7 * TTL)
+    assert "deleted" in disk.names()
+    await run_for(disk.keeper(), 0.7 * TTL)
+    assert disk.names() == {"aside", "damaged"}
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "free_inodes", "threshold", "left"),
+    [(60, 60, "10%", "old middle new"), (50, 60, "10%", "middle new"), (60, 40, "10%", "new"), (60, 60, "90%", "")],
+)
+@virtual
+async def test_the_oldest_give_way_before_an_eviction(disk, free_bytes, free_inodes, threshold, left):
+    await disk.fill()
+    disk.free_bytes, disk.free_inodes = free_bytes, free_inodes
+    await disk.keeper(eviction={"nodefs.available": threshold}).give_way()
+    assert disk.names() == {"aside", *left.split()}
+
+
+@pytest.mark.parametrize(("needed", "left"), [(60, "old middle new"), (75, "new"), (91, "old middle new")])
+@virtual
+async def test_an_allocation_purges_only_if_that_makes_it_fit(disk, needed, left):
+    await disk.fill()
+    await disk.keeper().make_room(disk.root, needed)
+    assert disk.names() == {"aside", *left.split()}
+
+
+@virtual
+async def test_a_new_copy_asks_the_trash_for_room():
+    machine = FakeMachine("n1", {})
+    machine.sizes["/deleted"] = machine.free
+
+    async def make_room(path, free_bytes):
+        del machine.sizes["/deleted"]
+
+    await CopyFiles(machine, "/v", make_room=make_room).create(1, 4096)
+    assert machine.sizes["/v/data"] == 4096
+
+
+@virtual
+async def test_an_entry_that_is_imported_stays_on_a_short_disk_even_after_a_restart(disk):
+    disk.discard("wanted")
+    await disk.keeper().hold(entries_in(disk.root / FOLDER)[0])
+    disk.free_bytes, restarted = 10, disk.keeper()
+    await run_for(restarted, HOLD_TIMEOUT - 30)
+    assert disk.names()
+    await run_for(restarted, 90)
+    assert not disk.names()
+
+
+def refuse(*_):
+    raise OSError(errno.ENOSPC, "refused")
+
+
+@virtual
+async def test_an_interrupted_purge_is_not_listed_and_is_finished(disk, monkeypatch):
+    entry = disk.discard("deleted")
+    with monkeypatch.context() as patch:
+        patch.setattr(tree, "remove", refuse)
+        with pytest.raises(OSError, match="refused"):
+            purge(entry)
+    assert not disk.names()
+    await run_for(disk.keeper(), 90)
+    assert not entry.exists()
+
+
+@virtual
+async def test_deleting_a_claim_frees_a_full_disk_but_no_other_failure_erases_it(disk, monkeypatch):
+    monkeypatch.setattr(atomic_file, "write", refuse)
+    disk.free_bytes = 1 << 30
+    with pytest.raises(OSError, match="refused"):
+        disk.discard("kept")
+    disk.free_bytes = 0
+    disk.discard("erased")
+    assert [path.parent.name for path in disk.root.rglob("rows")] == ["kept"]
+
+
+async def test_an_entry_is_read_in_pieces_that_can_be_repeated_until_it_is_purged(disk):
+    content, archive = os.urandom(PIECE_BYTES + 1), b""
+    name = disk.discard("deleted", content=content).name
+    steps = VolumeSteps(disk.root / "node", FakeRuntime(LoopClock(), 0), keeper=disk.keeper())
+
+    async def read(offset, reader="one", entry=name):
+        request = pb.VolumeRequest(step=pb.VolumeRequest.READ_TRASH, entry=entry, reader=reader, offset=offset)
+        return (await steps.run(request)).archive
+
+    while piece := await read(len(archive)):
+        assert await read(len(archive)) == piece
+        archive += piece
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        assert tar.getnames() == [".", "./rows"]
+    assert content in archive
+    with pytest.raises(StatusError, match="has no entry"):
+        await read(0, entry="..")
+    await read(0, "two")
+    await steps.run(pb.VolumeRequest(step=pb.VolumeRequest.PURGE_TRASH, entry=name))
+    with pytest.raises(StatusError, match="interrupted"):
+        await read(PIECE_BYTES, "two")
+    assert not disk.names()
+    await steps.close()

@@ -81,7 +81,7 @@ def test_volumes_exec_logs_and_api_workers_work_under_the_units(machines: Site) 
     assert m1(ADMIN + "kubectl logs web") == "started\n"
     m1.wait_until("grep /pods/web/exec /var/log/kybern/audit.log")
     # The worker asks the main process for this.
-    assert m1("find /tmp /var/tmp -path '*kybern-master*' -type s") == ""
+    assert m1("find /tmp/*kybern-master* /var/tmp/*kybern-master* -type s") == ""
     m1.wait_until(ADMIN + "kubectl get --raw /apis/metrics.k8s.io/v1beta1/nodes | grep n1")
     assert "n1" in m1(ADMIN + "kubectl top nodes")
 

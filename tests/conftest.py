@@ -12,6 +12,12 @@ from tests.task_guard import crashes, pytest_configure, pytest_runtest_teardown
 __all__ = ["crashes", "pytest_configure", "pytest_runtest_setup", "pytest_runtest_teardown"]
 
 
+def pytest_collection_finish():
+    """Modules and collected tests live to the end, so the garbage collector need not look at them again."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def repeatable_jitter(request):
     """A test on virtual time gets the same delays in every run, whatever ran before it."""

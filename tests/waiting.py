@@ -15,6 +15,7 @@ T = TypeVar("T")
 
 DEFAULT_TIMEOUT = 60.0
 DEFAULT_INTERVAL = 0.05
+MAX_PAUSE = 2.0
 
 
 def eventually(
@@ -25,7 +26,7 @@ def eventually(
     interval: float = DEFAULT_INTERVAL,
     retry_on: tuple[type[Exception], ...] = (),
 ) -> T:
-    """Call `condition` every `interval` seconds and return its first true result.
+    """Call `condition`, with pauses of at least `interval` seconds, and return its first true result.
 
     The exceptions in `retry_on` count as "not yet". A callable `what` is called only on failure, to add diagnostics.
 
@@ -34,7 +35,7 @@ def eventually(
     """
     deadline = time.monotonic() + timeout
     while True:
-        last_error = None
+        last_error, began = None, time.monotonic()
         try:
             if result := condition():
                 return result
@@ -42,7 +43,8 @@ def eventually(
             last_error = error
         if time.monotonic() >= deadline:
             raise _failure(what, timeout, last_error) from last_error
-        time.sleep(interval)
+        # A costly condition, such as a command, must leave the processor to the daemons that it waits for.
+        time.sleep(max(interval, min(2 * (time.monotonic() - began), MAX_PAUSE)))
 
 
 @overload

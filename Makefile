@@ -66,7 +66,7 @@ fmt: $(VENV)/.dev ## Format the code and sort its imports
 	@$(BIN)/ruff format --quiet .
 
 # tests/tiers/parts.py says what each tier holds. Many tests wait for daemons, so more parts run than there are cores.
-JOBS ?= 3
+JOBS ?= 4
 RUN = exec $(BIN)/python -m tests.tiers --jobs $(JOBS)
 
 lint: $(VENV)/.dev ## Types, style, import rules

@@ -68,6 +68,7 @@ PACKAGES: dict[str, dict[str, str]] = {
         "dmsetup": "dmsetup",
         "pgrep": "procps",
         "rsync": "rsync",
+        "systemctl": "systemd",
         "systemd-analyze": "systemd",
         "systemd-nspawn": "systemd-container",
         "sshd": "openssh-server",

@@ -19,7 +19,7 @@ from tests.tiers.running import Run
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.tiers", description=__doc__)
     parser.add_argument("names", nargs="+", choices=[*TIERS, *PARTS], metavar="TIER|PART", help="%(choices)s")
-    parser.add_argument("--jobs", type=int, default=3, help="how many parts run at a time")
+    parser.add_argument("--jobs", type=int, default=4, help="how many parts run at a time")
     parser.add_argument("--only", metavar="TEST", help="run this test alone, in the surroundings of the named part")
     options = parser.parse_args()
     if options.jobs < 1:

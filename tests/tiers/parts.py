@@ -44,24 +44,24 @@ _UNIT = {
     "unit": ["tests/unit"],
     "property": ["tests/property"],
 }
-_QUICK = {
-    "cluster": [f"tests/lab/cluster/test_{name}.py" for name in ("kubectl", "faults", "volume_backups")],
-    "store": ["tests/integration/store"],
+_CLUSTER = {"cluster": [f"tests/lab/cluster/test_{name}.py" for name in ("kubectl", "faults", "volume_backups")]}
+_INTEGRATION = {
     "control-plane": ["tests/integration/apiserver", "tests/integration/control"],
     "integration": ["tests"],
+    "store": ["tests/integration/store"],
 }
 _SLOW = {
     "machines": ["tests/lab/machines"],
-    "upgrades": [f"tests/lab/machines/test_{name}.py" for name in ("upgrade", "upgrade_under_load")],
+    "nodes": ["tests/lab"],
     "faults": ["tests/fault"],
     "cluster-features": ["tests/lab/cluster"],
+    "upgrades": [f"tests/lab/machines/test_{name}.py" for name in ("upgrade", "upgrade_under_load")],
     "guides": ["tests/lab/guides"],
-    "nodes": ["tests/lab"],
     "network": ["tests/lab/network"],
     "store-commands": ["tests/conformance"],
     "browser": ["tests/integration/ui"],
 }
-_PATHS = _UNIT | _QUICK | _SLOW
+_PATHS = _UNIT | _CLUSTER | _INTEGRATION | _SLOW
 # Sets have the same order in every run, so that tests on virtual time are repeatable.
 _REPEATABLE = {"PYTHONHASHSEED": "1"}
 
@@ -88,7 +88,7 @@ _SITE = Part("site", ("zensical", "build", "--clean", "--strict"))
 _MARKED_SLOW = Part("marked-slow", ("pytest", *_ignoring(["tests"], _SLOW), "-m", "slow"), _REPEATABLE, loopback=True)
 _ON_ETCD = Part(
     "on-etcd",
-    ("pytest", *_QUICK["cluster"], "-k", "example_runs or test_scaling or loss_of_a_leader"),
+    ("pytest", *_CLUSTER["cluster"], "-k", "example_runs or test_scaling or loss_of_a_leader"),
     {"KYBERN_TEST_STORE": "etcd"},
     needs=("lab", "etcd"),
 )
@@ -96,7 +96,8 @@ _ON_ETCD = Part(
 TIERS = {
     "lint": [*_STYLE, *_TYPES],
     "check": [*_STYLE, *map(_tests, _UNIT), *_TYPES],
-    "quick": [*_STYLE, *map(_tests, _UNIT), *_TYPES, *map(_tests, _QUICK), _SITE],
+    # The cluster begins early, because it mostly waits.
+    "quick": [*_STYLE, *map(_tests, _CLUSTER | _UNIT), *_TYPES, *map(_tests, _INTEGRATION), _SITE],
     "slow": [*map(_tests, _SLOW), _MARKED_SLOW, _ON_ETCD],
 }
 PARTS = {part.name: part for tier in TIERS.values() for part in tier}

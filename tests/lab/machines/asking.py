@@ -37,7 +37,7 @@ def until_serving(host: Host, daemons: int, *, down: int = 0) -> None:
     """Wait until that many daemons serve, only `down` others do not, and the store has a leader."""
     # The exit code of `kybern status` also follows the findings.
     host.wait_until(f"""set -e; table=$({typed("sudo kybern status")} || true); echo "$table"
-        [ $(grep -c " Serving " <<<$table) = {daemons} ]
+        [ $(grep -cE " Serving( |$)" <<<$table) = {daemons} ]
         [ $(grep -cE ":[0-9]+ +(Down|NotServing|NotReady) " <<<$table) = {down} ]
         grep -qE "^store .* Serving +yes " <<<$table""")
 

@@ -58,6 +58,8 @@ def test_a_unit_fits_how_daemons_start_and_end(unit: Path) -> None:
 
 
 @pytest.mark.parametrize("unit", DAEMONS, ids=lambda u: u.stem)
+@pytest.mark.slow
+@pytest.mark.needs("systemctl")
 def test_enabling_a_daemon_enables_the_renewal_of_certificates(unit: Path, tmp_path: Path) -> None:
     units = shutil.copytree(unit.parent, tmp_path / "etc/systemd/system")
     subprocess.run(["systemctl", "--root", tmp_path, "enable", unit.name], capture_output=True, check=True)

@@ -11,6 +11,8 @@ import pytest
 from tests.lab.machines import earlier
 
 
+@pytest.mark.slow
+@pytest.mark.needs("git")
 def test_a_missing_commit_fails_instead_of_upgrading_this_version_to_itself(tmp_path: Path) -> None:
     with pytest.raises(earlier.MissingCommitError, match="git fetch --unshallow"):
         earlier.export("0" * 40, tmp_path)

@@ -48,7 +48,7 @@ def test_wrong_usage_is_2(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_nothing_is_installed_for_a_lab_that_cannot_run(monkeypatch, capsys):
-    installed = []
+    installed: list[str] = []
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr(system, "_run", lambda *words: subprocess.CompletedProcess(words, 1, "unshare: not permitted"))
     monkeypatch.setattr(system, "find_program", lambda _: None)

@@ -80,7 +80,7 @@ test-tools: $(VENV)/.dev
 	@echo "... kubectl (.kybern/bin)" >&2
 	@$(BIN)/python -m lab.kubectl >/dev/null
 
-test: ## The quick tests, with one real cluster (PARTS=names, JOBS=n parts at a time)
+test: ## The quick tests, some on a real cluster (PARTS=names, JOBS=n parts at a time)
 	@$(PYTHON) lab/system.py --if-possible run test
 	@$(MAKE) --silent test-tools
 	@$(RUN) $(or $(PARTS),quick)

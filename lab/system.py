@@ -10,6 +10,7 @@ With `--if-possible`, a machine that cannot install packages or run a lab is no 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import shutil
 import signal
@@ -105,6 +106,8 @@ PACKAGES: dict[str, dict[str, str]] = {
 ADMIN_PATH = "/usr/local/sbin:/usr/sbin:/sbin:/usr/lib/cni"
 # Read by Debian's invoke-rc.d and deb-systemd-invoke before they start what was just installed.
 POLICY = Path("/usr/sbin/policy-rc.d")
+# It holds back only what this program installs, so a policy that a kill has left behind does no harm.
+_POLICY_TEXT = '#!/bin/sh\ntest -z "$KYBERN_INSTALLING" || exit 101\n'
 ROOT = Path("/")
 # What a lab does first. It happens in namespaces that end with the command, so it leaves nothing.
 _LAB_PROBE = "mount -t tmpfs tmpfs /tmp && cd /tmp && mkdir a b c && mount -t overlay -o lowerdir=a:b overlay c"
@@ -163,7 +166,7 @@ def install(packages: list[str]) -> int:
     command = ["apt-get", "--quiet", "install", "--yes", "--no-install-recommends", "--no-remove", *packages]
     result = _run(*command, "--download-only")
     if result.returncode == 0:
-        with _finishing(), _new_services_disabled(), _no_service_starts():
+        with _one_at_a_time(), _finishing(), _new_services_disabled(), _no_service_starts():
             result = _run(*command)
     if result.returncode == 0:
         _say(f"✓ system packages ({time.monotonic() - began:.0f} s)")
@@ -173,12 +176,31 @@ def install(packages: list[str]) -> int:
 
 
 @contextlib.contextmanager
+def _one_at_a_time() -> Iterator[None]:
+    """Wait for the installation of another checkout, which removes the policy when it ends."""
+    folder = os.open(POLICY.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(folder)
+
+
+def _report_killed_installation() -> None:
+    """Its services are not disabled now, because they cannot be told from those that the user has installed since."""
+    with contextlib.suppress(OSError), _one_at_a_time():
+        if POLICY.read_bytes() == _POLICY_TEXT.encode():
+            _say("An earlier installation was killed. Check `systemctl list-unit-files --state=enabled`.")
+            POLICY.unlink()
+
+
+@contextlib.contextmanager
 def _no_service_starts() -> Iterator[None]:
     """Keep packages from starting their services, unless the machine has a policy of its own."""
     if os.path.lexists(POLICY):
         yield
         return
-    POLICY.write_text("#!/bin/sh\nexit 101\n")
+    POLICY.write_text(_POLICY_TEXT)
     try:
         POLICY.chmod(0o755)
         yield
@@ -221,6 +243,7 @@ def _run(*command: str) -> subprocess.CompletedProcess[str]:
     """Run a command to its end. Both of its outputs are in `stdout`."""
     # Without NEEDRESTART_SUSPEND, Ubuntu restarts the user's services after an installation.
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
+    environment["KYBERN_INSTALLING"] = "1"
     environment["PATH"] = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
     try:
         return subprocess.run(
@@ -285,6 +308,7 @@ def main(arguments: list[str]) -> int:
         if not optional:
             return 1
         purposes.remove("run")
+    _report_killed_installation()
     packages = missing(purposes)
     if not packages:
         return 0

@@ -89,4 +89,6 @@ if __name__ == "__main__":
     # A cancelled job must take its lab down too. SIGINT is named because a shell's background jobs ignore it.
     for ending in (signal.SIGINT, signal.SIGTERM):
         signal.signal(ending, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
     sys.exit(main(sys.argv[1:]))

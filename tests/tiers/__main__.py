@@ -33,7 +33,10 @@ def main() -> int:
 
     # Each run has a folder of its own, so that repeating a failure does not overwrite its logs.
     folder = kybern_home() / "results" / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
-    folder.mkdir(parents=True)
+    try:
+        folder.mkdir(parents=True)
+    except PermissionError as error:
+        sys.exit(f'{error}. If root has used this checkout, run `sudo chown -R "$USER" .` in it.')
     run = Run(list(parts.values()), options.jobs, folder)
     run.say(f"running {options.jobs} at a time: {', '.join(parts)}")
     for need in sorted({need for part in parts.values() for need in part.needs}):

@@ -76,7 +76,7 @@ def _tests(name: str) -> Part:
     paths = _PATHS[name]
     command = ("pytest", *_ignoring(paths, _PATHS))
     if paths[0].startswith(("tests/lab", "tests/fault")):
-        return Part(name, command, needs=("lab", "history") if paths[0].startswith("tests/lab/machines") else ("lab",))
+        return Part(name, command, needs=("lab", "history") if name == "upgrades" else ("lab",))
     if name not in _SLOW:
         command += ("-m", "not slow")
     return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name == "browser")

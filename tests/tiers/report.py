@@ -46,6 +46,8 @@ def progress(running: Sequence[PartReport]) -> str:
 
 
 def succeeded(reports: Sequence[PartReport], *, in_ci: bool) -> bool:
+    if not any(report.having("passed") for report in reports):
+        return False
     return not any(report.having("failed") or (in_ci and report.having("not run")) for report in reports)
 
 

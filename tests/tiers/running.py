@@ -45,6 +45,8 @@ class Job:
             arguments += ["-q", "--tb=short", f"--junitxml={self._folder / 'junit.xml'}"]
             arguments += ["--continue-on-collection-errors"]
         wrapper = loopback_only() if part.loopback else []
+        # If the runner dies, the part takes its labs down and ends. The wrapper also reports a missing program.
+        wrapper = [*wrapper, *(["setpriv", "--pdeathsig=INT"] if shutil.which("setpriv") else ["env"])]
         with (self._folder / "output.log").open("wb") as log:
             self._process = subprocess.Popen(
                 [*wrapper, str(Path(sys.executable).with_name(program)), *arguments],
@@ -92,7 +94,7 @@ class Job:
         if mounts := [str(mount.point) for mount in machine_mounts() if mount.point.is_relative_to(self._scratch)]:
             return Result("", "failed", f"The tests left mounts behind: {' '.join(mounts)}")
         if self.report.part.is_pytest:
-            complete = 0 < self.report.collected <= len(self.report.results)
+            complete = 0 < self.report.collected <= len(self.report.results) and (self._folder / "junit.xml").exists()
             if complete and (code == 0 or (code == 1 and self.report.having("failed"))):
                 return None
         elif code == 0:

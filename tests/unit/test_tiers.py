@@ -54,8 +54,9 @@ def run(tmp_path, monkeypatch):
         "def test_bad(): os._exit(0)",
         "import missing_module",
         "@pytest.fixture\ndef broken():\n yield\n 1/0\ndef test_bad(broken): pass",
+        "@pytest.fixture\ndef broken():\n yield\n os._exit(0)\ndef test_bad(broken): pass",
     ],
-    ids=["skip", "early exit", "collection", "teardown"],
+    ids=["skip", "early exit", "collection", "teardown", "exit in teardown"],
 )
 def test_whatever_goes_wrong_fails_the_run(run, source):
     assert not succeeded(run(source), in_ci=False)
@@ -74,3 +75,13 @@ def test_an_unmet_need_is_named_and_fails_only_ci(run):
     assert "did not run, because etcd is not installed:\n    1 in sample" in summary(reports, in_ci=False)
     assert succeeded(reports, in_ci=False)
     assert not succeeded(reports, in_ci=True)
+
+
+def test_a_run_in_which_no_test_ran_has_failed(run):
+    assert not succeeded(run("def test_good(): raise UnmetNeedError('no root')"), in_ci=False)
+
+
+def test_a_missing_program_fails_its_part_and_no_other(tmp_path):
+    running = Run([Part("absent", ("no-such-program",)), Part("present", ("python", "-V"))], 2, tmp_path)
+    running.run()
+    assert summary(running.reports, in_ci=False).endswith("1 passed, 1 failed")

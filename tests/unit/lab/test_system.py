@@ -77,10 +77,12 @@ def enable_service(root, name):
 
 @pytest.mark.parametrize("code", [0, 100])
 def test_new_services_are_neither_started_nor_enabled_and_old_ones_stay(tmp_path, monkeypatch, code):
+    really_run = system._run
+
     def run(*words):
         if "install" not in words or "--download-only" in words:
             return subprocess.CompletedProcess(words, 0, "")
-        assert subprocess.run([system.POLICY, "haproxy", "start"], check=False).returncode == 101
+        assert really_run(str(system.POLICY), "haproxy", "start").returncode == 101
         enable_service(tmp_path, "haproxy")
         return subprocess.CompletedProcess(words, code, "")
 
@@ -97,3 +99,16 @@ def test_the_manual_names_every_package_of_the_two_commands():
     page = (Path(__file__).parents[3] / "docs/lab.md").read_text()
     packages = {*system.PACKAGES["run"].values(), *system.PACKAGES["test"].values()}
     assert {package for package in packages if f" {package}" not in page} == set()
+
+
+def test_the_policy_of_a_killed_installation_blocks_no_service_and_is_reported(tmp_path, monkeypatch, capsys):
+    policy = tmp_path / "policy-rc.d"
+    monkeypatch.setattr(system, "POLICY", policy)
+    with system._no_service_starts():
+        left = policy.read_text()
+    policy.write_text(left)
+    assert subprocess.run(["sh", policy, "ssh", "start"], check=False).returncode == 0
+    monkeypatch.setattr(system, "missing", lambda _: [])
+    assert system.main(["venv"]) == 0
+    assert "An earlier installation was killed" in capsys.readouterr().err
+    assert not policy.exists()

@@ -110,6 +110,7 @@ async def test_port_in_use_is_a_one_line_error(certificates: Certificates, tmp_p
     assert last.startswith(f"kybern-store: cannot listen on {HOST}:{port}: the port is taken")
 
 
+@pytest.mark.needs("etcdctl")
 async def test_rejected_connection_logs_no_line_in_another_format(
     certificates: Certificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,6 +182,7 @@ async def test_missing_configuration_is_a_one_line_error(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("how", ["SIGKILL", "SIGSTOP"])
+@pytest.mark.needs("etcdctl")
 async def test_leader_failover_loses_no_writes(daemons: Daemons, how: str) -> None:
     leader = await daemons.leader()
     addresses = list(daemons.clients.values())

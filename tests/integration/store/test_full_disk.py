@@ -43,6 +43,7 @@ def leave(path: Path, what: str, spare: int) -> None:
 
 
 @pytest.mark.parametrize("what", ["pages", "files"])
+@pytest.mark.needs("namespaces", "etcdctl")
 async def test_first_start_on_a_full_disk_is_retried(
     certificates: Certificates, disk: Path, tmp_path: Path, what: str
 ) -> None:

@@ -6,7 +6,6 @@ import contextlib
 import json
 import shutil
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -108,6 +107,6 @@ def assert_purge_leaves_nothing(site: Site) -> None:
         host(typed("sudo deploy/uninstall.sh --purge"))
         return sorted(set(listing(host)) - set(json.loads((host.folder / "before").read_text())))
 
-    with ThreadPoolExecutor() as pool:
-        left = dict(zip(site, pool.map(left_on, site.values()), strict=True))
+    # One at a time: a node whose masters vanish during its drain waits for them, and then refuses to go on.
+    left = {name: left_on(host) for name, host in site.items()}
     assert not any(left.values()), json.dumps(left, indent=1)

@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 from lab.cluster.state import Lab
+from lab.host.network import POOL
 from lab.paths import kybern_home
+
+
+def proxy_exceptions(variables: Mapping[str, str]) -> dict[str, str]:
+    """The variables that keep kubectl from asking the user's proxy for a lab's addresses; none without a proxy."""
+    if not any(name.lower() in ("http_proxy", "https_proxy", "all_proxy") for name in variables):
+        return {}
+    names = ("NO_PROXY", "no_proxy")
+    own = [entry for name in names for entry in variables.get(name, "").split(",") if entry]
+    entries = ["*"] if "*" in own else dict.fromkeys([*own, "localhost", "127.0.0.1", *map(str, POOL)])
+    return dict.fromkeys(names, ",".join(entries))
 
 
 def environment(lab: Lab) -> dict[str, str]:
@@ -27,6 +40,7 @@ def environment(lab: Lab) -> dict[str, str]:
         "KYBERN_CACERT": str(files["ca"]),
         "KYBERN_CERT": str(files["cert"]),
         "KYBERN_KEY": str(files["key"]),
+        **proxy_exceptions(os.environ),
     }
 
 

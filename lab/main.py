@@ -21,6 +21,7 @@ from lab.errors import LabError
 from lab.host import names, network
 from lab.host.packet_filter import Flow
 from lab.progress import Progress, require_root
+from lab.system import ADMIN_PATH
 
 app = typer.Typer(
     help="Run a multi-host cluster on this machine: the real daemons, with a network namespace per host.",
@@ -294,4 +295,7 @@ def _root(action: str) -> None:
 
 def main() -> int:
     """The command."""
+    os.environ.update(environment.proxy_exceptions(os.environ))
+    # After a plain `su`, root lacks the folders with iptables and dockerd.
+    os.environ["PATH"] = os.environ.get("PATH", os.defpath) + os.pathsep + ADMIN_PATH
     return invoke(app, "kybern-lab", sys.argv[1:])

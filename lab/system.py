@@ -102,8 +102,9 @@ PACKAGES: dict[str, dict[str, str]] = {
         "ip": "iproute2",
     },
 }
-# Where programs are that are not on everybody's path; the last folder has network plugins.
-ADMIN_PATH = "/usr/local/sbin:/usr/sbin:/sbin:/usr/lib/cni"
+# Where programs are that are not on everybody's path.
+ADMIN_PATH = "/usr/local/sbin:/usr/sbin:/sbin"
+_CNI_PATH = "/usr/lib/cni"
 # Read by Debian's invoke-rc.d and deb-systemd-invoke before they start what was just installed.
 POLICY = Path("/usr/sbin/policy-rc.d")
 # It holds back only what this program installs, so a policy that a kill has left behind does no harm.
@@ -111,12 +112,16 @@ _POLICY_TEXT = '#!/bin/sh\ntest -z "$KYBERN_INSTALLING" || exit 101\n'
 ROOT = Path("/")
 # What a lab does first. It happens in namespaces that end with the command, so it leaves nothing.
 _LAB_PROBE = "mount -t tmpfs tmpfs /tmp && cd /tmp && mkdir a b c && mount -t overlay -o lowerdir=a:b overlay c"
+_APT_TIMEOUT = 900.0
+_APT_INTERVAL = 15.0
+# The nodes' default for `imagefs.available`.
+_MIN_FREE_SHARE = 0.15
 _CONTAINER_HINT = "a container needs --privileged"
 
 
 def find_program(name: str) -> str | None:
     """The path of a program, which may be in a folder that only root has on its PATH."""
-    return shutil.which(name, path=os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH)
+    return shutil.which(name, path=os.pathsep.join([os.environ.get("PATH", ""), ADMIN_PATH, _CNI_PATH]))
 
 
 def missing(purposes: list[str]) -> list[str]:
@@ -142,6 +147,10 @@ def lab_obstacle() -> str:
     # The first path is that of cgroup v2, and the second that of cgroup v1.
     if not any(os.access(ROOT / "sys/fs/cgroup" / name, os.W_OK) for name in ("cgroup.procs", "memory/cgroup.procs")):
         return f"/sys/fs/cgroup is missing or read-only; {_CONTAINER_HINT}"
+    home = Path(os.environ.get("KYBERN_HOME") or Path(__file__).parent.parent / ".kybern").absolute()
+    total, _, free = shutil.disk_usage(next(path for path in (home, *home.parents) if path.exists()))
+    if free < total * _MIN_FREE_SHARE:
+        return f"less than {_MIN_FREE_SHARE:.0%} of the disk of {home} is free, so nodes would evict their pods"
     return ""
 
 
@@ -157,14 +166,14 @@ def install(packages: list[str]) -> int:
     began = time.monotonic()
     _say("... apt-get update")
     # One broken source fails the update, although the others may have all that is needed.
-    update = _run("apt-get", "--quiet", "update")
+    update = _apt("apt-get", "--quiet", "update")
     if "docker-cli" in packages and "Package: docker-cli" not in _run("apt-cache", "show", "docker-cli").stdout:
         # Before Debian 13, the client is in the package of the engine.
         packages = sorted({*packages, "docker.io"} - {"docker-cli"})
     _say(f"... installing these packages and what they depend on: {' '.join(packages)}")
     # Without --no-remove, Debian's Docker would replace a containerd that the user has from elsewhere.
     command = ["apt-get", "--quiet", "install", "--yes", "--no-install-recommends", "--no-remove", *packages]
-    result = _run(*command, "--download-only")
+    result = _apt(*command, "--download-only")
     if result.returncode == 0:
         with _one_at_a_time(), _finishing(), _new_services_disabled(), _no_service_starts():
             result = _run(*command)
@@ -239,11 +248,20 @@ def _services() -> set[str]:
     return {path.name for pattern in patterns for path in ROOT.glob(pattern)}
 
 
+def _apt(*command: str) -> subprocess.CompletedProcess[str]:
+    """Run apt-get once its locks are free. On a new machine, unattended upgrades often hold them."""
+    deadline = time.monotonic() + _APT_TIMEOUT
+    while "Could not get lock" in (result := _run(*command)).stdout and time.monotonic() < deadline:
+        _say("    waiting for another program that uses apt")
+        time.sleep(_APT_INTERVAL)
+    return result
+
+
 def _run(*command: str) -> subprocess.CompletedProcess[str]:
     """Run a command to its end. Both of its outputs are in `stdout`."""
     # Without NEEDRESTART_SUSPEND, Ubuntu restarts the user's services after an installation.
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
-    environment["KYBERN_INSTALLING"] = "1"
+    environment |= {"KYBERN_INSTALLING": "1", "LC_ALL": "C.UTF-8", "LANGUAGE": ""}
     environment["PATH"] = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
     try:
         return subprocess.run(

@@ -6,10 +6,13 @@ import argparse
 import os
 import signal
 import sys
+import tempfile
 import time
 from dataclasses import replace
 
+from lab.environment import proxy_exceptions
 from lab.paths import kybern_home
+from lab.system import ADMIN_PATH
 from tests.needs import obstacle
 from tests.tiers.parts import PARTS, TIERS
 from tests.tiers.report import succeeded, summary
@@ -30,6 +33,13 @@ def main() -> int:
             parser.error("--only takes one part that runs pytest")
         parts = {name: replace(part, command=("pytest", options.only)) for name, part in parts.items()}
     in_ci = os.environ.get("CI", "").lower() not in ("", "0", "false")
+
+    if os.statvfs(tempfile.gettempdir()).f_flag & getattr(os, "ST_NOEXEC", 0):
+        sys.exit(
+            f"Tests run programs in {tempfile.gettempdir()}, which is mounted noexec. Set TMPDIR to another folder."
+        )
+    os.environ.update(proxy_exceptions(os.environ))
+    os.environ["PATH"] = os.environ.get("PATH", os.defpath) + os.pathsep + ADMIN_PATH
 
     # Each run has a folder of its own, so that repeating a failure does not overwrite its logs.
     folder = kybern_home() / "results" / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"

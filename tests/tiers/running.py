@@ -37,6 +37,7 @@ class Job:
         self._events = self._folder / "events.jsonl"
         self._events.touch()
         self._offset = 0
+        self._interrupted = False
         # Not in the checkout, because the path of a Unix socket must be short.
         self._scratch = Path(tempfile.mkdtemp(prefix="kybern-test-"))
         program, *arguments = part.command
@@ -60,6 +61,7 @@ class Job:
             )
 
     def interrupt(self) -> None:
+        self._interrupted = True
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGINT)
 
@@ -93,6 +95,8 @@ class Job:
         """The result of a checker such as mypy, or a failure of pytest that no test has reported."""
         if mounts := [str(mount.point) for mount in machine_mounts() if mount.point.is_relative_to(self._scratch)]:
             return Result("", "failed", f"The tests left mounts behind: {' '.join(mounts)}")
+        if self._interrupted:
+            return None
         if self.report.part.is_pytest:
             complete = 0 < self.report.collected <= len(self.report.results) and (self._folder / "junit.xml").exists()
             if complete and (code == 0 or (code == 1 and self.report.having("failed"))):

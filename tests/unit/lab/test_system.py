@@ -112,3 +112,19 @@ def test_the_policy_of_a_killed_installation_blocks_no_service_and_is_reported(t
     assert system.main(["venv"]) == 0
     assert "An earlier installation was killed" in capsys.readouterr().err
     assert not policy.exists()
+
+
+def test_apt_is_repeated_only_while_another_program_has_its_lock(monkeypatch):
+    outputs = iter(["E: Could not get lock /var/lib/dpkg/lock-frontend", "E: Unable to locate package"])
+    monkeypatch.setattr(system, "_run", lambda *words: subprocess.CompletedProcess(words, 100, next(outputs)))
+    monkeypatch.setattr(system, "_APT_INTERVAL", 0)
+    assert system._apt("apt-get").stdout == "E: Unable to locate package"
+
+
+@pytest.mark.parametrize(("free", "refused"), [(14, True), (16, False)])
+def test_a_disk_on_which_nodes_would_evict_every_pod_is_named(monkeypatch, free, refused):
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr("os.access", lambda *_: True)
+    monkeypatch.setattr(system, "_run", lambda *words: subprocess.CompletedProcess(words, 0, ""))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (100, 100 - free, free))
+    assert ("less than 15% of the disk" in system.lab_obstacle()) == refused

@@ -16,6 +16,8 @@ def pytest_collection_finish():
     """Modules and collected tests live to the end, so the garbage collector need not look at them again."""
     gc.collect()
     gc.freeze()
+    # The daemons collect young objects as seldom.
+    gc.set_threshold(20_000)
 
 
 @pytest.fixture(autouse=True)

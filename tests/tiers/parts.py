@@ -37,7 +37,6 @@ class Part:
         return shlex.join([*words, "--only", test] if test else words)
 
 
-# Parts start in these orders. The quick tier begins with what reports soonest, the slow tier with what takes longest.
 _UNIT = {
     "unit-node": ["tests/unit/node"],
     "unit-kybern": ["tests/unit/kybern"],
@@ -50,6 +49,7 @@ _INTEGRATION = {
     "integration": ["tests"],
     "store": ["tests/integration/store"],
 }
+# The longest parts begin first.
 _SLOW = {
     "machines": ["tests/lab/machines"],
     "nodes": ["tests/lab"],
@@ -61,6 +61,8 @@ _SLOW = {
     "store-commands": ["tests/conformance"],
     "browser": ["tests/integration/ui"],
 }
+# The parts that mostly wait begin early, so that no core is idle at the end.
+_QUICK_ORDER = ("unit-kybern", "unit-node", "cluster", "store", "integration", "control-plane", "unit", "property")
 _PATHS = _UNIT | _CLUSTER | _INTEGRATION | _SLOW
 # Sets have the same order in every run, so that tests on virtual time are repeatable.
 _REPEATABLE = {"PYTHONHASHSEED": "1"}
@@ -96,8 +98,7 @@ _ON_ETCD = Part(
 TIERS = {
     "lint": [*_STYLE, *_TYPES],
     "check": [*_STYLE, *map(_tests, _UNIT), *_TYPES],
-    # The cluster begins early, because it mostly waits.
-    "quick": [*_STYLE, *map(_tests, _CLUSTER | _UNIT), *_TYPES, *map(_tests, _INTEGRATION), _SITE],
+    "quick": [*_STYLE, *map(_tests, _QUICK_ORDER), *_TYPES, _SITE],
     "slow": [*map(_tests, _SLOW), _MARKED_SLOW, _ON_ETCD],
 }
 PARTS = {part.name: part for tier in TIERS.values() for part in tier}

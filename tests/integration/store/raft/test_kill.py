@@ -6,12 +6,15 @@ import asyncio
 import collections
 from pathlib import Path
 
+import pytest
+
 from tests.integration.store.raft.cluster import configurations
 from tests.integration.store.raft.processes import Processes
 
 _WORKERS = 8
 
 
+@pytest.mark.slow
 async def test_killed_and_stopped_members_lose_nothing(tmp_path: Path) -> None:
     async with Processes(tmp_path, configurations(tmp_path)) as group:
         for name in group.names:
@@ -50,6 +53,7 @@ async def test_killed_and_stopped_members_lose_nothing(tmp_path: Path) -> None:
         await _check(group)
 
 
+@pytest.mark.slow
 async def test_all_killed_at_once_again_and_again(tmp_path: Path) -> None:
     async with Processes(tmp_path, configurations(tmp_path)) as group:
         for _ in range(3):

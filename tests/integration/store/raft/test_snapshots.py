@@ -138,6 +138,7 @@ _ROUNDS = [
 ]
 
 
+@pytest.mark.slow
 async def test_all_killed_during_compaction_again_and_again(tmp_path: Path) -> None:
     configs = [changed(config, **_OFTEN) for config in configurations(tmp_path)]
     async with Processes(tmp_path, configs) as group:
@@ -159,6 +160,7 @@ async def test_all_killed_during_compaction_again_and_again(tmp_path: Path) -> N
         assert max(collections.Counter(first).values()) == 1
 
 
+@pytest.mark.slow
 async def test_a_follower_killed_while_it_takes_a_snapshot_is_caught_up_after_all(tmp_path: Path) -> None:
     configs = [changed(config, **_OFTEN) for config in configurations(tmp_path)]
     async with Processes(tmp_path, configs) as group:

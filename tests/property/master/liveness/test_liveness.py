@@ -73,6 +73,7 @@ MUTANTS = {
 
 
 @pytest.mark.parametrize("rule", MUTANTS)
+@pytest.mark.slow
 def test_the_simulation_notices_a_broken_rule(rule, monkeypatch):
     method, old, new, size, fault, violation = MUTANTS[rule]
     mutate(monkeypatch, method, old, new)

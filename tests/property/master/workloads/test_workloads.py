@@ -8,9 +8,10 @@ import pytest
 
 from kybern.clock import run_virtual
 from tests.property.master.workloads import models, scenario
+from tests.seeds import tiered
 
 
-@pytest.mark.parametrize("seed", range(len(models.KINDS)))
+@pytest.mark.parametrize("seed", tiered(range(len(models.KINDS))))
 def test_workloads_converge_within_their_bounds(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.ERROR)
     run_virtual(scenario.play(seed))

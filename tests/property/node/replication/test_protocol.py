@@ -32,11 +32,13 @@ def trusts_a_restarted_disk(record, node, copy, facts):
 
 
 @pytest.mark.parametrize("decide", [thaws_without_the_record, takes_over_while_connected, trusts_a_restarted_disk])
+@pytest.mark.slow
 def test_the_checker_finds_the_loss_in_a_careless_protocol(decide):
     with pytest.raises(AssertionError, match=r"^(stale data is served|an acknowledged write is lost)"):
         Checker(decide=decide).run(faults=3)
 
 
+@pytest.mark.slow
 def test_the_checker_finds_the_loss_without_fencing():
     with pytest.raises(AssertionError, match=r"^(stale data is served|an acknowledged write is lost)"):
         Checker(fencing=False).run(faults=1)

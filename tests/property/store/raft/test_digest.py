@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 
 def _digest(folder: Path, hash_seed: int) -> str:
     folder.mkdir()
@@ -22,6 +24,7 @@ def _digest(folder: Path, hash_seed: int) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_simulation_is_deterministic_across_hash_seeds(tmp_path: Path) -> None:
     first = _digest(tmp_path / "first", 1)
     assert [int(line.split()[1]) > 1000 for line in first.splitlines()] == [True, True, True]

@@ -26,6 +26,7 @@ from store.raft.node import RaftNode
 from store.raft.storage.datadir import is_joining, prepare_to_join
 from tests.property.store.raft.faults import Faults
 from tests.property.store.raft.hosts import Hosts, Process
+from tests.seeds import tiered
 from tests.unit.store.raft.nodes import configuration_of, replica_of
 
 log = logging.getLogger(__name__)
@@ -648,7 +649,7 @@ def check(world: Cluster) -> None:
 # A process that is killed closes nothing.
 @pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 @pytest.mark.parametrize("more", [False, True], ids=["faults", "more-faults"])
-@pytest.mark.parametrize("seed", range(_FIRST, _FIRST + _SEEDS))
+@pytest.mark.parametrize("seed", tiered(range(_FIRST, _FIRST + _SEEDS)))
 def test_raft_invariants_hold_on_simulated_hosts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, more: bool
 ) -> None:

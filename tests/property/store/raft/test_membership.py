@@ -23,6 +23,7 @@ from store.raft.messages import Message
 from store.raft.storage.entries import CONFIGURATION
 from tests.property.store.raft.test_world import disturb
 from tests.property.store.raft.world import Answer, SimulatedMember, World
+from tests.seeds import tiered
 from tests.unit.store.raft.rig import group
 
 _SEEDS = int(os.environ.get("KYBERN_SEEDS", "5"))
@@ -124,7 +125,7 @@ class ChangingMember(SimulatedMember):
         return work
 
 
-@pytest.mark.parametrize("seed", range(_SEEDS))
+@pytest.mark.parametrize("seed", tiered(range(_SEEDS)))
 def test_raft_invariants_hold_during_membership_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, seed: int
 ) -> None:

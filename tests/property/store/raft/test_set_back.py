@@ -16,6 +16,7 @@ import pytest
 from store.raft import messages
 from tests.property.store.raft.test_hosts import Cluster, _settle, check, end, make
 from tests.property.store.raft.test_scenarios import found, leader, until
+from tests.seeds import tiered
 
 _SEEDS = int(os.environ.get("KYBERN_SEEDS", "6"))
 _FIRST = int(os.environ.get("KYBERN_FIRST_SEED", "0"))
@@ -115,7 +116,7 @@ async def unsettle(world: Cluster) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
-@pytest.mark.parametrize("seed", range(_FIRST, _FIRST + _SEEDS))
+@pytest.mark.parametrize("seed", tiered(range(_FIRST, _FIRST + _SEEDS)))
 def test_rollback_loses_nothing_while_a_peer_remembers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -154,7 +155,7 @@ def test_rollback_loses_nothing_while_a_peer_remembers(
 
 
 @pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
-@pytest.mark.parametrize("seed", range(_FIRST, _FIRST + _SEEDS))
+@pytest.mark.parametrize("seed", tiered(range(_FIRST, _FIRST + _SEEDS)))
 def test_group_recovers_from_a_rollback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     world = make(tmp_path, seed, monkeypatch)
     founders = tuple("abcde"[: (3, 5)[seed % 2]])

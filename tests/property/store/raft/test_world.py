@@ -13,6 +13,7 @@ from pysyncobj import syncobj as stock
 
 from store.raft.consensus import replication
 from tests.property.store.raft.world import World
+from tests.seeds import tiered
 
 # KYBERN_SEEDS=500 looks further than CI does.
 _SEEDS = int(os.environ.get("KYBERN_SEEDS", "5"))
@@ -20,7 +21,7 @@ _ROUNDS = 60
 _STEPS = 25
 
 
-@pytest.mark.parametrize("seed", range(_SEEDS))
+@pytest.mark.parametrize("seed", tiered(range(_SEEDS)))
 @pytest.mark.parametrize("count", [3, 5])
 def test_raft_invariants_hold(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, seed: int, count: int

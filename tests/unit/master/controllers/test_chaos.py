@@ -11,6 +11,7 @@ import pytest
 from kybern.api import resources
 from kybern.api.errors import StatusError, expired, modified, timeout, unavailable
 from kybern.clock import run_virtual
+from tests.seeds import tiered
 from tests.unit.master.cluster import NAMESPACE, World, deployment, image_patch, is_ready
 
 NODES = ("n1", "n2", "n3")
@@ -93,7 +94,7 @@ def settled(world: World, chaos: Chaos) -> bool:
     )
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", tiered(range(8)))
 def test_cluster_converges_after_faults_of_every_kind(seed: int) -> None:
     async def main() -> None:
         world, rng = World(), random.Random(seed)

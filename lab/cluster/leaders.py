@@ -6,7 +6,6 @@ import asyncio
 
 from rich.console import Console
 
-from kybern.bootstrap import health_checks
 from kybern.cli.util.console import spinner
 from kybern.config.models import Tls
 from lab.cluster.state import Lab
@@ -40,6 +39,8 @@ def find_leader(lab: Lab, daemon: str) -> str:
 
 
 async def _leaders(lab: Lab) -> dict[str, str]:
+    from kybern.bootstrap import health_checks  # noqa: PLC0415 - gRPC loads slowly, and few commands need it
+
     files = lab.admin_files()
     store_tls = Tls(files["store-cert"], files["store-key"], files["store-ca"])
     api_tls = Tls(files["cert"], files["key"], files["ca"])

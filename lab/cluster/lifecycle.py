@@ -16,7 +16,6 @@ import msgspec
 
 from kybern.host import example_images
 from lab.cluster import daemons, filesystem, provision, state, teardown
-from lab.cluster.load_balancer import Config
 from lab.cluster.state import CONTAINERD, DOCKER, KNOWN_RUNTIMES, KNOWN_STORES, KYBERN_STORE, Claim, Lab, LabFile
 from lab.errors import LabError
 from lab.host import network, processes
@@ -190,6 +189,8 @@ def ensure_balancer(lab: Lab) -> None:
     Raises:
         LabError: when it does not start.
     """
+    from lab.cluster.load_balancer import Config  # noqa: PLC0415 - aiohttp loads slowly, and only `up` needs it
+
     running = lab.process(MACHINE, BALANCER)
     if running is not None and running.state:
         return

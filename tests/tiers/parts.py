@@ -56,10 +56,10 @@ _SLOW = {
     "faults": ["tests/fault"],
     "cluster-features": ["tests/lab/cluster"],
     "upgrades": [f"tests/lab/machines/test_{name}.py" for name in ("upgrade", "upgrade_under_load")],
-    "guides": ["tests/lab/guides"],
-    "network": ["tests/lab/network"],
     "store-commands": ["tests/conformance"],
+    "network": ["tests/lab/network"],
     "browser": ["tests/integration/ui"],
+    "guides": ["tests/lab/guides"],
 }
 # The parts that mostly wait begin early, so that no core is idle at the end.
 _QUICK_ORDER = ("unit-kybern", "unit-node", "cluster", "store", "integration", "control-plane", "unit", "property")
@@ -99,6 +99,6 @@ TIERS = {
     "lint": [*_STYLE, *_TYPES],
     "check": [*_STYLE, *map(_tests, _UNIT), *_TYPES],
     "quick": [*_STYLE, *map(_tests, _QUICK_ORDER), *_TYPES, _SITE],
-    "slow": [*map(_tests, _SLOW), _MARKED_SLOW, _ON_ETCD],
+    "slow": [_MARKED_SLOW, *map(_tests, _SLOW), _ON_ETCD],
 }
 PARTS = {part.name: part for tier in TIERS.values() for part in tier}

@@ -242,7 +242,9 @@ async def test_revoking_a_lease_deletes_its_keys_as_one_revision(ours: Endpoint)
 
 async def test_endpoint_and_member_commands(ours: Endpoint) -> None:
     await etcdctl(ours, "put", "a", "1")
-    assert "is healthy" in (await etcdctl(ours, "endpoint", "health")).err
+    health = await etcdctl(ours, "endpoint", "health")
+    # etcdctl 3.4 says it on standard error, and 3.5 on standard output.
+    assert "is healthy" in health.err + health.out
     (status,) = json.loads((await etcdctl(ours, "endpoint", "status", "-w", "json")).out)
     assert status["Status"]["leader"] == status["Status"]["header"]["member_id"]
     assert status["Status"]["header"]["revision"] == 2

@@ -8,9 +8,9 @@ from datetime import datetime
 from kybern.api.types.base import View
 from kybern.explain import control_plane
 from kybern.explain.control_plane import ControlPlane
-from kybern.explain.formatting import ago, count, size
 from kybern.explain.model import State
 from kybern.findings import Finding, Next
+from kybern.formatting import ago, count, size
 
 CONTROL_PLANE = "/kybern/v1/control-plane"
 

@@ -22,8 +22,8 @@ from kybern.config.live import LiveSettings
 from kybern.config.models import NodeConfig
 from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.daemon import StartupError, require_root
-from kybern.explain.formatting import sentence, several
 from kybern.findings import Finding, Next
+from kybern.formatting import sentence, several
 from kybern.key import Key
 from kybern.tasks import supervise
 from node.dns.overrides import OverridingResolver

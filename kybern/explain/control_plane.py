@@ -17,8 +17,8 @@ from kybern.api.types.base import View
 from kybern.bootstrap.health_checks import StoreStatus, store_leader
 from kybern.config import settings
 from kybern.document import Document
-from kybern.explain.formatting import ago, count, several, size
 from kybern.findings import CLUSTER, MASTER, STORE, STORE_MEMBER, Finding, Next, Ref, Severity, merged, not_checked
+from kybern.formatting import ago, count, several, size
 from kybern.struct import replace
 
 # Renewal begins when a third of a certificate's lifetime is left, and is tried daily.

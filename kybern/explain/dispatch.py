@@ -21,7 +21,6 @@ from kybern.api.types import Node, Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ref
 from kybern.explain.kinds import extensions, replication
 from kybern.explain.kinds.finalizers import explain_blocked, explain_terminating
 from kybern.explain.kinds.generic import explain_any, explain_autoscaler, explain_budget, explain_namespace
@@ -37,6 +36,7 @@ from kybern.explain.kinds.workloads import explain_deployment, explain_pod_owner
 from kybern.explain.model import Diagnosis, Explanation, State, also
 from kybern.explain.owners import above
 from kybern.findings import Finding, Severity
+from kybern.formatting import ref
 from kybern.struct import replace
 
 

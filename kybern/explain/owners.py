@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from kybern.api.types.base import Object
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import command_line, kubectl, ref
 from kybern.explain.model import Link, State
 from kybern.findings import Next, Ref
+from kybern.formatting import command_line, kubectl, ref
 
 # Deep enough for a CronJob's pod below a custom resource.
 _MAX_DEPTH = 6

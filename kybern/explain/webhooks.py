@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kybern.explain.formatting import kubectl
 from kybern.findings import WEBHOOK, Finding, Next, Ref, Severity
+from kybern.formatting import kubectl
 
 SKIPPED, FAILS, CONVERSION_FAILS = "AdmissionSkipped", "WebhookFails", "ConversionFails"
 

@@ -1,4 +1,4 @@
-"""Manages this host: installation, systemd units, kubectl, drain, upgrade and clean-up.
+"""Installs what a host needs, and drains a node; the counterpart of Kubernetes' packages and of `kubectl drain`.
 
-The counterpart of Kubernetes' packages, of `kubeadm reset` and `kubeadm upgrade node`, and of `kubectl drain`.
+Daemons use these modules, or scripts run them by name (`python -m`), also on hosts with another version of Kybern.
 """

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 
 from kybern.config.rules.alerts import namespace_of
-from kybern.explain.formatting import count, several
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
+from kybern.formatting import count, several
 from master.alerts.model import Alert, Phase, age
 
 HELD_BACK = "AlertsHeldBack"

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Literal
 
-from kybern.explain.formatting import count
 from kybern.findings import Finding, Ref, Severity
+from kybern.formatting import count
 from kybern.struct import Frozen
 from master.alerts.model import Alert, Phase, one_line
 from master.alerts.reasons import likeness

@@ -16,11 +16,11 @@ from kybern.api.types.base import Object
 from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState, Ports
 from kybern.explain.dispatch import diagnose, with_events
-from kybern.explain.formatting import command_line, ref
 from kybern.explain.kinds.finalizers import explain_blocked
 from kybern.explain.model import Diagnosis, State, fine
 from kybern.explain.owners import home
 from kybern.findings import Finding, Next, Ref, Severity, merged
+from kybern.formatting import command_line, ref
 from kybern.struct import replace
 from master.health.suspects import Suspect, is_settling
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from kybern.api.helpers.backups.recovery import Recovery
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding, Next, Severity
+from kybern.formatting import sentence
 from kybern.struct import replace
 
 _OF_MISSING_LAYERS = ("ImageLayersMissing", "PushedImageUnavailable")

@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding
+from kybern.formatting import sentence
 from kybern.problems import FindingSet
 from node.agent.pleg import PLEG
 from node.findings import on_node

@@ -9,8 +9,8 @@ from kybern import pki
 from kybern.clock import Clock
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding, Next, Severity
+from kybern.formatting import sentence
 from node.findings import on_node
 from node.volumes.interface import Blocking
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from kybern.api import quantity
 from kybern.api.errors import StatusError
 from kybern.api.helpers.replication import is_replicated
-from kybern.explain.formatting import size
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import size
 from node.agent.agent import Agent
 from node.findings import warning
 from node.health.space import WARNING_SHARE

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from kybern.api.helpers.replication import FOLDER_SUFFIX
 from kybern.api.helpers.volume_binding import claim_key
-from kybern.explain.formatting import several
 from kybern.findings import Finding
+from kybern.formatting import several
 from node.findings import on_node, warning
 from node.volumes.interface import Blocking
 from node.volumes.replicated.replicator import Replicator

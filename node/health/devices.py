@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from kybern.explain.formatting import several
 from kybern.findings import Finding, Next
+from kybern.formatting import several
 from node.findings import warning
 
 

@@ -15,8 +15,8 @@ from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import decode
 from kybern.client.interface import Client
-from kybern.explain.formatting import argument, several
 from kybern.findings import Finding
+from kybern.formatting import argument, several
 from node.findings import on_node, warning
 from node.volumes import identity
 from node.volumes.fs import tree

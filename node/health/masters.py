@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from kybern.client.informer import Informer
-from kybern.explain.formatting import sentence, several
 from kybern.findings import Finding
+from kybern.formatting import sentence, several
 from node.connection.failover import Failover
 from node.connection.stream import MasterStream, State
 from node.findings import on_node, restart_agent, warning

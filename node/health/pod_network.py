@@ -18,8 +18,8 @@ from pathlib import Path
 from kybern.api.types import Node
 from kybern.config.rules.dns import labels_of
 from kybern.config.rules.dualstack import Ipv6Ranges
-from kybern.explain.formatting import several
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import several
 from kybern.key import Key
 from kybern.struct import replace
 from node.findings import on_node

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from kybern.api.types import Pod
 from kybern.clock import Clock
-from kybern.explain.formatting import sentence, several
 from kybern.findings import Finding, Ref
+from kybern.formatting import sentence, several
 from kybern.key import Key
 from node.agent.agent import Agent
 from node.agent.containers import omissions

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kybern.config.rules.thresholds import NODE_DISK, NODE_INODES, Threshold
-from kybern.explain.formatting import size
 from kybern.findings import Severity
+from kybern.formatting import size
 
 # The free shares below which there is a warning, and below which it is critical.
 WARNING_SHARE, _CRITICAL_SHARE = 0.15, 0.03

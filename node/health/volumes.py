@@ -11,8 +11,8 @@ from stat import S_ISDIR
 from kybern.api.helpers.replication import is_replicated
 from kybern.api.types import Pod
 from kybern.api.types.pods import Volume
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import sentence
 from node.agent.agent import Agent
 from node.health.space import Space, shortage_of, space_of
 from node.volumes.interface import VolumeError

@@ -25,7 +25,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.storage import CSI_NODES
 from kybern.api.types import Node
 from kybern.client.interface import Client
-from kybern.explain.formatting import sentence
+from kybern.formatting import sentence
 from kybern.pb.csi import csi_pb2 as pb
 from kybern.pb.csi import csi_pb2_grpc, registration_pb2_grpc
 from kybern.pb.csi import registration_pb2 as registration

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from kybern.api.errors import StatusError
 from kybern.api.types import Pod
-from kybern.explain.formatting import kubectl, sentence
 from kybern.findings import Next, Ref
+from kybern.formatting import kubectl, sentence
 from kybern.problems import problems
 from node.findings import warning
 

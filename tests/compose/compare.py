@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from kybern.compose.converting import ConvertedProject, convert
-from kybern.compose.errors import ComposeError
-from kybern.compose.project import LoadOptions, load
-from kybern.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.converting import ConvertedProject, convert
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.document import Document
 from tests.compose import values
 from tests.compose.keys import Keys
 from tests.compose.reference import project_of
-from tests.unit.kybern.compose.test_converting import complaints
+from tests.unit.kybern.admin.compose.test_converting import complaints
 
 
 @dataclass

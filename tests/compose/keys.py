@@ -7,10 +7,10 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from kybern.compose.converting import convert
-from kybern.compose.errors import ComposeError
-from kybern.compose.project import Project
-from kybern.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.converting import convert
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.project import Project
+from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.document import Document
 from tests.compose.reference import SECTIONS, project_of
 

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from kybern.admin.compose import naming
+from kybern.admin.compose.converting import ConvertedProject
 from kybern.api import quantity, wellknown
-from kybern.compose import naming
-from kybern.compose.converting import ConvertedProject
 from kybern.document import Document
 from kybern.duration import parse_duration
 

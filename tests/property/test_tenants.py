@@ -21,9 +21,9 @@ from kybern.api.types import Pod
 from kybern.api.types.base import ObjectMeta
 from kybern.config.models import KeptLogs
 from kybern.document import Document
-from kybern.explain.formatting import argument
 from kybern.explain.kind_names import find_kind
 from kybern.findings import Finding
+from kybern.formatting import argument
 from master.apiserver.local_client import LocalClient
 from master.controllers.nodes import failover
 from master.controllers.workloads.jobs import plan

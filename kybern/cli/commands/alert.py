@@ -11,12 +11,13 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.alerts import ALERTS_PATH, ALERTS_TEST_PATH, AlertList, ListedAlert, Probe
 from kybern.bootstrap import settings_editor
 from kybern.cli.util.console import run_with_spinner
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, kind_and_name, load_access, printable
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, kind_and_name, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, render
 from kybern.client.kubeconfig import KubeconfigError
@@ -29,7 +30,7 @@ from kybern.document import Document
 from kybern.duration import format_age, parse_duration
 from kybern.errors import UserError
 from kybern.explain.kind_names import find_kind
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import printable
 from kybern.pki import utc_now
 
 T = TypeVar("T")

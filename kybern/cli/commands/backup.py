@@ -9,20 +9,20 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.store.scratch_store import ScratchStore, read_all_keys, scratch_store
+from kybern.admin.store.snapshot_files import inspect, scheduled_backups
 from kybern.cli.commands.backup_restore import restore
 from kybern.cli.commands.backup_run import run
 from kybern.cli.commands.backup_tending import tending
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.snapshot_files import inspect, scheduled_backups
 from kybern.cli.util.tables import OutputOption, format_size
 from kybern.client.store import KeyValue
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig
 from kybern.errors import UserError
 from kybern.formats import snapshots
-from kybern.host.paths import CONFIG_DIR
-from kybern.host.scratch_store import ScratchStore, read_all_keys, scratch_store
 
 backup = typer.Typer(help="Look after the backups of the cluster and its volumes.", no_args_is_help=True)
 backup.command("run")(run)

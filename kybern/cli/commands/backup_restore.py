@@ -16,6 +16,11 @@ from typing import Annotated
 
 import typer
 
+from kybern.admin.backups.backup_requests import take_over
+from kybern.admin.backups.restoring import cluster, namespace, progress
+from kybern.admin.backups.restoring.source import Source
+from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.admin.host.systemd import service_manager, start_command
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills, recovery
@@ -28,10 +33,7 @@ from kybern.bootstrap import settings_editor
 from kybern.bootstrap.cluster_file import Layout, check_name
 from kybern.cli.commands.join import NodeOption, host_name, set_up_master, was_given
 from kybern.cli.commands.up import default_address, join_instructions
-from kybern.cli.restoring import cluster, namespace, progress
-from kybern.cli.restoring.source import Source
-from kybern.cli.util.backup_requests import take_over
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access, printable
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.cli.util.tables import format_size, render
 from kybern.client.kubeconfig import KubeconfigError
@@ -39,8 +41,7 @@ from kybern.client.objects import ObjectsClient
 from kybern.config.models import Cluster, VolumeBackup
 from kybern.config.rules import volume_backup
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR, DATA_DIR
-from kybern.host.systemd import service_manager, start_command
+from kybern.formatting import printable
 
 # The options that only one kind of restore has, by parameter.
 _FOR_CLUSTER = {

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills, recovery, volume_backups
@@ -24,14 +26,13 @@ from kybern.api.kinds.core.volumes import (
 )
 from kybern.api.types import ConfigMap, Pod, decode
 from kybern.bootstrap import settings_editor
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access, printable
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.volume_requests import VolumeRequests
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient, path
 from kybern.config.rules.volume_backup import NEVER
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import printable
 
 _POLL_INTERVAL = 0.5
 # Seconds for which no master may be at work on the request, and for which the API may be away.

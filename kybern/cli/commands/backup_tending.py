@@ -12,6 +12,8 @@ from typing import Annotated, TypeVar
 import msgspec
 import typer
 
+from kybern.admin.backups import backup_requests
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import backup_state
@@ -24,15 +26,14 @@ from kybern.backups import keys
 from kybern.backups.destination import CLUSTER, IMAGES, OWNER
 from kybern.backups.errors import BackupError
 from kybern.backups.keys import SYSTEM, Password
-from kybern.cli.util import backup_requests
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access, printable
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient, path
 from kybern.duration import format_age
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import printable
 
 T = TypeVar("T")
 

@@ -13,15 +13,15 @@ import grpc.aio
 import typer
 
 from kybern import atomic_file
+from kybern.admin.host.masters import grpc_addresses
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.bootstrap import membership
 from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.health_checks import REQUEST_TIMEOUT, describe_rpc_error
-from kybern.bootstrap.masters import grpc_addresses
 from kybern.cli.util.options import FolderOption, ForceOption
 from kybern.config.models import NodeConfig, Tls
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
 from kybern.pb.v1 import joining_pb2, joining_pb2_grpc
 from kybern.pki import load_certificates, utc_now
 from kybern.rpc.credentials import open_channel

@@ -13,21 +13,21 @@ from typing import Annotated, TypeVar
 import msgspec
 import typer
 
+from kybern.admin.fleet import inventory, maintenance, ssh
+from kybern.admin.fleet import up as bringing_up
+from kybern.admin.fleet.inventory import DEFAULT_FILE, Inventory
+from kybern.admin.fleet.maintenance import Removal
+from kybern.admin.fleet.shell import BusyError, HostError
+from kybern.admin.fleet.ssh import Connections, Login
+from kybern.admin.fleet.up import Request
 from kybern.cli.commands.cluster_reboot import reboot
 from kybern.cli.commands.status import table
 from kybern.cli.util.console import prompt
 from kybern.cli.util.findings import format_findings, is_healthy
-from kybern.cli.util.kubeconfig import printable
 from kybern.cli.util.tables import OutputOption, render
 from kybern.client.kubeconfig import default_files
 from kybern.errors import UserError
-from kybern.fleet import inventory, maintenance, ssh
-from kybern.fleet import up as bringing_up
-from kybern.fleet.inventory import DEFAULT_FILE, Inventory
-from kybern.fleet.maintenance import Removal
-from kybern.fleet.shell import BusyError, HostError
-from kybern.fleet.ssh import Connections, Login
-from kybern.fleet.up import Request
+from kybern.formatting import printable
 from kybern.struct import replace
 
 T = TypeVar("T")

@@ -12,21 +12,21 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.admin.fleet import inventory
+from kybern.admin.fleet.kubeconfig import current_context, masters_of, read
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import reboots
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.reboots import NAME, NAMESPACE, REBOOTED, REQUEST, Phase, Request, Run, State
 from kybern.api.types import ConfigMap, decode
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access, printable
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.client.kubeconfig import KubeconfigError, default_files
 from kybern.client.objects import ObjectsClient, path
 from kybern.errors import UserError
-from kybern.explain.formatting import count, several
-from kybern.fleet import inventory
-from kybern.fleet.kubeconfig import current_context, masters_of, read
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import count, printable, several
 
 _POLL_INTERVAL = 0.5
 _ANSWER_TIMEOUT = 120.0

@@ -9,10 +9,10 @@ from typing import Annotated, Literal
 
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
 
 ComposeOption = Annotated[
     list[Path] | None,
@@ -75,11 +75,11 @@ def apply(
     kybern apply --compose compose.yaml · kybern apply --compose . -o yaml > manifests.yaml
     """
     # Imported here because it takes half a second.
+    from kybern.admin.compose import building  # noqa: PLC0415
+    from kybern.admin.compose.apply import Applier, ApplyOptions, read_mounted, require_mounts  # noqa: PLC0415
+    from kybern.admin.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
+    from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415
-    from kybern.compose import building  # noqa: PLC0415
-    from kybern.compose.apply import Applier, ApplyOptions, read_mounted, require_mounts  # noqa: PLC0415
-    from kybern.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
-    from kybern.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
 
     project = compose_project.load_project(compose, project_name, profile, env_file)
     printing = dry_run or output != "table"
@@ -125,9 +125,9 @@ def delete(
 
     kybern delete --compose compose.yaml · kybern delete --project-name shop --volumes
     """
+    from kybern.admin.compose.apply import delete_project  # noqa: PLC0415
+    from kybern.admin.compose.service.volumes import external_objects  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415 - as above
-    from kybern.compose.apply import delete_project  # noqa: PLC0415
-    from kybern.compose.service.volumes import external_objects  # noqa: PLC0415
 
     project = None if project_name and not compose else compose_project.load_project(compose, project_name, ["*"], None)
     name = project_name if project is None else project.name

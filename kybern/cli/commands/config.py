@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal, TypeVar
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import volume_backups
 from kybern.bootstrap import settings_editor
@@ -21,7 +22,6 @@ from kybern.client.rest import Api
 from kybern.config import paths, settings
 from kybern.document import Document
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
 
 T = TypeVar("T")
 

@@ -9,18 +9,18 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.admin.host.join_tokens import api_client
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS
 from kybern.bootstrap.bundles import read_cluster
-from kybern.bootstrap.join_tokens import api_client
 from kybern.cli.commands.token import parse_ttl
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.client.grpc import GrpcClient
 from kybern.duration import format_age
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
 
 # Anyone who can create tokens for accounts in kube-system is already an administrator.
 _NAMESPACE, _ADMIN_ACCOUNT = "kube-system", "dashboard-admin"

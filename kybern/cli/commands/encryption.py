@@ -11,6 +11,7 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.bootstrap import bundles
 from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.certificates import ENCRYPTION_FILE
@@ -32,7 +33,6 @@ from kybern.config import encryption as keys
 from kybern.config.models import MasterConfig
 from kybern.daemon import StartupError
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
 
 encryption = typer.Typer(help="Encrypt data in the store.", no_args_is_help=True)
 

@@ -14,15 +14,16 @@ import typer
 from rich.console import Console
 from rich.text import Text
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api import errors
 from kybern.api.errors import StatusError
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access, printable
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.client.rest import Api
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import printable
 from kybern.images.push import Progress, Pushed, list_images, push_archive, push_from_docker, remove_image
 
 T = TypeVar("T")

@@ -6,6 +6,8 @@ from typing import Annotated
 
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.admin.host.systemd import service_manager, start_command
 from kybern.bootstrap import membership
 from kybern.bootstrap.cluster_file import ClusterFile, Ports, check_name, parse_settings
 from kybern.cli.commands.join import (
@@ -19,8 +21,6 @@ from kybern.cli.commands.join import (
 from kybern.cli.commands.up import can_start_alone, join_instructions
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR, DATA_DIR
-from kybern.host.systemd import service_manager, start_command
 from kybern.pki import utc_now
 from kybern.struct import replace
 

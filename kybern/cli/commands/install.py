@@ -9,15 +9,15 @@ from typing import Annotated
 
 import typer
 
+from kybern.admin.host.migration import migrate_defaults
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.host.systemd import uses_units
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.membership import enable_joining
-from kybern.bootstrap.migration import migrate_defaults
 from kybern.config.rules.ingress import check_provider
 from kybern.errors import UserError
 from kybern.host import dns_library, installer, package_data
 from kybern.host.installer import InstallPaths
-from kybern.host.paths import CONFIG_DIR
-from kybern.host.systemd import uses_units
 
 _DEFAULT_PATHS = InstallPaths()
 

@@ -17,9 +17,13 @@ from urllib.parse import urlsplit
 import typer
 
 from kybern import atomic_file
-from kybern.bootstrap import bundles, discovery, etcd_admin, host_files, membership
+from kybern.admin.host import discovery
+from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.admin.host.systemd import service_manager, start_command
+from kybern.admin.store import etcd_admin
+from kybern.admin.store.etcd_admin import StoreEndpoints
+from kybern.bootstrap import bundles, host_files, membership
 from kybern.bootstrap.cluster_file import KUBELET_DIR, POD_LOGS_DIR, ClusterFile, Layout, NodeOptions
-from kybern.bootstrap.etcd_admin import StoreEndpoints
 from kybern.bootstrap.membership import Force
 from kybern.cli.commands.install import complete_installation
 from kybern.cli.commands.store import store
@@ -30,8 +34,6 @@ from kybern.config.loading import load
 from kybern.config.models import DockerRuntime, MasterConfig, NodeConfig, StoreConfig
 from kybern.errors import UserError
 from kybern.host import installer
-from kybern.host.paths import CONFIG_DIR, DATA_DIR
-from kybern.host.systemd import service_manager, start_command
 from kybern.pb.v1 import joining_pb2
 from kybern.pki import utc_now
 from kybern.struct import replace

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError, unavailable
 from kybern.api.helpers.log_records import LOGS_PATH, MARK_INTERVAL, End, Line, Mark, Notice, Record
 from kybern.backoff import Backoff
@@ -27,14 +28,13 @@ from kybern.cli.util.kubeconfig import (
     ObjectArgument,
     kind_and_name,
     load_access,
-    printable,
 )
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.duration import parse_duration
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import printable
 
 if TYPE_CHECKING:
     from kybern.client.rest import Api

@@ -9,11 +9,15 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.bootstrap import bundles, discovery, etcd_admin, membership
+from kybern.admin.host import discovery
+from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.admin.host.remove_member import RemovalPlan, plan_removal
+from kybern.admin.host.systemd import service_manager
+from kybern.admin.store import etcd_admin
+from kybern.admin.store.etcd_admin import MemberRow, StoreEndpoints
+from kybern.bootstrap import bundles, membership
 from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.cluster_file import Layout, check_host
-from kybern.bootstrap.etcd_admin import MemberRow, StoreEndpoints
-from kybern.bootstrap.remove_member import RemovalPlan, plan_removal
 from kybern.cli.commands.join import host_layout
 from kybern.cli.commands.store import store
 from kybern.cli.util.console import prompt, run_with_spinner
@@ -23,8 +27,6 @@ from kybern.cli.util.tables import OutputOption
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR, DATA_DIR
-from kybern.host.systemd import service_manager
 from kybern.rpc.credentials import channel_credentials
 
 master = typer.Typer(

@@ -14,23 +14,24 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.admin.host import cleanup, volumes
+from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.admin.host.systemd import service_manager
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.bootstrap import membership
 from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
 from kybern.cli.util.console import prompt
-from kybern.cli.util.kubeconfig import printable
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.client.grpc import GrpcClient
 from kybern.config.agent_files import master_addresses
 from kybern.config.models import NodeConfig, Tls
 from kybern.daemon import StartupError, require_root
 from kybern.errors import UserError
-from kybern.host import cleanup, drain, volumes
+from kybern.formatting import printable
+from kybern.host import drain
 from kybern.host.installer import DAEMONS
-from kybern.host.paths import CONFIG_DIR, DATA_DIR
-from kybern.host.systemd import service_manager
 
 # For the other masters to answer, in seconds.
 _API_TIMEOUT = 10.0

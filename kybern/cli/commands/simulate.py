@@ -12,13 +12,13 @@ from typing import Annotated, Any
 import typer
 import yaml
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption
 from kybern.config import yaml_file
 from kybern.errors import UserError
 from kybern.formats import manifest_yaml
-from kybern.host.paths import CONFIG_DIR
 
 
 def simulate(

@@ -9,14 +9,14 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.bootstrap.cluster_status import ClusterStatus
+from kybern.admin.host.cluster_status import ClusterStatus
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.findings import format_findings, is_healthy, report_for, status_of_host
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, render
 from kybern.client.kubeconfig import default_files
-from kybern.host.paths import CONFIG_DIR
 
 
 def table(status: ClusterStatus) -> str:

@@ -13,9 +13,8 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from kybern.bootstrap import etcd_admin
-from kybern.bootstrap.etcd_admin import MemberRow, StatusRow, StoreEndpoints
-from kybern.cli.util import snapshot_files
+from kybern.admin.store import etcd_admin, snapshot_files
+from kybern.admin.store.etcd_admin import MemberRow, StatusRow, StoreEndpoints
 from kybern.cli.util.console import prompt as _asked
 from kybern.cli.util.console import run_with_spinner as _run
 from kybern.cli.util.tables import Output, OutputOption, format_size, render

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util.kubeconfig import (
     ContextOption,
     KubeconfigOption,
@@ -16,12 +17,11 @@ from kybern.cli.util.kubeconfig import (
     api_get,
     kind_and_name,
     load_access,
-    printable,
 )
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, render
 from kybern.explain.timeline.breakdown import Timeline
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import printable
 
 _BAR_WIDTH = 30
 # More pods are for `-o json`.

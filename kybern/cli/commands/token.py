@@ -8,22 +8,22 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.api import resources
-from kybern.api.errors import Reason, StatusError
-from kybern.bootstrap import tokens
-from kybern.bootstrap.join_tokens import (
+from kybern.admin.host.join_tokens import (
     api_client,
     join_command,
     new_token,
     store_token,
 )
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.bootstrap import tokens
 from kybern.bootstrap.tokens import Token
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, render
 from kybern.duration import parse_duration
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
 from kybern.pki import utc_now
 
 token = typer.Typer(help="Manage the tokens that machines join with.", no_args_is_help=True)

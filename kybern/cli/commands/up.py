@@ -15,13 +15,16 @@ import typer
 import yaml
 
 from kybern import command
+from kybern.admin.host import join_tokens
+from kybern.admin.host.masters import grpc_addresses
+from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
+from kybern.admin.host.systemd import service_manager, uses_units
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Service
-from kybern.bootstrap import join_tokens, membership
+from kybern.bootstrap import membership
 from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, check_name, parse_settings
-from kybern.bootstrap.masters import grpc_addresses
 from kybern.cli.commands.install import install_host
 from kybern.cli.commands.join import host_name
 from kybern.cli.util.console import run_with_spinner
@@ -31,8 +34,6 @@ from kybern.config.models import DockerRuntime, NodeConfig
 from kybern.daemon import require_root
 from kybern.errors import UserError
 from kybern.host import example_images, installer, package_data
-from kybern.host.paths import CONFIG_DIR, DATA_DIR
-from kybern.host.systemd import service_manager, uses_units
 from kybern.pki import utc_now
 
 MASTER_DAEMONS = ["kybern-store", "kybern-master"]

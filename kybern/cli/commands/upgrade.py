@@ -9,22 +9,22 @@ from typing import Annotated
 
 import typer
 
+from kybern.admin.fleet import package, ssh, upgrading
+from kybern.admin.fleet.shell import Shell
+from kybern.admin.fleet.ssh import Destination, Login
+from kybern.admin.host.cluster_status import credentials
+from kybern.admin.host.masters import grpc_addresses
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks, membership
 from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
-from kybern.bootstrap.cluster_status import credentials
-from kybern.bootstrap.masters import grpc_addresses
 from kybern.cli.util.findings import status_of_host
 from kybern.client.grpc import GrpcClient
 from kybern.config.models import NodeConfig
 from kybern.daemon import require_root
 from kybern.errors import UserError
-from kybern.fleet import package, ssh, upgrading
-from kybern.fleet.shell import Shell
-from kybern.fleet.ssh import Destination, Login
 from kybern.host import drain
-from kybern.host.paths import CONFIG_DIR
 
 
 def upgrade(

@@ -12,6 +12,9 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.volumes import archives, promotion
+from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api import quantity
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
@@ -20,17 +23,16 @@ from kybern.api.helpers.backups.volume_transfers import Result
 from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.syntax import names
-from kybern.cli.util import archives, promotion, trash
+from kybern.cli.util import trash
 from kybern.cli.util.console import prompt
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption, load_access, printable
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
-from kybern.cli.util.volume_requests import VolumeRequests
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
 from kybern.duration import format_age
 from kybern.errors import UserError
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import printable
 
 volume = typer.Typer(help="Back up, restore, move, import and replicate the data of claims.", no_args_is_help=True)
 

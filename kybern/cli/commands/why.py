@@ -9,6 +9,7 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util.findings import finding_lines, format_findings, report_for
 from kybern.cli.util.kubeconfig import (
     ContextOption,
@@ -17,14 +18,13 @@ from kybern.cli.util.kubeconfig import (
     api_get,
     kind_and_name,
     load_access,
-    printable,
 )
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption
 from kybern.client.kubeconfig import Access
 from kybern.explain.model import Explanation, State
 from kybern.findings import HealthReport, Severity
-from kybern.host.paths import CONFIG_DIR
+from kybern.formatting import printable
 
 _MARKS = {State.FINE: "+", State.WAITING: "…", State.BROKEN: "x", State.UNKNOWN: "?"}
 

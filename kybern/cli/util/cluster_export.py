@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.admin.store.scratch_store import read_snapshot_keys
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.simulated_kinds import KINDS
@@ -16,7 +17,6 @@ from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 from kybern.formats.snapshots import InvalidSnapshotError, read_header
-from kybern.host.scratch_store import read_snapshot_keys
 
 _REGISTRY = b"/registry/"
 

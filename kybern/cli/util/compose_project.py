@@ -9,18 +9,18 @@ from itertools import groupby
 from pathlib import Path
 from typing import Literal, TypeVar
 
+from kybern.admin.compose.converting import ConvertedProject, convert
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.notes import Note
+from kybern.admin.compose.project import LoadOptions, Project, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
-from kybern.cli.util.kubeconfig import printable
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.client.objects import ObjectsClient
-from kybern.compose.converting import ConvertedProject, convert
-from kybern.compose.errors import ComposeError
-from kybern.compose.notes import Note
-from kybern.compose.project import LoadOptions, Project, load
-from kybern.compose.service.pod_builder import ConvertOptions
 from kybern.errors import UserError
 from kybern.formats import manifest_yaml
+from kybern.formatting import printable
 
 T = TypeVar("T")
 

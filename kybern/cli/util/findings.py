@@ -9,16 +9,14 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.admin.host import cluster_status
+from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
 from kybern.api.errors import StatusError
-from kybern.bootstrap import cluster_status
-from kybern.bootstrap.cluster_status import ClusterStatus, DaemonRow
 from kybern.cli.util.console import run_with_spinner
-from kybern.cli.util.kubeconfig import printable
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.errors import UserError
 from kybern.explain import control_plane
 from kybern.explain.control_plane import ControlPlane, MasterReport
-from kybern.explain.formatting import count, several
 from kybern.findings import (
     CLUSTER,
     MASTER,
@@ -32,6 +30,7 @@ from kybern.findings import (
     merged,
     not_checked,
 )
+from kybern.formatting import count, printable, several
 from kybern.pki import utc_now
 from kybern.struct import replace
 

@@ -12,8 +12,8 @@ import msgspec
 import typer
 from yarl import URL
 
+from kybern.admin.host.masters import current_cluster
 from kybern.api.errors import StatusError
-from kybern.bootstrap.masters import current_cluster
 from kybern.cli.util.console import run_with_spinner
 from kybern.client.kubeconfig import Access, KubeconfigError, default_files, read_access
 from kybern.errors import UserError
@@ -83,8 +83,3 @@ def api_get(access: Access, title: str, path: str, query: Mapping[str, str], res
         raise UserError(
             f"unexpected response from the API at {access.server}: {error}", "is it a Kybern cluster?"
         ) from error
-
-
-def printable(text: str) -> str:
-    """Neutralize terminal control characters in untrusted text."""
-    return "".join(c if c.isprintable() else " " for c in text)

@@ -11,11 +11,11 @@ import msgspec
 
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Item, Listing, Piece, Room
-from kybern.cli.util.kubeconfig import printable
 from kybern.cli.util.tables import format_size, render
 from kybern.client.rest import Api
 from kybern.duration import format_age
 from kybern.errors import UserError
+from kybern.formatting import printable
 
 # A node may have to walk millions of files.
 _TIMEOUT = 360.0

@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from kybern.explain import messages
-from kybern.explain.formatting import argument, kubectl, sentence
 from kybern.explain.owners import edit
 from kybern.findings import WEBHOOK, Finding, Next, Ref
+from kybern.formatting import argument, kubectl, sentence
 
 _SUBJECT = r'^(?:Error creating: )?(?P<what>[\w.]+) "[^"]*" is (?P<how>forbidden|invalid): '
 # How the message of a status with the reason InternalError begins.

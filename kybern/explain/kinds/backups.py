@@ -17,8 +17,8 @@ from kybern.api.types import ConfigMap, Node, Object, Pod
 from kybern.backups import schedule
 from kybern.config.models import VolumeBackup
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, kubectl, ref, sentence, several
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
+from kybern.formatting import ago, kubectl, ref, sentence, several
 
 
 def _command(namespace: str, *words: str) -> str:

@@ -14,8 +14,8 @@ from kybern.api.types import Secret
 from kybern.api.types.gateways import GatewaySpec
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import argument, kubectl, sentence, several
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import argument, kubectl, sentence, several
 from kybern.tls_secrets import MAX_PEM_BYTES
 
 # Of one object; each is a question to the API.

@@ -16,8 +16,8 @@ from kybern.api.types import ConfigMap, Secret, acme
 from kybern.api.types.gateways import GatewaySpec
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, argument, kubectl
 from kybern.findings import Finding, Next, Ref, Severity
+from kybern.formatting import ago, argument, kubectl
 from kybern.key import Key
 from kybern.tls_secrets import MAX_PEM_BYTES
 

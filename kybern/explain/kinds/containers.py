@@ -11,11 +11,11 @@ from kybern.api.types import Container, ContainerStatus, Event, Pod
 from kybern.api.types.pods import Probe, StateTerminated
 from kybern.explain import messages
 from kybern.explain.cluster_state import ClusterState, when
-from kybern.explain.formatting import ago, argument, kubectl, limit_of, sentence
 from kybern.explain.kinds.images import image_problem
 from kybern.explain.kinds.volumes import driver_missing, volume_problem
 from kybern.explain.owners import edit, read_log, set_in
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import ago, argument, kubectl, limit_of, sentence
 
 _PULLING = frozenset(
     {"ErrImagePull", "ImagePullBackOff", "RegistryUnavailable", "ErrImageNeverPull", "InvalidImageName"}

@@ -23,13 +23,13 @@ from kybern.api.types import Service
 from kybern.api.types.base import Object, View
 from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, argument, count, kubectl, ref
 from kybern.explain.kinds.finalizers import explain_terminating
 from kybern.explain.kinds.generic import explain_any
 from kybern.explain.kinds.services import explain_service, ready_endpoints
 from kybern.explain.kinds.volumes import driver_missing, nodes_with_driver
 from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import ago, argument, count, kubectl, ref
 from kybern.struct import replace
 
 _CLEANUP = "customresourcecleanup.apiextensions.k8s.io"

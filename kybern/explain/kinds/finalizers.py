@@ -9,10 +9,10 @@ from kybern.api.helpers import replication
 from kybern.api.types.base import Object
 from kybern.explain import messages
 from kybern.explain.cluster_state import ClusterState
-from kybern.explain.formatting import ago, kubectl, ref, sentence, several
 from kybern.explain.kinds import backups
 from kybern.explain.model import Diagnosis, also, broken, waiting
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import ago, kubectl, ref, sentence, several
 
 # Seconds a controller may take before it counts as stuck.
 _STUCK_AFTER = 30

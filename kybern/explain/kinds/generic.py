@@ -7,7 +7,6 @@ from kybern.api.types import Pod
 from kybern.api.types.base import Condition
 from kybern.explain import messages
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import argument, count, kubectl, ref, sentence
 from kybern.explain.kinds.admission import by_admission
 from kybern.explain.kinds.ignored import warnings_about
 from kybern.explain.kinds.pods import explain_pods
@@ -15,6 +14,7 @@ from kybern.explain.kinds.workloads import unattended
 from kybern.explain.model import Diagnosis, State, broken, fine, waiting
 from kybern.explain.owners import home, set_in
 from kybern.findings import Finding, Next, Severity
+from kybern.formatting import argument, count, kubectl, ref, sentence
 
 # Conditions that are healthy when true; the first one present decides.
 _GOOD = ("Ready", "Available", "Healthy", "Synced", "Established", "Accepted", "Succeeded", "Complete", "Approved")

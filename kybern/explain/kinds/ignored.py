@@ -8,9 +8,9 @@ from kybern.api.helpers.backups.volume_transfers import LEFTOVER_EVENT, TRANSFER
 from kybern.api.types import Event
 from kybern.api.types.base import Object
 from kybern.explain.cluster_state import ClusterState
-from kybern.explain.formatting import kubectl, ref, sentence
 from kybern.explain.kinds.admission import by_admission
 from kybern.findings import Finding, Next, Severity
+from kybern.formatting import kubectl, ref, sentence
 from kybern.struct import replace
 
 # Seconds for which an event counts: it is repeated with each attempt.

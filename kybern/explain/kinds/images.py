@@ -9,9 +9,9 @@ from kybern.api.helpers import pull_faults
 from kybern.api.helpers.pull_faults import PullFault
 from kybern.api.types import Container, Event
 from kybern.explain import legacy
-from kybern.explain.formatting import argument, command_line, kubectl, sentence
 from kybern.explain.owners import edit, set_in
 from kybern.findings import IMAGE, REGISTRY, Finding, Next, Ref
+from kybern.formatting import argument, command_line, kubectl, sentence
 from kybern.images import references
 
 _LOGIN = "--docker-username=USER --docker-password=PASSWORD"

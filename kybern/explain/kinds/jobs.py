@@ -8,13 +8,13 @@ from kybern.api.helpers.backups import drills
 from kybern.api.helpers.schedules import FAILED_RUN, check, due
 from kybern.api.kinds.batch import JOBS
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, command_line, count, kubectl, ref, sentence
 from kybern.explain.kinds.admission import refused
 from kybern.explain.kinds.pods import explain_pods
 from kybern.explain.kinds.workloads import pods_of
 from kybern.explain.model import Diagnosis, State, broken, fine, waiting
 from kybern.explain.owners import home
 from kybern.findings import Finding, Next, Severity
+from kybern.formatting import ago, command_line, count, kubectl, ref, sentence
 from kybern.struct import replace
 
 _MISSED_AFTER = timedelta(seconds=50)

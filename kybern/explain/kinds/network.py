@@ -6,9 +6,9 @@ from kybern.api.types import Event
 from kybern.api.types.base import Object
 from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED, RULES_REFUSED_INTERVAL
 from kybern.explain.cluster_state import ClusterState
-from kybern.explain.formatting import kubectl, sentence
 from kybern.explain.model import Diagnosis, State, broken
 from kybern.findings import Finding, Next
+from kybern.formatting import kubectl, sentence
 
 _WITH_RULES = frozenset({"Service", "NetworkPolicy", "Pod", "Namespace"})
 # A node repeats its event while the problem lasts; one may be lost.

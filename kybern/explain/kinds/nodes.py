@@ -13,9 +13,9 @@ from kybern.api.types import Node, Pod
 from kybern.api.types.ingresses import proxy_problem
 from kybern.api.types.network import NETWORK_DEGRADED
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, command_line, count, ref, sentence, several
 from kybern.explain.model import Diagnosis, State, also, broken, fine
 from kybern.findings import Finding, Next, Severity
+from kybern.formatting import ago, command_line, count, ref, sentence, several
 
 _PRESSURES = {
     "MemoryPressure": "memory", "DiskPressure": "disk space", "PIDPressure": "process numbers",

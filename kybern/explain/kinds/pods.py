@@ -10,7 +10,6 @@ from kybern.api.printers.pods import summarize
 from kybern.api.resources import NODES
 from kybern.api.types import Container, ContainerStatus, Node, Pod
 from kybern.explain.cluster_state import ClusterState
-from kybern.explain.formatting import ago, count, kubectl, ref, sentence, several
 from kybern.explain.kinds import backups
 from kybern.explain.kinds.containers import configuration, container_problem
 from kybern.explain.kinds.finalizers import explain_terminating
@@ -20,6 +19,7 @@ from kybern.explain.kinds.volumes import claims_of, explain_binding, volume_prob
 from kybern.explain.model import Diagnosis, State, broken, fine, waiting
 from kybern.explain.owners import edit, home, read_log
 from kybern.findings import SCHEDULER, Finding, Next, Ref
+from kybern.formatting import ago, count, kubectl, ref, sentence, several
 
 _DEFAULT_SCHEDULER = "default-scheduler"
 # A pod that its node has not picked up after this time is not just slow.

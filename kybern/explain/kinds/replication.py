@@ -20,8 +20,8 @@ from kybern.api.helpers.replication import (
     Replication,
     Standing,
 )
-from kybern.explain.formatting import kubectl, sentence, size
 from kybern.findings import Finding, Next, Ref, Severity
+from kybern.formatting import kubectl, sentence, size
 
 # No pod can start with the volume.
 UNUSABLE = frozenset({"VolumeUnavailable", "VolumeNotCreated"})

@@ -8,11 +8,11 @@ from kybern.api.types import Event
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import NO_PROXY, PROBLEM_REASONS, REPORT_INTERVAL, SERVED, SERVING, Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import kubectl, ref, sentence
 from kybern.explain.kinds import certificate_hosts, certificates
 from kybern.explain.kinds.generic import explain_any
 from kybern.explain.model import Diagnosis, also, broken
 from kybern.findings import Finding, Next
+from kybern.formatting import kubectl, ref, sentence
 
 
 def proxy_finding(world: ClusterState, about: Object, kind: str) -> Finding | None:

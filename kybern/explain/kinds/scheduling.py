@@ -15,11 +15,11 @@ from kybern.api.resources import NODES
 from kybern.api.types import Node, Pod, Taint
 from kybern.explain import messages
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import count, labels, sentence, several, size
 from kybern.explain.kinds.admission import by_admission
 from kybern.explain.kinds.volumes import claims_of
 from kybern.explain.owners import edit, set_in
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import count, labels, sentence, several, size
 from kybern.struct import replace
 
 _PART = r"^(?P<number>\d+) (?P<text>.+)$"

@@ -14,13 +14,13 @@ from kybern.api.types.ingresses import CLASS_ANNOTATION, IGNORED, Ingress, Ingre
 from kybern.api.types.network import PORTS_ERROR
 from kybern.api.types.pods import ContainerPort
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import count, kubectl, labels, ref, sentence, several
 from kybern.explain.kinds import certificate_hosts, certificates
 from kybern.explain.kinds.pods import explain_pods
 from kybern.explain.kinds.routes import no_proxy_finding, proxy_finding
 from kybern.explain.kinds.scheduling import label_missing
 from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
 from kybern.findings import Finding, Next, Ref, Severity
+from kybern.formatting import count, kubectl, labels, ref, sentence, several
 from kybern.struct import replace
 
 

@@ -13,11 +13,11 @@ from kybern.api.kinds.storage import CSI_NODES, STORAGE_CLASSES
 from kybern.api.types import Pod
 from kybern.explain import legacy
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import ago, argument, command_line, kubectl, ref, sentence, several
 from kybern.explain.kinds import backups
 from kybern.explain.kinds.finalizers import explain_terminating
 from kybern.explain.model import Diagnosis, State, broken, fine, waiting
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import ago, argument, command_line, kubectl, ref, sentence, several
 
 _FIRST_CONSUMER = "WaitForFirstConsumer"
 _PROVISIONER = "volume.kubernetes.io/storage-provisioner"

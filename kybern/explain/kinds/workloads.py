@@ -9,7 +9,6 @@ from kybern.api.resources import NODES, PODS, REPLICA_SETS
 from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Node, Pod
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.formatting import count, kubectl, ref
 from kybern.explain.kinds.admission import refused
 from kybern.explain.kinds.ignored import not_carried_out
 from kybern.explain.kinds.nodes import explain_node
@@ -17,6 +16,7 @@ from kybern.explain.kinds.pods import explain_pods
 from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
 from kybern.explain.owners import home
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import count, kubectl, ref
 
 _REFUSALS = ("FailedCreate", "ReplicaSetCreateError")
 

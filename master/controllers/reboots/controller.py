@@ -42,7 +42,7 @@ from kybern.client.informer import Informer
 from kybern.client.kinds import Kind
 from kybern.config.rules.reboots import Window, next_window
 from kybern.errors import UserError
-from kybern.explain.formatting import sentence
+from kybern.formatting import sentence
 from kybern.host import drain
 from kybern.key import Key
 from kybern.pb.v1.machine_pb2 import MachineDescription

@@ -20,7 +20,7 @@ from kybern.client import kinds
 from kybern.client.controller import Controller
 from kybern.client.informer import Informer
 from kybern.client.kinds import Kind
-from kybern.explain.formatting import several
+from kybern.formatting import several
 from kybern.host.drain import should_evict
 from kybern.key import Key
 from master.controllers.nodes.failover import FailoverPolicy

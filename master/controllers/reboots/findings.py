@@ -11,8 +11,8 @@ from datetime import datetime, timedelta
 from kybern.api.helpers.reboots import Phase, State
 from kybern.config.models import Reboots
 from kybern.config.rules.reboots import zone_problem
-from kybern.explain.formatting import ago, several
 from kybern.findings import CLUSTER, Finding, Next, Severity
+from kybern.formatting import ago, several
 
 # Longer than a weekly window makes a machine wait.
 _OVERDUE = timedelta(days=8)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from kybern.api.helpers.reboots import REBOOTED, Phase, Request, Run, State, Target
 from kybern.api.types import Node
 from kybern.errors import UserError
-from kybern.explain.formatting import several
+from kybern.formatting import several
 from kybern.pb.v1.machine_pb2 import MachineDescription
 from kybern.struct import replace
 from master.controllers.reboots import safety, turns

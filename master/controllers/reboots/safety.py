@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from kybern.api.helpers.reboots import REBOOTED, Run, Target
 from kybern.api.types import Node
-from kybern.explain.formatting import count, sentence, several
+from kybern.formatting import count, sentence, several
 from kybern.pb.v1.machine_pb2 import MachineDescription
 from kybern.version import from_git_version
 from master.controllers.reboots import marks

@@ -18,9 +18,9 @@ from kybern.api.wellknown import ANNOTATION_DEPLOYMENT_REVISION, ANNOTATION_TENA
 from kybern.client.interface import Past
 from kybern.clock import Clock, rfc3339_micro
 from kybern.explain.cluster_state import AnyObject
-from kybern.explain.formatting import ref
 from kybern.explain.timeline.breakdown import Change, PodTimes, Timeline, timeline
 from kybern.explain.timeline.milestones import by_uid, offsets, pod_times, served_since
+from kybern.formatting import ref
 from master.auth import users
 from master.interface import Handlers, ListOptions, Target, User
 from master.rest.explain.endpoint_propagation import EndpointPropagation

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from kybern.explain.formatting import kubectl, sentence
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import kubectl, sentence
 from node.agent.containers.env import binary_warning
 from node.findings import warning
 from node.runtime.confinement import unknown_capabilities

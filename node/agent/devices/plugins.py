@@ -15,7 +15,7 @@ import grpc.aio
 from typing_extensions import override
 
 from kybern.api.syntax import names
-from kybern.explain.formatting import sentence
+from kybern.formatting import sentence
 from kybern.pb.deviceplugin import device_plugin_pb2 as pb
 from kybern.pb.deviceplugin import device_plugin_pb2_grpc as rpc
 from kybern.problems import problems

@@ -16,8 +16,8 @@ from kybern.api import quantity
 from kybern.clock import until_tick
 from kybern.config.models import NodeConfig
 from kybern.config.rules.thresholds import MEMORY
-from kybern.explain.formatting import sentence, size
 from kybern.findings import Finding, Next
+from kybern.formatting import sentence, size
 from kybern.problems import FindingSet
 from node.agent.nodestatus.machine_info import Capacity
 from node.agent.nodestatus.status import eviction_margin

@@ -16,8 +16,8 @@ from kybern.api.helpers.pull_faults import PullFault
 from kybern.api.types import Secret
 from kybern.api.types.base import decode
 from kybern.client.grpc import GrpcClient
-from kybern.explain.formatting import sentence
 from kybern.findings import REGISTRY, Finding, Next, Ref
+from kybern.formatting import sentence
 from kybern.pb.v1 import images_pb2 as pb
 from kybern.pb.v1 import images_pb2_grpc
 from kybern.rpc.agents import AgentAddress

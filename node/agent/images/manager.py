@@ -17,8 +17,8 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.pull_faults import PullFault
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod, Secret
-from kybern.explain.formatting import argument, kubectl
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import argument, kubectl
 from kybern.key import Key
 from node.agent.api_sources import registry_logins
 from node.agent.confinement import IsConfined, nowhere

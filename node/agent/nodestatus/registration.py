@@ -26,8 +26,8 @@ from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.models import NodeConfig
 from kybern.config.rules import thresholds
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding
+from kybern.formatting import sentence
 from kybern.problems import problems
 from kybern.timing import timing
 from kybern.version import git_version

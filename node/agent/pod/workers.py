@@ -12,8 +12,8 @@ from functools import partial
 from kybern.api.types import ObjectMeta, Pod
 from kybern.backoff import Backoff
 from kybern.client.informer import Informer
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding
+from kybern.formatting import sentence
 from kybern.key import Key
 from kybern.problems import FindingSet, problems
 from kybern.tasks import supervise

@@ -21,9 +21,9 @@ from kybern.api import resources
 from kybern.api.defaults import apply_defaults
 from kybern.api.syntax.static_uids import is_static_uid
 from kybern.api.types import Pod
-from kybern.explain.formatting import count, sentence
 from kybern.findings import Finding
 from kybern.formats import manifest_yaml
+from kybern.formatting import count, sentence
 from node.findings import on_node, warning
 
 log = logging.getLogger(__name__)

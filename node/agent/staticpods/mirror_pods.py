@@ -19,7 +19,7 @@ from kybern.api.types.pods import MIRROR
 from kybern.backoff import Backoff
 from kybern.client.informer import Informer
 from kybern.client.interface import Client, WriteOptions
-from kybern.explain.formatting import sentence
+from kybern.formatting import sentence
 from kybern.key import Key
 from kybern.problems import problems
 from node.agent.status.manager import StatusManager

@@ -20,8 +20,8 @@ from kybern.api.types import Pod
 from kybern.api.types.base import decode
 from kybern.client.interface import Client, WriteOptions
 from kybern.client.queue import WorkQueue
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding, Next, Ref
+from kybern.formatting import sentence
 from kybern.problems import problems
 from node.agent.status.pod import KUBELET_CONDITIONS
 

@@ -27,7 +27,7 @@ from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod
 from kybern.config.models import DockerRuntime, NodeConfig
 from kybern.document import Document
-from kybern.explain.formatting import sentence
+from kybern.formatting import sentence
 from kybern.problems import FindingSet
 from node.findings import see_log, warning
 from node.network.interface import NetworkError, Wiring

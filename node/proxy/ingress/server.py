@@ -30,8 +30,8 @@ from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding
+from kybern.formatting import sentence
 from kybern.key import Key
 from kybern.problems import problems
 from node.findings import see_log

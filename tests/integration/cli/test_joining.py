@@ -13,9 +13,9 @@ import msgspec
 import pytest
 from cryptography.x509 import SubjectAlternativeName
 
+from kybern.admin.host.discovery import fingerprint
 from kybern.api import resources
 from kybern.bootstrap import membership, tokens
-from kybern.bootstrap.discovery import fingerprint
 from kybern.cli.commands.certs import earliest_due_expiry
 from kybern.cli.main import run
 from kybern.client.fake import FakeClient

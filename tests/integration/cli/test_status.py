@@ -13,9 +13,10 @@ import grpc.aio
 import pytest
 
 from kybern import findings
+from kybern.admin.fleet.upgrading import obstacles
+from kybern.admin.host.cluster_status import ClusterStatus, gather_status
 from kybern.bootstrap.bundles import encode_config, read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Ports
-from kybern.bootstrap.cluster_status import ClusterStatus, gather_status
 from kybern.bootstrap.health_checks import health
 from kybern.cli.commands.status import table
 from kybern.cli.main import run
@@ -24,7 +25,6 @@ from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import Finding, Next, Ref, Severity
-from kybern.fleet.upgrading import obstacles
 from kybern.pb.etcd import kv_pb2, maintenance_pb2, maintenance_pb2_grpc
 from kybern.pb.v1 import objects_pb2, objects_pb2_grpc
 from kybern.rpc.server import RpcServer

@@ -8,6 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from kybern.admin.compose import naming
+from kybern.admin.compose.apply import Applier, ApplyOptions, delete_project, read_mounted
+from kybern.admin.compose.converting import convert
+from kybern.admin.compose.mounted import claims_by_target
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -15,12 +21,6 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.resources import Resource
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
-from kybern.compose import naming
-from kybern.compose.apply import Applier, ApplyOptions, delete_project, read_mounted
-from kybern.compose.converting import convert
-from kybern.compose.mounted import claims_by_target
-from kybern.compose.project import Asked, load
-from kybern.compose.service.pod_builder import ConvertOptions
 from kybern.errors import UserError
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.rest.serving import serve
@@ -40,7 +40,7 @@ class Shop:
         file.write_text(f"services: {{db: {{image: a, stop_grace_period: 1s, {service}}}}}\n{rest}")
         mounted = await read_mounted(self.client, "shop", "shop")
         options = ConvertOptions(folders_on=folders_on, skipped=frozenset([skip]), mounted=mounted)
-        converted = convert(load(Asked([file], name="shop")), options)
+        converted = convert(load(LoadOptions([file], name="shop")), options)
         await Applier(converted, ApplyOptions(), lambda _: None)(self.client)
 
     async def delete(self) -> None:

@@ -8,14 +8,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from kybern.admin.backups.restoring import namespace, progress
+from kybern.admin.backups.restoring.source import Source
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.backups.cluster_state import SavedState
-from kybern.cli.restoring import namespace, progress
-from kybern.cli.restoring.source import Source
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
 from tests.integration.control.served import serving

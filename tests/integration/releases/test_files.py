@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 
+from kybern.admin.fleet import inventory
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.clock import SystemClock
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
-from kybern.fleet import inventory
 from kybern.images import references
 from kybern.images.manifests import blobs_of, digest_of
 from master.images.catalog import Catalog

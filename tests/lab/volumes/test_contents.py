@@ -12,8 +12,8 @@ import tarfile
 
 import pytest
 
+from kybern.admin.volumes import archives
 from kybern.api.errors import StatusError
-from kybern.cli.util import archives
 from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.volumes import identity

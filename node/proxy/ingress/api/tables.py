@@ -13,8 +13,8 @@ from kybern.api.types.ingresses import REPORT_INTERVAL
 from kybern.client import kinds
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
-from kybern.explain.formatting import kubectl
 from kybern.findings import Next, Ref
+from kybern.formatting import kubectl
 from kybern.key import Key
 from kybern.problems import problems
 from node.findings import warning

@@ -9,11 +9,11 @@ import json
 import sys
 from pathlib import Path
 
+from kybern.admin.fleet import inventory
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.resources import NODES
 from kybern.clock import run_virtual
-from kybern.fleet import inventory
 from tests.unit.node.volumes.test_replicated import Site
 
 

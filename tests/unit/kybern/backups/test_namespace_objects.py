@@ -9,12 +9,12 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from kybern.admin.backups.restoring import images
 from kybern.api.helpers.backups import recovery
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.backups import helm_releases, namespace_objects
 from kybern.backups.cluster_state import IMAGES_KEYS, SavedState
 from kybern.backups.namespace_objects import rewritten
-from kybern.cli.restoring import images
 from kybern.images.manifests import PushedImage, Variant
 from tests.unit.kybern.backups.saved import claim_and_volume, stored
 

@@ -13,13 +13,13 @@ import pytest
 import yaml
 
 from kybern import atomic_file
+from kybern.admin.host import cleanup
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.cluster_file import Layout
 from kybern.cli.main import run
 from kybern.config.agent_files import CLAIM, OF_MEMBERSHIP
 from kybern.config.loading import load
 from kybern.config.models import CriRuntime, MasterConfig, NodeConfig, StoreConfig, Tls
-from kybern.host import cleanup
 from kybern.pki import check_files, utc_now
 from kybern.struct import replace
 from tests.unit.kybern.bootstrap.test_membership import contents, init

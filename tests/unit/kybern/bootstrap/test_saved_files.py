@@ -3,9 +3,9 @@
 import pytest
 
 from kybern import pki
+from kybern.admin.backups.restoring.cluster import is_prepared
 from kybern.bootstrap import membership, saved_files
 from kybern.bootstrap.cluster_file import ClusterFile, Layout
-from kybern.cli.restoring.cluster import is_prepared
 from kybern.config.loading import load
 from kybern.config.models import Audit, ControllersConfig, MasterConfig, PowerOffHook, StoreConfig
 from kybern.errors import UserError

@@ -36,7 +36,7 @@ from kybern.clock import SystemClock
 
 # `--help` imports every command. These are imported only once a command runs.
 assert run(["--help"]) == 0
-for package in ("cli.util", "client", "compose", "explain", "fleet", "images"):
+for package in ("cli.util", "client", "admin.compose", "explain", "admin.fleet", "admin.backups", "admin.volumes", "images"):
     path = importlib.import_module(f"kybern.{package}").__path__
     for module in pkgutil.walk_packages(path, f"kybern.{package}."):
         importlib.import_module(module.name)

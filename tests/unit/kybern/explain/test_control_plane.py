@@ -9,8 +9,8 @@ import pytest
 from kybern.bootstrap.health_checks import StoreStatus
 from kybern.explain import control_plane
 from kybern.explain.control_plane import Certificate, ControlPlane, MasterReport
-from kybern.explain.formatting import size
 from kybern.findings import Finding, Next
+from kybern.formatting import size
 from master.control_plane_status import components
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)

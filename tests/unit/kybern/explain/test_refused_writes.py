@@ -8,8 +8,8 @@ from kybern.api.resources import CONFIG_MAPS
 from kybern.clock import rfc3339
 from kybern.document import Document
 from kybern.explain.dispatch import with_reported
-from kybern.explain.formatting import sentence
 from kybern.findings import Finding, Next
+from kybern.formatting import sentence
 from tests.unit.kybern.explain.clusters import Cluster
 from tests.unit.kybern.explain.test_hidden_failures import document
 

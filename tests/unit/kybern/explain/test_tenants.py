@@ -13,11 +13,11 @@ from kybern.api.resources import BUILT_IN, EVENTS, PODS, Registry
 from kybern.api.types import Pod, decode
 from kybern.api.types.base import ObjectMeta
 from kybern.explain.cluster_state import AnyObject, ClusterState, Facts
-from kybern.explain.formatting import kubectl
 from kybern.explain.kinds import certificates
 from kybern.explain.kinds.admission import by_admission
 from kybern.explain.kinds.containers import configuration, container_problem
 from kybern.findings import Ref
+from kybern.formatting import kubectl
 from tests.unit.kybern.explain.clusters import THEN
 from tests.unit.kybern.explain.test_failures import READY, with_pod
 

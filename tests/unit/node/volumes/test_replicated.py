@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from kybern.admin.volumes.promotion import promoted
 from kybern.api import resources, wellknown
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_backups import encode
@@ -14,7 +15,6 @@ from kybern.api.helpers.replication import Standing
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.storage import STORAGE_CLASSES
-from kybern.cli.util.promotion import promoted
 from kybern.config.models import Cluster
 from kybern.errors import UserError
 from kybern.explain.kinds.replication import findings

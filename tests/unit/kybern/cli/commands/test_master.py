@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kybern import atomic_file
+from kybern.admin.host.masters import current_cluster, grpc_addresses
 from kybern.bootstrap.bundles import read_cluster
-from kybern.bootstrap.masters import current_cluster, grpc_addresses
 from kybern.cli.main import run
 from kybern.config.agent_files import MASTERS_FILE
 from kybern.config.loading import load
@@ -154,7 +154,7 @@ def test_set_address_refuses_what_it_cannot_do(
     first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Whichever addresses this machine has, no daemon may be started on them.
-    monkeypatch.setattr("kybern.bootstrap.discovery.is_local", lambda _: False)
+    monkeypatch.setattr("kybern.admin.host.discovery.is_local", lambda _: False)
     alone = tmp_path / "alone"
     assert run(["init", "--name=m1", "--address=192.168.1.20", f"--dir={alone}", f"--data-dir={alone}/data"]) == 0
     for folder, address, says in (

@@ -6,15 +6,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from kybern.admin.host import cleanup
 from kybern.api import errors, resources
 from kybern.cli.commands import reset
 from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
 from kybern.errors import UserError
 from kybern.formats.trash import Removal
-from kybern.host import cleanup, drain
+from kybern.host import drain
 from node.volumes.trash import Trash
-from tests.unit.kybern.fleet.test_removal import CLAIMS, VOLUMES, claim, node, volume
+from tests.unit.kybern.admin.fleet.test_removal import CLAIMS, VOLUMES, claim, node, volume
 from tests.unit.node.volumes.fs.test_tree import nest
 
 VOLUME = "volumes/pvc-0f8fad5b-d9cb-469f-a165-70867728950e_default_db"

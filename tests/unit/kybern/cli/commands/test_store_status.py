@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kybern.bootstrap.etcd_admin import StatusRow
+from kybern.admin.store.etcd_admin import StatusRow
 from kybern.cli.commands.store import format_cluster_version
 
 

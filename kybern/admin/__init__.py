@@ -1,0 +1,1 @@
+"""The logic that only commands use. `kybern.cli` parses and prints; daemons may import neither package."""

@@ -1,0 +1,106 @@
+"""The client's side of looking after backups: reads the overview, and asks the leading master for the rest."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import Mapping
+
+import msgspec
+
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups import backup_state
+from kybern.api.helpers.backups.backup_state import REQUEST, RESULT, Overview, Request, Result
+from kybern.api.helpers.backups.volume_backups import LIST_PATH, Backup, encode
+from kybern.api.types import ConfigMap, decode
+from kybern.backups.keys import SYSTEM
+from kybern.backups.steps import OWNER
+from kybern.bootstrap import settings_editor
+from kybern.client.objects import ObjectsClient, path
+from kybern.config import paths
+from kybern.errors import UserError
+from kybern.formatting import printable
+
+_POLL_INTERVAL = 0.25
+# Several nodes may be asked in turn.
+_LIST_TIMEOUT = 200.0
+# Seconds for which the API may be away.
+_API_TIMEOUT = 120.0
+
+
+async def overview(api: ObjectsClient) -> Overview:
+    """The destination, its owner and its repositories."""
+    return msgspec.convert(await api.get(LIST_PATH, {}, _LIST_TIMEOUT), Overview)
+
+
+async def backups_in(api: ObjectsClient, repository: str) -> list[Backup]:
+    """A repository's backups, oldest first."""
+    query = {"repository" if repository.startswith("_") else "namespace": repository}
+    return msgspec.convert(await api.get(LIST_PATH, query, _LIST_TIMEOUT), list[Backup])
+
+
+async def state(api: ObjectsClient) -> Mapping[str, str]:
+    """What the leading master has noted; empty before backups are first used."""
+    try:
+        return decode(await api.read(resources.CONFIG_MAPS, backup_state.NAME, SYSTEM), ConfigMap).data
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise
+        return {}
+
+
+async def _note(api: ObjectsClient, values: Mapping[str, str | None]) -> None:
+    await api.patch(resources.CONFIG_MAPS, backup_state.NAME, {"data": values}, SYSTEM)
+
+
+async def ask(api: ObjectsClient, request: Request) -> Result:
+    """Make a request and wait for its result, also through a change of leader. Cancelling this cancels it.
+
+    Raises:
+        UserError: when somebody else cancels it.
+    """
+    key, now = secrets.token_hex(8), asyncio.get_running_loop().time
+    if not await state(api):
+        document = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": backup_state.NAME}}
+        # The leader may be quicker.
+        with contextlib.suppress(StatusError):
+            await api.ask("POST", path(resources.CONFIG_MAPS, SYSTEM), {}, msgspec.json.encode(document))
+    await _note(api, {REQUEST + key: encode(request)})
+    try:
+        answered = now()
+        while True:
+            await asyncio.sleep(_POLL_INTERVAL)
+            try:
+                data = await state(api)
+            except StatusError as error:
+                if (error.code < 500 and error.code != 429) or now() - answered > _API_TIMEOUT:
+                    raise
+                continue
+            answered = now()
+            if (result := backup_state.records(data, RESULT, Result).get(key)) is not None:
+                return result
+            if REQUEST + key not in data:
+                raise UserError(f"the request to {request.action} was cancelled")
+    finally:
+        with contextlib.suppress(StatusError):
+            await _note(api, {REQUEST + key: None, RESULT + key: None})
+
+
+async def take_over(api: ObjectsClient) -> str:
+    """Make the cluster the owner of its destination, and end a drill; returns what was done, in words.
+
+    Raises:
+        UserError: when the destination cannot be taken. A drill then stays one.
+    """
+    settings = (await settings_editor.read(api)).effective()
+    done = []
+    if settings.get("volume_backup", {}).get("destination") or not settings.get("drill"):
+        if (result := await ask(api, Request("take-over", OWNER))).failed:
+            raise UserError(printable(result.message))
+        done.append(result.message)
+    if settings.get("drill"):
+        await settings_editor.update(api, lambda stored: paths.without(stored, ("drill",)))
+        done.append("the drill has ended")
+    return printable("; ".join(done))

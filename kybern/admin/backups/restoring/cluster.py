@@ -1,0 +1,181 @@
+"""Gives an empty machine the files and the store of a restored cluster's first master.
+
+`cluster.yaml` is written first and the store's data last, so after an interruption the command either starts over or
+has only the daemons left to start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+import sys
+from dataclasses import dataclass
+from ipaddress import IPv4Interface, IPv4Network
+from pathlib import Path
+
+import msgspec
+
+from kybern import command
+from kybern.admin.backups.restoring.source import Source, Tell, describe, keyring_of
+from kybern.api import resources
+from kybern.api.helpers.backups import recovery, volume_backups
+from kybern.api.helpers.backups.recovery import Recovery
+from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET, Backup
+from kybern.api.types import Secret
+from kybern.backups import drill_settings, keys, saved_claims
+from kybern.backups.cluster_state import IMAGES_KEYS, IMAGES_TAG
+from kybern.backups.errors import BackupError
+from kybern.backups.new_cluster import NewCluster, own_labels
+from kybern.bootstrap import cluster_file, host_files, saved_files, settings_editor
+from kybern.bootstrap.bundles import CLUSTER_FILE
+from kybern.bootstrap.cluster_file import ClusterFile, Layout
+from kybern.config import settings
+from kybern.config.models import Cluster, MasterConfig
+from kybern.errors import UserError
+from kybern.formats.snapshots import KeyLine
+from kybern.linux import memory_file
+from kybern.pki import utc_now
+
+_DAEMON_FILES = (CLUSTER_FILE, "store.yaml", "master.yaml", "node.yaml")
+
+
+@dataclass(frozen=True, slots=True)
+class FirstMaster:
+    """The machine, and what the user has chosen."""
+
+    layout: Layout
+    name: str
+    address: str
+    endpoint: str
+    min_nodes: int
+
+
+def is_prepared(layout: Layout) -> bool:
+    """Whether an earlier run has given this machine its files and its store.
+
+    Raises:
+        UserError: when the machine belongs to a cluster that no restore has made.
+    """
+    file = host_files.existing_cluster(layout.folder)
+    # An interrupted `kybern-store restore` leaves its mark.
+    has_store = (layout.data / "store/identity.json").exists() and not (layout.data / "store/restoring").exists()
+    if file is not None and file.restore_id and len(file.members) == 1 and not has_store:
+        return False
+    if file is not None and file.restore_id and has_store:
+        return True
+    paths = (*(layout.folder / name for name in _DAEMON_FILES), layout.data / "store/identity.json")
+    if (present := next((path for path in paths if path.exists()), None)) is not None:
+        raise UserError(
+            f"{present} exists: this machine belongs to a cluster, and nothing was changed",
+            "restore on an empty machine (`kybern reset` empties this one), or name one namespace with --namespace",
+        )
+    return False
+
+
+async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) -> None:
+    """Restore the backup whose id begins with `prefix`, or the newest.
+
+    Raises:
+        UserError, BackupError: saying why not. Nothing is written before all is read.
+    """
+    networks = await asyncio.to_thread(_networks_of, master.address)
+    backup = (await source.states(prefix))[0]
+    tell(f"Restoring {describe(backup)}.")
+    for warning in backup.warnings:
+        tell(f"warning: {warning}")
+    state, now = await source.read(backup), utc_now()
+    cluster = NewCluster(state.keys, keyring_of(state), now)
+    original = saved_files.config_in(state.files, CLUSTER_FILE, ClusterFile)
+    base = saved_files.config_in(state.files, "master.yaml", MasterConfig).cluster
+    base, withheld = _settle_settings(cluster, base, source, networks, tell)
+    endpoint = master.endpoint or original.url_of(master.address)
+    members = {master.name: master.address}
+    file = ClusterFile(endpoint, members, base, original.ports, restore_id=secrets.token_hex(8))
+    cluster_file.check(file)
+    files = saved_files.restored(state.files, file, master.layout, now)
+    if original.endpoint not in (*map(original.url_of, original.members.values()), endpoint) and not master.endpoint:
+        files.notes.append(f"the original's kubeconfigs name {original.endpoint}, and this cluster's name {endpoint}")
+    for node, labels in own_labels(cluster.all("nodes")).items():
+        files.notes.append(f"node {node} had the labels {' '.join(f'{k}={v}' for k, v in labels.items())}")
+    for claim in cluster.undelete_claims_in_use():
+        tell(saved_claims.undeleted_note(claim))
+    for claim in cluster.all("persistentvolumeclaims"):
+        if claim.deleting:
+            files.notes.append(f"claim {claim.namespace}/{claim.name} was being deleted, and is not restored")
+    cluster.leave_machines_behind()
+    awaited = await source.awaited(cluster.all("persistentvolumeclaims"), backup if prefix else None, tell)
+    cluster.hold_claims({key: msgspec.structs.replace(one, min_nodes=master.min_nodes) for key, one in awaited.items()})
+    _record(cluster, backup, master.name, withheld, file.restore_id)
+    for note in files.notes:
+        tell(f"note: {note}")
+    files.write(master.layout.folder)
+    await asyncio.to_thread(_create_store, cluster.keys, master.layout.folder, file.restore_id)
+    tell(f"{master.layout.folder}: restored {len(cluster.objects)} objects, with {master.name} as the first master.")
+
+
+def _networks_of(address: str) -> list[IPv4Network]:
+    """The networks of this machine, which must have the address."""
+    try:
+        links = json.loads(command.run(["ip", "-4", "-json", "address"]).stdout)
+    except command.CommandError as error:
+        raise UserError(str(error), "apt-get install iproute2") from error
+    own = [IPv4Interface(f"{a['local']}/{a['prefixlen']}") for link in links for a in link.get("addr_info", ())]
+    if not any(address == str(one.ip) or (one.is_loopback and address.startswith("127.")) for one in own):
+        raise UserError(f"--address {address}: this machine has {', '.join(str(one.ip) for one in own)}")
+    return [one.network for one in own]
+
+
+def _settle_settings(
+    cluster: NewCluster, base: Cluster, source: Source, networks: list[IPv4Network], tell: Tell
+) -> tuple[Cluster, dict[str, object]]:
+    """Store the drill's settings and the way to the destination; returns those of the files, and the withheld ones."""
+    text = (cluster.system(resources.CONFIG_MAPS, settings.NAME).get("data") or {}).get(settings.KEY, "")
+    try:
+        drill = drill_settings.for_drill(base, settings.parse(text), source.location, networks)
+    except ValueError as error:
+        raise UserError(f"the backup's settings cannot be used: {error}") from error
+    for note in drill.notes:
+        tell(f"note: {note}")
+    cluster.put_system(resources.CONFIG_MAPS, settings.NAME, {settings.KEY: settings_editor.dump(drill.stored)})
+    if source.credentials:
+        name = settings.overlay(drill.base, settings.known(drill.stored)).volume_backup.credentials_secret
+        cluster.add_to_secret(name, source.credentials)
+    # The password may have been changed since the backup.
+    try:
+        earlier = keys.password_of(msgspec.convert(cluster.system(resources.SECRETS, PASSWORD_SECRET), Secret)).all
+    except (BackupError, msgspec.ValidationError):
+        earlier = ()
+    secret = keys.secret_of(keys.Password(source.password, private=True, previous=earlier))
+    annotations = secret["metadata"].get("annotations") or {}
+    cluster.put_system(resources.SECRETS, PASSWORD_SECRET, secret["data"], **annotations)
+    return drill.base, drill.withheld
+
+
+def _record(cluster: NewCluster, backup: Backup, master: str, withheld: dict[str, object], restore_id: str) -> None:
+    has_images = any(key.startswith(IMAGES_KEYS) for key in cluster.keys)
+    images = backup.tags.get(IMAGES_TAG, "")
+    record = Recovery(
+        backup.id,
+        backup.time,
+        master if has_images else "",
+        images,
+        drill=True,
+        withheld=withheld,
+        restore_id=restore_id,
+    )
+    cluster.put_system(resources.CONFIG_MAPS, recovery.RECOVERY, {recovery.RECORD: volume_backups.encode(record)})
+
+
+def _create_store(pairs: dict[bytes, bytes], folder: Path, token: str) -> None:
+    """The keys include Secrets, so their list reaches no disk."""
+    with memory_file("keys") as file:
+        for key, value in sorted(pairs.items()):
+            file.write(msgspec.json.encode(KeyLine(key, value)) + b"\n")
+        file.flush()
+        listed = f"{Path('/proc/self').resolve()}/fd/{file.fileno()}"
+        options = [f"--config={folder / 'store.yaml'}", f"--token={token}", "--keys", listed]
+        result = command.run([sys.executable, "-P", "-m", "store.main", "restore", *options], timeout=None, check=False)
+    if result.returncode != 0:
+        reason = result.stderr.strip().rpartition("\n")[2]
+        raise UserError(f"the store cannot be created: {reason}", "fix that, and type the command again")

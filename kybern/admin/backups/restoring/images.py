@@ -1,0 +1,100 @@
+"""Pushes the images that a restored namespace names, if the backup has them and the cluster does not."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator, Sequence
+
+import msgspec
+
+from kybern.admin.backups.restoring.source import Source, Tell
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.backups import archives, namespace_objects
+from kybern.backups.cluster_state import IMAGES_KEYS, IMAGES_TAG, SavedState, Stored
+from kybern.backups.destination import IMAGES
+from kybern.backups.errors import BackupError
+from kybern.backups.restic import Restic
+from kybern.client.rest import Api
+from kybern.images import manifests, push, references
+from kybern.images.manifests import Blob, BlobList, ListedImage, PushedImage, PushRequest, PushResponse
+from kybern.images.references import Reference
+
+_COMMIT_TIMEOUT = 3600.0
+
+
+def _uses(state: SavedState, objects: Iterable[Stored]) -> Iterator[tuple[PushedImage, Reference, list[Reference]]]:
+    """Each image of the backup, with its own name and the names in its repository that these objects use."""
+    named = set()
+    for spec in map(namespace_objects.pod_spec, (o for o in objects if o.plural not in namespace_objects.HISTORY)):
+        for container in (*(spec.get("containers") or ()), *(spec.get("initContainers") or ())):
+            with contextlib.suppress(ValueError):
+                named.add(references.parse(container.get("image", "")))
+    for value in (value for key, value in state.keys.items() if key.startswith(IMAGES_KEYS)):
+        with contextlib.suppress(ValueError):
+            image = msgspec.json.decode(value, type=PushedImage)
+            own = references.parse(image.name)
+            yield image, own, [use for use in named if use.repository == own.repository]
+
+
+def wanted(state: SavedState, objects: Iterable[Stored], present: Sequence[ListedImage]) -> dict[str, PushedImage]:
+    """The backup's images that these objects name and the cluster lacks, by the name to push them as. Pure."""
+    images, taken = {}, {image.name: image.digest for image in present}
+    for image, own, uses in _uses(state, objects):
+        if any(use.digest == image.digest for use in uses) and image.digest not in taken.values():
+            # A push needs a tag, and the image's own may name another one here.
+            free = not own.digest and own.familiar not in taken
+            images[own.familiar if free else f"{own.familiar_repository}:restored-{image.digest[7:19]}"] = image
+        elif own.familiar not in taken and any(not use.digest and use == own for use in uses):
+            images[own.familiar] = image
+    return images
+
+
+def retagged(state: SavedState, objects: Iterable[Stored], present: Sequence[ListedImage]) -> list[str]:
+    """The tags that these objects use, and that name another image in the cluster than in the backup. Pure."""
+    taken = {image.name: image.digest for image in present}
+    return [
+        own.familiar
+        for image, own, uses in _uses(state, objects)
+        if own in uses and taken.get(own.familiar, image.digest) != image.digest
+    ]
+
+
+async def push_missing(
+    api: Api, source: Source, state: SavedState, backup: Backup, objects: Sequence[Stored], tell: Tell
+) -> list[str]:
+    """Returns what has failed."""
+    if not any(key.startswith(IMAGES_KEYS) for key in state.keys):
+        return []
+    failures, present = [], await push.list_images(api)
+    for name in retagged(state, objects, present):
+        tell(f"warning: image {name} differs from the backup, and is used as it is")
+    for name, image in wanted(state, objects, present).items():
+        try:
+            await _push(api, source, backup.tags.get(IMAGES_TAG, ""), name, image)
+            tell(f"image {name}: restored")
+        except (BackupError, StatusError) as error:
+            failures.append(f"image {name}: {error}")
+    return failures
+
+
+async def _push(api: Api, source: Source, snapshot: str, name: str, image: PushedImage) -> None:
+    listed = msgspec.json.encode(BlobList(manifests.blobs_of(image.variants)))
+
+    async def missing() -> list[Blob]:
+        """Asking also keeps the others from being collected."""
+        answer = await api.ask("POST", manifests.MISSING_PATH, {"name": name}, listed)
+        return msgspec.json.decode(answer, type=BlobList).blobs
+
+    if (blobs := await missing()) and snapshot:
+        restic = Restic(await source.destination.repository(IMAGES).access(), source.cache)
+        async with archives.reading(restic, snapshot) as archive:
+            while blobs and (entry := await archive.next()) is not None:
+                if Blob(entry.name, entry.size) in blobs:
+                    query = {"name": name, "digest": entry.name, "size": str(entry.size)}
+                    await api.upload(manifests.BLOB_PATH, query, archive.chunks())
+                    blobs = await missing()
+    body = msgspec.json.encode(PushRequest(image.variants))
+    answer = await api.ask("PUT", manifests.IMAGES_PATH, {"name": name}, body, seconds=_COMMIT_TIMEOUT)
+    if lacking := msgspec.json.decode(answer, type=PushResponse).missing:
+        raise BackupError(f"the backup lacks its layer {lacking[0].digest}")

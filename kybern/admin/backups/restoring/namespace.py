@@ -1,0 +1,327 @@
+"""Creates one namespace's objects from a backup, through the API. Objects that exist are left as they are.
+
+Each object that it creates names the backup in an annotation, so a second run completes the first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kybern.admin.backups.restoring import images
+from kybern.admin.backups.restoring.source import Source, Tell, describe, keyring_of
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups import recovery, volume_transfers
+from kybern.api.helpers.backups.recovery import Awaited
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.backups.volume_transfers import Grant
+from kybern.api.resources import Resource
+from kybern.api.types import Object, decode
+from kybern.backups import namespace_objects, saved_claims
+from kybern.backups.cluster_state import SavedState, Stored, objects_in, unreadable
+from kybern.backups.helm_releases import ReleaseError
+from kybern.client.objects import ObjectsClient, path
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.key import Key
+
+# The waits before the objects that failed for a passing reason are tried again: a CRD or a webhook may be starting.
+_RETRY_DELAYS = (1.0, 2.0, 5.0, 10.0, 20.0)
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """What the user has chosen. `foreign`: the destination is not the cluster's own."""
+
+    namespace: str
+    target: str
+    prefix: str
+    foreign: bool
+
+
+@dataclass(slots=True)
+class _Outcome:
+    # By key in the backup.
+    created: dict[bytes, Stored] = field(default_factory=dict)
+    failed: dict[bytes, str] = field(default_factory=dict)
+    existing: list[Stored] = field(default_factory=list)
+    # Objects outside the namespace that exist with another content.
+    differing: list[Stored] = field(default_factory=list)
+    # Those that lack their owners and managers: created now, or by a run that was interrupted.
+    unrelated: dict[bytes, Stored] = field(default_factory=dict)
+    # The UIDs that the objects have now, by those that they had.
+    uids: dict[str, str] = field(default_factory=dict)
+
+
+async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell) -> list[str]:
+    """Create the objects, and hold the claims for the masters to restore; returns what has failed.
+
+    Raises:
+        UserError, BackupError: when the backup cannot be read or lacks the namespace. Nothing is changed then.
+        StatusError: when the API refuses the namespace itself, or the user.
+    """
+    backup, state, objects = await _find(source, choice)
+    tell(f"Restoring namespace {choice.namespace} from {describe(backup)}.")
+    for warning in backup.warnings:
+        tell(f"warning: {warning}")
+    undeleted = saved_claims.undelete_in_use([stored for stored in objects if stored.namespace == choice.namespace])
+    own = namespace_objects.chosen(objects, choice.namespace)
+    if choice.target != choice.namespace and (sharing := list(filter(namespace_objects.shares_files, own))):
+        tell(f"warning: these mount the same nfs, csi or hostPath volumes as the original: {_listed(sharing)}")
+    claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
+    awaited = await source.awaited(claims, backup if choice.prefix else None, tell)
+    restorer = _Restorer(api, objects, backup, choice, awaited, tell)
+    await restorer.create_namespace()
+    if awaited:
+        await _grant(api, source, choice, awaited.values())
+    failures = await images.push_missing(api, source, state, backup, own, tell)
+    outcome = await restorer.create([*namespace_objects.needed(objects, own), *own])
+    for claim in undeleted:
+        if claim.key in outcome.created:
+            tell(saved_claims.undeleted_note(claim))
+    _tell_outcome(outcome, choice, awaited, tell)
+    for reason, skipped in namespace_objects.left_out(objects, choice.namespace).items():
+        tell(f"left out, because {reason}: {_listed(skipped)}")
+    if bindings := namespace_objects.bindings_for(objects, choice.namespace):
+        tell(f"note: ClusterRoleBindings are not restored, and these named its accounts: {_listed(bindings)}")
+    failures += [f"{key} cannot be decrypted or read" for key in unreadable(state.keys, objects, choice.namespace)]
+    return [*failures, *outcome.failed.values()]
+
+
+def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited], tell: Tell) -> None:
+    count = sum(bool(stored.namespace) for stored in outcome.created.values())
+    tell(f"namespace {choice.target}: {count} objects restored")
+    if outside := [stored for stored in outcome.created.values() if not stored.namespace]:
+        tell(f"also restored, because they were missing: {_listed(outside)}")
+    if existing := [stored for stored in outcome.existing if stored.namespace]:
+        tell(f"left as they are, because they exist: {_listed(existing)}")
+    if outcome.differing:
+        tell(f"warning: these differ from the backup, and are used as they are: {_listed(outcome.differing)}")
+    for claim in (stored for stored in outcome.existing if Key(stored.namespace, stored.name) in awaited):
+        if claim.plural == "persistentvolumeclaims":
+            line = f"kybern volume restore {claim.name} -n {choice.target} --overwrite"
+            # That command reads only the namespace's own backups.
+            own_backup = choice.target == choice.namespace and not choice.foreign
+            how = f"`{line}` replaces them" if own_backup else "to replace them, delete it and its workload first"
+            tell(f"claim {claim.name} keeps its files; {how}")
+
+
+async def _find(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored]]:
+    """The newest backup that has the namespace: it may have been deleted days ago."""
+    for backup in await source.states(choice.prefix):
+        state = await source.read(backup)
+        objects = list(objects_in(state.keys, keyring_of(state)))
+        namespaces = (o for o in objects if o.plural == "namespaces" and not o.deleting)
+        if any(namespace.name == choice.namespace for namespace in namespaces):
+            if lost := [key for key in unreadable(state.keys, objects, choice.namespace) if key.startswith("secrets/")]:
+                raise UserError(f"{len(lost)} Secrets in backup {backup.short_id} cannot be decrypted with its keys")
+            return backup, state, objects
+    which = f"backup {choice.prefix}" if choice.prefix else f"any backup in {source.location}"
+    raise UserError(f"--namespace: there is no namespace {choice.namespace} in {which}")
+
+
+async def _grant(api: ObjectsClient, source: Source, choice: Choice, awaited: Iterable[Awaited]) -> None:
+    """Let the claims read their backups. The Secret goes when they have them, or with the namespace."""
+    backups, name = tuple(one.backup for one in awaited), recovery.grant_of(choice.target)
+    grant = Grant(
+        into=choice.target, namespace=choice.namespace, backups=backups, destination=source.location * choice.foreign
+    )
+    extra = {**source.credentials, "password": source.password.encode()} if choice.foreign else {}
+    secret = volume_transfers.grant_secret(name, grant, extra=extra)
+    namespace = decode(await api.read(resources.NAMESPACES, choice.target), Object)
+    owner = {"apiVersion": "v1", "kind": "Namespace", "name": namespace.name, "uid": namespace.uid}
+    secret["metadata"]["ownerReferences"] = [owner]
+    try:
+        await _post(api, resources.SECRETS, recovery.NAMESPACE, secret)
+    except StatusError as error:
+        if error.reason != Reason.ALREADY_EXISTS:
+            raise
+        await api.ask("PUT", path(resources.SECRETS, recovery.NAMESPACE, name), {}, msgspec.json.encode(secret))
+
+
+async def drop_grant(api: ObjectsClient, namespace: str) -> None:
+    """Remove the grant of a namespace whose claims are back. The masters do so only if a claim has waited for it."""
+    try:
+        await api.delete(resources.SECRETS, recovery.grant_of(namespace), recovery.NAMESPACE)
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise
+
+
+async def _post(api: ObjectsClient, resource: Resource, namespace: str, document: Document) -> Object:
+    body = msgspec.json.encode(document)
+    return decode(
+        await api.ask("POST", path(resource, namespace), {"fieldManager": namespace_objects.MANAGER}, body), Object
+    )
+
+
+def _listed(items: Iterable[Stored | str]) -> str:
+    return ", ".join(map(str, items))
+
+
+def _pairs(values: dict[str, str]) -> str:
+    return _listed(f"{key}={value}" for key, value in values.items())
+
+
+class _Restorer:
+    def __init__(
+        self,
+        api: ObjectsClient,
+        objects: Sequence[Stored],
+        backup: Backup,
+        choice: Choice,
+        awaited: dict[Key, Awaited],
+        tell: Tell,
+    ) -> None:
+        self._api = api
+        self._by_uid = {stored.metadata.get("uid"): stored for stored in objects}
+        self._outside = {(stored.plural, stored.name): stored for stored in objects if not stored.namespace}
+        self._backup = backup.short_id
+        self._choice = choice
+        self._awaited = awaited
+        self._tell = tell
+        self._outcome = _Outcome()
+
+    async def create_namespace(self) -> None:
+        stored, target = self._outside["namespaces", self._choice.namespace], self._choice.target
+        try:
+            await _post(self._api, resources.NAMESPACES, "", namespace_objects.rewritten(stored, target, self._backup))
+        except StatusError as error:
+            if error.reason != Reason.ALREADY_EXISTS:
+                raise
+            await self._complete_namespace(stored)
+
+    async def _complete_namespace(self, stored: Stored) -> None:
+        """Give a namespace that exists its labels and annotations back, before its users get their rights back."""
+        target = self._choice.target
+        live = msgspec.json.decode(await self._api.read(resources.NAMESPACES, target))["metadata"]
+        if "deletionTimestamp" in live:
+            raise UserError(f"namespace {target} is being deleted", "wait until it is gone")
+        for part in ("labels", "annotations"):
+            added, lacking = namespace_objects.namespace_changes(stored, live, part)
+            if added:
+                await self._api.patch(resources.NAMESPACES, target, {"metadata": {part: added}})
+                self._tell(f"namespace {target} exists, and gets these {part} of the backup: {_pairs(added)}")
+            if lacking:
+                self._tell(f"warning: namespace {target} does not get these {part} of the backup: {_pairs(lacking)}")
+
+    async def create(self, objects: Sequence[Stored]) -> _Outcome:
+        """One that fails does not stop the others, unless it is a claim: its workload would make an empty one."""
+        claims = [number for number, stored in enumerate(objects) if stored.plural == "persistentvolumeclaims"]
+        border, failed = max(claims, default=-1) + 1, self._outcome.failed
+        await self._insist(objects[:border])
+        if any(objects[number].key in failed for number in claims):
+            failed[b""] = f"{len(objects) - border} further objects, the workloads among them, wait for that claim"
+        else:
+            await self._insist(objects[border:])
+        for stored in self._outcome.unrelated.values():
+            await self._relate(stored)
+        return self._outcome
+
+    async def _insist(self, objects: Sequence[Stored]) -> None:
+        for delay in (0.0, *_RETRY_DELAYS):
+            await asyncio.sleep(delay)
+            again = []
+            for stored in objects:
+                try:
+                    await self._create(stored)
+                    self._outcome.failed.pop(stored.key, None)
+                except ReleaseError as error:
+                    self._outcome.failed[stored.key] = f"{stored}: {error}"
+                except StatusError as error:
+                    self._outcome.failed[stored.key] = f"{stored}: {error.message}"
+                    again += [stored] if error.code in (404, 429) or error.code >= 500 else []
+            if not (objects := again):
+                return
+
+    async def _create(self, stored: Stored) -> None:
+        target = self._choice.target if stored.namespace else ""
+        if stored.plural in namespace_objects.HISTORY and await self._has_owner(stored):
+            return
+        try:
+            uid = (await self._post_first(stored, target)).uid
+            self._outcome.created[stored.key] = self._outcome.unrelated[stored.key] = stored
+        except StatusError as error:
+            if error.reason != Reason.ALREADY_EXISTS:
+                raise
+            if (stored.plural, stored.name) == ("serviceaccounts", "default"):
+                await self._complete_default_account(stored)
+                return
+            document = msgspec.json.decode(await self._api.read(stored.resource, stored.name, target))
+            live = document["metadata"]
+            uid = live["uid"]
+            if "deletionTimestamp" in live:
+                self._tell(f"warning: {stored} is being deleted, and can be restored only once it is gone")
+            if not stored.namespace and namespace_objects.differs(stored, document):
+                self._outcome.differing.append(stored)
+            if namespace_objects.lacks_relations(live, self._backup):
+                self._outcome.unrelated[stored.key] = stored
+            # A claim that waits for its data is still being restored.
+            if recovery.AWAITED not in (live.get("annotations") or ()):
+                self._outcome.existing.append(stored)
+        if stored.namespace:
+            self._outcome.uids[stored.metadata.get("uid", "")] = uid
+
+    async def _post_first(self, stored: Stored, target: str) -> Object:
+        document = namespace_objects.rewritten(stored, target, self._backup)
+        if stored.plural == "persistentvolumeclaims":
+            awaited = self._awaited.get(Key(stored.namespace, stored.name))
+            volume = self._outside.get(("persistentvolumes", stored.spec.get("volumeName", "")))
+            namespace_objects.hold_claim(document, volume, awaited and msgspec.structs.replace(awaited, granted=True))
+        if stored.plural != "services":
+            return await _post(self._api, stored.resource, target, document)
+        return await self._post_service(stored, target, document)
+
+    async def _post_service(self, stored: Stored, target: str, document: Document) -> Object:
+        renamed = target != stored.namespace
+        variants = list(namespace_objects.service_variants(document, renamed=renamed))
+        for variant in variants:
+            try:
+                created = await _post(self._api, stored.resource, target, variant)
+                break
+            except StatusError as error:
+                if error.reason != Reason.INVALID or variant is variants[-1]:
+                    raise
+        if not renamed and variant["spec"].get("clusterIP") != stored.spec.get("clusterIP"):
+            self._tell(f"note: {stored} has another cluster IP than {stored.spec['clusterIP']}")
+        if variant["spec"].get("ports") != stored.spec.get("ports"):
+            self._tell(f"note: {stored} has other node ports than it had")
+        return created
+
+    async def _has_owner(self, stored: Stored) -> bool:
+        if (owner := self._by_uid.get(stored.controller.get("uid"))) is None:
+            return False
+        try:
+            await self._api.read(owner.resource, owner.name, self._choice.target)
+        except StatusError as error:
+            if error.code != 404:
+                raise
+            return False
+        # After an interruption too: this one was created before its owner.
+        return True
+
+    async def _complete_default_account(self, stored: Stored) -> None:
+        """A controller creates it in every new namespace."""
+        live = msgspec.json.decode(await self._api.read(stored.resource, stored.name, self._choice.target))
+        fields = ("imagePullSecrets", "automountServiceAccountToken")
+        patch = {name: stored.document[name] for name in fields if name in stored.document and name not in live}
+        if any(live[name] != stored.document.get(name) for name in fields if name in live):
+            self._outcome.existing.append(stored)
+        for part in ("labels", "annotations"):
+            if stored.metadata.get(part) and not live["metadata"].get(part):
+                patch.setdefault("metadata", {})[part] = stored.metadata[part]
+        if patch:
+            await self._api.patch(stored.resource, stored.name, patch, self._choice.target)
+
+    async def _relate(self, stored: Stored) -> None:
+        if relations := namespace_objects.relations(stored, self._outcome.uids):
+            try:
+                await self._api.patch(stored.resource, stored.name, {"metadata": relations}, self._choice.target)
+            except StatusError as error:
+                # A controller may have pruned an old revision already.
+                if error.reason != Reason.NOT_FOUND:
+                    self._outcome.failed[stored.key] = f"{stored}: its owners were not set: {error.message}"

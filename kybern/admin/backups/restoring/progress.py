@@ -1,0 +1,118 @@
+"""Follows the masters while they restore images and volumes. It only reads, so it can be interrupted at any time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from kybern.admin.backups.restoring.source import Tell
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups import recovery, volume_transfers
+from kybern.api.helpers.backups.recovery import Recovery
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.types import ConfigMap, Node, Object, decode
+from kybern.client.objects import ObjectsClient
+from kybern.errors import UserError
+
+_POLL_INTERVAL = 1.0
+# Seconds for which the API may be away, and for which all that is left may fail, before the command gives up.
+_API_TIMEOUT, _FAILURE_TIMEOUT = 120.0, 45.0
+_IMAGES = "pushed images"
+
+
+@dataclass(slots=True)
+class Picture:
+    """What is said of the images and of each claim, and which of them are not back or have failed."""
+
+    lines: dict[str, str] = field(default_factory=dict)
+    waiting: set[str] = field(default_factory=set)
+    failing: set[str] = field(default_factory=set)
+
+
+def picture_of(record: Recovery | None, claims: Sequence[Object], ready_nodes: int, followed: set[str]) -> Picture:
+    """How far a restore is. `followed` names the claims that were waited for earlier. Pure."""
+    picture = Picture()
+    if record is not None and (record.master or record.images_message):
+        picture.lines[_IMAGES] = record.images_message or ("restoring" if ready_nodes else "waiting for a node to join")
+        picture.waiting |= {_IMAGES} if record.master else set()
+        picture.failing |= {_IMAGES} if record.images_failed else set()
+    for claim in claims:
+        name, values = f"claim {claim.key}", claim.metadata.annotations
+        awaited, result = recovery.awaited_of(values), volume_transfers.result_of(values)
+        details = "; ".join((result.message, *result.warnings)) if result is not None else ""
+        if awaited is not None and VOLUME_HOLD in values and not claim.deleting:
+            picture.waiting.add(name)
+            picture.failing |= {name} if result is not None and result.phase == "Failed" else set()
+            lacking = awaited.min_nodes - ready_nodes
+            more = "a node" if lacking == 1 else f"{lacking} nodes"
+            picture.lines[name] = f"waiting for {more} to join" if lacking > 0 else details or "waiting for its turn"
+        elif name in followed or (record is not None and details.startswith("restored")):
+            picture.lines[name] = details or "released"
+            # The result is written after the claim is released.
+            picture.waiting |= {name} if volume_transfers.REQUEST in values else set()
+    return picture
+
+
+async def read_record(api: ObjectsClient) -> Recovery | None:
+    """The record of a restored cluster. Raises StatusError."""
+    try:
+        stored = await api.read(resources.CONFIG_MAPS, recovery.RECOVERY, recovery.NAMESPACE)
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise
+        return None
+    return recovery.recovery_of(decode(stored, ConfigMap).data)
+
+
+async def follow(api: ObjectsClient, namespace: str, tell: Tell) -> None:
+    """Return when the claims of a namespace are back; without one, all claims and the images.
+
+    Raises:
+        UserError: when all that is left keeps failing, or an image cannot be restored.
+        StatusError: when the API stays away.
+    """
+    now = asyncio.get_running_loop().time
+    answered = progressed_at = now()
+    printed: dict[str, set[str]] = {}
+    while True:
+        try:
+            record = None if namespace else await read_record(api)
+            listed = await api.list(PERSISTENT_VOLUME_CLAIMS, namespace)
+            claims = [decode(item, StorageObject) for item in listed.items]
+            ready = sum(decode(item, Node).ready for item in (await api.list(resources.NODES)).items)
+        except StatusError as error:
+            if (error.code < 500 and error.code != 429) or now() - answered > _API_TIMEOUT:
+                raise
+        else:
+            answered, picture = now(), picture_of(record, claims, ready, set(printed))
+            for name, line in picture.lines.items():
+                # Every further attempt goes through the same steps.
+                if line not in printed.setdefault(name, set()):
+                    printed[name].add(line)
+                    tell(f"{name}: {line}")
+                    progressed_at = now()
+            if not picture.waiting:
+                tell_of_held(claims, tell)
+                if picture.failing:
+                    raise UserError("not all pushed images are back")
+                return
+            if picture.waiting <= picture.failing and now() - progressed_at > _FAILURE_TIMEOUT:
+                tell_of_held(claims, tell)
+                raise UserError(
+                    f"not restored yet: {', '.join(sorted(picture.failing))}",
+                    "the masters keep trying, also when a node joins; type the command again to follow them",
+                )
+        await asyncio.sleep(_POLL_INTERVAL)
+
+
+def tell_of_held(claims: Sequence[StorageObject], tell: Tell) -> None:
+    """Name the claims that no restore is going to release."""
+    for claim in claims:
+        values = claim.metadata.annotations
+        if VOLUME_HOLD in values and recovery.AWAITED not in values:
+            how = "use it as it is" if claim.spec.get("volumeName") else "start with an empty volume"
+            tell(f"warning: the pods of claim {claim.key} wait, because {values[VOLUME_HOLD]}. To {how}:")
+            tell(f"  kubectl annotate pvc {claim.name} -n {claim.namespace} {VOLUME_HOLD}-")

@@ -1,0 +1,209 @@
+"""Converts a whole project to manifests and notes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from graphlib import CycleError, TopologicalSorter
+
+from kybern.admin.compose import naming, notes
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.notes import Note, Notes
+from kybern.admin.compose.project import Project, did_you_mean
+from kybern.admin.compose.service import build, container, networks, volumes, workload
+from kybern.admin.compose.service.build import Build
+from kybern.admin.compose.service.pod_builder import ConvertOptions, MissingMount, PodBuilder, ProjectBuilder
+from kybern.document import Document
+
+HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
+
+
+@dataclass(frozen=True)
+class Workload:
+    """A service's workload and its dependencies (manifest names and conditions)."""
+
+    document: Document
+    after: Mapping[str, str]
+    # The paths in the container at which the file mounts something of the host.
+    binds: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class ConvertedProject:
+    """A project as manifests. `workloads` are in start order."""
+
+    project: str
+    namespace: str
+    shared: Sequence[Document]
+    workloads: Sequence[Workload]
+    notes: Sequence[Note]
+    # The services that are left out because a restriction of theirs cannot be converted.
+    refused: Sequence[str] = ()
+    # Kind and name of the objects that the file uses and does not make.
+    external: frozenset[tuple[str, str]] = frozenset()
+    # The images to build and push first.
+    builds: Sequence[Build] = ()
+    # The services that have no workload, the refused ones included.
+    left_out: frozenset[str] = frozenset()
+    # The mounts that the workloads lack. A project that has any is not applied.
+    missing: Sequence[MissingMount] = ()
+
+    def manifests(self) -> list[Document]:
+        """All manifests, in the order to apply them."""
+        return [*self.shared, *(w.document for w in self.workloads)]
+
+
+def convert(project: Project, settings: ConvertOptions | None = None, namespace: str = "") -> ConvertedProject:
+    """Convert a project, targeting a namespace named after it or an existing one.
+
+    Raises:
+        ComposeError: naming the field that breaks a rule.
+    """
+    labels = naming.labels_of(project.services, "the services")
+    naming.labels_of(project.networks, "the networks")
+    where = namespace or project.name
+    building = ProjectBuilder(project, where, settings or ConvertOptions(), Notes(), labels)
+    _add_project_notes(building)
+    conditions = {name: _dependencies(building, name) for name in project.services}
+    awaited = {
+        dependency: condition for workloads in conditions.values() for dependency, condition in workloads.items()
+    }
+    ended = {dependency for workloads in conditions.values() for dependency, c in workloads.items() if c == COMPLETED}
+    pods: dict[str, PodBuilder] = {}
+    for name, document in project.services.items():
+        if document.get("provider"):
+            building.notes.add(name, "provider", f"left out: {notes.SERVICE['provider']}")
+        else:
+            pods[name] = PodBuilder(building, name, Fields(document, f"services.{name}"), awaited=name in awaited)
+    builds = {name: each for name, pod in pods.items() if (each := build.read(pod)) is not None}
+    service_networks = {name: _read(pod) for name, pod in pods.items()}
+    refused = [name for name, pod in pods.items() if pod.refused]
+    for name in refused:
+        del pods[name], service_networks[name]
+    shared = [*networks.services(service_networks, pods), *networks.policies(service_networks, pods)]
+    workloads: dict[str, Workload] = {}
+    order = _start_order(conditions)
+    for name in order:
+        if name in pods:
+            _note_dependencies(pods, name, conditions[name])
+            after = {labels[dependency]: c for dependency, c in conditions[name].items() if dependency in pods}
+            document = workload.build_workload(pods[name], awaited_end=name in ended)
+            building.notes.leftovers(name, pods[name].fields, notes.SERVICE)
+            workloads[name] = Workload(document, after, pods[name].binds)
+    shared = [*building.objects.values(), *shared]
+    for document in (*shared, *(w.document for w in workloads.values())):
+        _set_ownership(document, project.name, where)
+    begin = [] if namespace else [_namespace(project.name)]
+    return ConvertedProject(
+        project.name,
+        where,
+        [*begin, *shared],
+        list(workloads.values()),
+        building.notes.entries,
+        refused,
+        frozenset(volumes.external_objects(project)),
+        _ordered(builds, order),
+        frozenset(project.services.keys() - pods.keys()),
+        [mount for pod in pods.values() for mount in pod.missing],
+    )
+
+
+def _add_project_notes(building: ProjectBuilder) -> None:
+    """Add project-wide notes."""
+    project = building.project
+    for name, profiles in project.inactive.items():
+        building.notes.add(name, "profiles", f"left out: it runs with --profile {' or --profile '.join(profiles)}")
+    for variable in project.missing:
+        building.notes.add("", f"${{{variable}}}", "the variable is not set, so it is empty")
+    if project.models:
+        building.notes.add("", "models", "run the model as a service, and name its address in `environment:`")
+    networks.note_definitions(building)
+
+
+def _note_dependencies(pods: Mapping[str, PodBuilder], name: str, conditions: Mapping[str, str]) -> None:
+    for dependency, condition in conditions.items():
+        if dependency not in pods:
+            pods[name].note("depends_on", f"{dependency} is left out, so it is not waited for")
+        elif condition == HEALTHY and "readinessProbe" not in pods[dependency].container:
+            text = f"{dependency} counts as healthy once it runs: an image's own check is not run; add `healthcheck:`"
+            pods[name].note("depends_on", text)
+
+
+def _dependencies(building: ProjectBuilder, name: str) -> dict[str, str]:
+    """A service's dependencies and their conditions."""
+    result: dict[str, str] = {}
+    services = building.project.services
+    fields = Fields({"depends_on": services[name].get("depends_on")}, f"services.{name}")
+    links = (link for key in ("links", "volumes_from") for link in services[name].get(key) or ())
+    shared = (str(services[name].get(key) or "") for key in ("ipc", "pid"))
+    linked = [str(link).partition(":")[0] for link in links]
+    linked += [mode.removeprefix("service:") for mode in shared if mode.startswith("service:")]
+    result |= {dependency: STARTED for dependency in linked if dependency in services and dependency != name}
+    for dependency, entry in fields.named("depends_on").items():
+        condition = entry.text("condition") or STARTED
+        if condition not in (STARTED, HEALTHY, COMPLETED):
+            raise ComposeError(f"{entry.path}.condition must be {STARTED}, {HEALTHY} or {COMPLETED}, not {condition!r}")
+        required = "required" not in entry or entry.flag("required")
+        if entry.flag("restart"):
+            text = f"it is not restarted when {dependency} is updated"
+            building.notes.add(name, "depends_on.restart", notes.Remark(text))
+        if not required and condition != STARTED:
+            text = f"apply waits for {dependency} all the same, and stops if it fails"
+            building.notes.add(name, "depends_on.required", notes.Remark(text))
+        building.notes.leftovers(name, entry, {"required": ""}, "depends_on.")
+        if dependency in services:
+            result[dependency] = condition
+        elif dependency in building.project.inactive:
+            building.notes.add(name, "depends_on", f"{dependency} is left out, so it is not waited for")
+        elif required:
+            raise ComposeError(
+                f"services.{name}.depends_on: there is no service {dependency}{did_you_mean(dependency, services)}"
+            )
+    return result
+
+
+def _start_order(conditions: Mapping[str, Mapping[str, str]]) -> list[str]:
+    try:
+        return list(TopologicalSorter(conditions).static_order())
+    except CycleError as error:
+        raise ComposeError(f"services wait for each other: {' -> '.join(error.args[1])}") from None
+
+
+def _ordered(builds: Mapping[str, Build], order: Sequence[str]) -> list[Build]:
+    """In the order of the services, and each after the builds that it needs."""
+    result: dict[str, Build] = {}
+    try:
+        TopologicalSorter({name: each.after for name, each in builds.items()}).prepare()
+    except CycleError as error:
+        raise ComposeError(f"builds need each other: {' -> '.join(error.args[1])}") from None
+
+    def add(name: str) -> None:
+        if name in builds and name not in result:
+            for needed in builds[name].after:
+                add(needed)
+            result[name] = builds[name]
+
+    for name in order:
+        add(name)
+    return list(result.values())
+
+
+def _read(pod: PodBuilder) -> networks.Network:
+    """Read all fields that affect the pod."""
+    pod.fields.take("depends_on")
+    container.read(pod)
+    container.read_pod_settings(pod)
+    volumes.read(pod)
+    return networks.read(pod)
+
+
+def _set_ownership(document: Document, project: str, namespace: str) -> None:
+    """Set an object's project labels and namespace."""
+    metadata = document["metadata"]
+    metadata["namespace"] = namespace
+    metadata["labels"] = {naming.PROJECT: project, **metadata.get("labels", {})}
+
+
+def _namespace(name: str) -> Document:
+    return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": {naming.PROJECT: name}}}

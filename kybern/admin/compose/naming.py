@@ -1,0 +1,46 @@
+"""Names and labels of the generated objects."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable
+
+from kybern.admin.compose.errors import ComposeError
+
+PROJECT = "compose.kybern.io/project"
+SERVICE = "compose.kybern.io/service"
+NETWORK = "network.compose.kybern.io/"
+ALIAS = "alias.compose.kybern.io/"
+# Digest of the files and variables a pod uses, so that it is replaced when they change.
+CONTENTS = "compose.kybern.io/contents"
+# Digest of a built image, whose name stays the same.
+IMAGE = "compose.kybern.io/image"
+
+# Leaves room for the suffixes of pods and published Services.
+_MAX_LABEL_LENGTH = 50
+
+
+def label(name: str, max_length: int = _MAX_LABEL_LENGTH) -> str:
+    """Convert a name to a DNS label. Long names end in a digest to keep them distinct."""
+    text = re.sub(r"[^a-z0-9-]+", "-", name.lower()).strip("-") or "x"
+    if not text[0].isalpha():
+        text = f"x-{text}"
+    if len(text) > max_length:
+        text = f"{text[: max_length - 9]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+    return text
+
+
+def labels_of(names: Iterable[str], kind: str) -> dict[str, str]:
+    """The DNS labels of several names.
+
+    Raises:
+        ComposeError: when two collide.
+    """
+    result: dict[str, str] = {}
+    owners: dict[str, str] = {}
+    for name in names:
+        result[name] = label(name)
+        if (owner := owners.setdefault(result[name], name)) != name:
+            raise ComposeError(f"{kind} {owner} and {name} would both be called {result[name]}", "rename one of them")
+    return result

@@ -1,0 +1,102 @@
+"""Notes for the user about fields that could not be converted, with workarounds."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.project import did_you_mean
+
+
+class Note(msgspec.Struct, frozen=True):
+    """One difference from the Compose file. `service` is empty for project-wide notes."""
+
+    service: str
+    field: str
+    text: str
+    # A remark: the service behaves as it does in Compose, or the field is about Docker's own housekeeping.
+    harmless: bool = False
+
+
+class Remark(str):
+    """An explanation that makes a harmless note."""
+
+    __slots__ = ()
+
+
+@dataclass
+class Notes:
+    """Collects notes, without duplicates."""
+
+    entries: list[Note] = field(default_factory=list)
+
+    def add(self, service: str, name: str, text: str) -> None:
+        """Add a note about a field."""
+        note = Note(service, name, str(text), isinstance(text, Remark))
+        if note not in self.entries:
+            self.entries.append(note)
+
+    def leftovers(self, service: str, fields: Fields, explanations: Mapping[str, str], prefix: str = "") -> None:
+        """Add a note explaining each unread field.
+
+        Raises:
+            ComposeError: when there is no such field in Compose files.
+        """
+        for key, value in fields.left().items():
+            if key not in explanations:
+                raise ComposeError(
+                    f"{fields.path}.{key} is not a Compose field{did_you_mean(key, (*explanations, *READ))}"
+                )
+            if explanations[key] and value is not False and value not in ([], {}, ""):
+                self.add(service, f"{prefix}{key}", explanations[key])
+
+
+# Fields that are read, for suggestions.
+READ = (
+    "image", "command", "entrypoint", "environment", "ports", "volumes", "depends_on", "restart", "healthcheck",
+    "networks", "secrets", "configs", "expose", "deploy", "labels", "user", "working_dir", "container_name",
+)  # fmt: skip
+
+_HOST = "pods cannot change this host setting"
+# Known service fields with no equivalent. An empty string means no note is needed.
+SERVICE: Mapping[str, str] = {
+    "attach": Remark("`kubectl logs` shows the output"),
+    "develop": Remark("no files are watched; apply again to build and roll out a change"),
+    "scale": "",
+    "profiles": "",
+    "blkio_config": _HOST,
+    "cgroup": _HOST,
+    "cgroup_parent": _HOST,
+    "cpu_count": "only for Windows containers; use `cpus`",
+    "cpu_percent": "only for Windows containers; use `cpus`",
+    "cpu_rt_period": _HOST,
+    "cpu_rt_runtime": _HOST,
+    "cpuset": f"{_HOST}; `cpus` limits how much it gets",
+    "credential_spec": "only for Windows containers",
+    "device_cgroup_rules": _HOST,
+    "devices": "use a device plugin, or `privileged: true` with a host folder",
+    "external_links": "other projects' services are at SERVICE.PROJECT",
+    "isolation": "only for Windows containers",
+    "mac_address": "pods have addresses of their own",
+    "mem_swappiness": _HOST,
+    "memswap_limit": "pods get no swap; `mem_limit` applies",
+    "models": "run the model as a service, and name its address in `environment:`",
+    "oom_kill_disable": "a pod that exceeds its memory limit is killed",
+    "pids_limit": "pods have no limit of their own on processes",
+    "oom_score_adj": "derived from the memory requests and limits",
+    "post_start": "move it into the entrypoint, or add `lifecycle.postStart` to the manifest",
+    "pre_start": "run it as a service that this one waits for, with `service_completed_successfully`",
+    "pre_stop": "handle SIGTERM in the program, or add `lifecycle.preStop` to the manifest",
+    "provider": "run what it provides as a service, and name its address in `environment:`",
+    "pull_refresh_after": Remark("an image is pulled only when a container starts"),
+    "runtime": "make a RuntimeClass, and name it in the manifest",
+    "storage_opt": "limit `ephemeral-storage` in the manifest",
+    "ulimits": "set them in the configuration of the nodes' container runtime",
+    "use_api_socket": "containers have no Docker socket here; give them a ServiceAccount",
+    "uts": _HOST,
+    "volume_driver": "name a storage class: `driver_opts: {storage_class: NAME}` of the volume",
+}

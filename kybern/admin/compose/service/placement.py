@@ -1,0 +1,102 @@
+"""Converts the replica, placement and update settings in Swarm's `deploy:`."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.notes import Remark
+from kybern.admin.compose.service.pod_builder import PodBuilder
+from kybern.api.wellknown import LABEL_ARCH, LABEL_HOSTNAME, LABEL_OS
+from kybern.document import Document
+
+_CONSTRAINT = re.compile(r"\s*([\w./-]+)\s*(==|!=)\s*(.+?)\s*")
+_KEYS = {"node.hostname": LABEL_HOSTNAME, "node.platform.os": LABEL_OS, "node.platform.arch": LABEL_ARCH}
+ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+FIELD_NOTES: Mapping[str, str] = {
+    "rollback_config": "`kubectl rollout undo` brings the last version back",
+    "endpoint_mode": Remark("the name resolves to the pods, as with dnsrr"),
+}
+
+
+def place(pod: PodBuilder, deploy: Fields, selector: Mapping[str, str]) -> None:
+    """Read `placement`: which nodes, and how pods are spread over them."""
+    placement = deploy.section("placement")
+    requirements = []
+    for constraint in placement.texts("constraints"):
+        match = _CONSTRAINT.fullmatch(constraint)
+        key = _key(match[1]) if match else None
+        if match is None or key is None:
+            pod.note(
+                "deploy.placement.constraints", f"{constraint!r}: label the nodes, and write node.labels.NAME==VALUE"
+            )
+            continue
+        value = ARCHITECTURES.get(match[3].strip("'\""), match[3].strip("'\""))
+        requirements.append({"key": key, "operator": "In" if match[2] == "==" else "NotIn", "values": [value]})
+    affinity: Document = {}
+    if requirements:
+        terms = {"nodeSelectorTerms": [{"matchExpressions": requirements}]}
+        affinity["nodeAffinity"] = {"requiredDuringSchedulingIgnoredDuringExecution": terms}
+    spread = []
+    for preference in placement.sections("preferences"):
+        name = preference.text("spread") or ""
+        key = _key(name)
+        if key is None:
+            pod.note("deploy.placement.preferences", f"{name!r}: label the nodes, and write node.labels.NAME")
+            continue
+        spread.append(_spread(key, "ScheduleAnyway", selector, 1))
+    max_per_node = placement.whole("max_replicas_per_node")
+    if max_per_node == 1:
+        affinity["podAntiAffinity"] = one_per_node(selector)
+    elif max_per_node:
+        pod.note(
+            "deploy.placement.max_replicas_per_node", f"{max_per_node}: pods are spread evenly over the nodes instead"
+        )
+        spread.append(_spread(LABEL_HOSTNAME, "DoNotSchedule", selector, 1))
+    pod.building.notes.leftovers(pod.service, placement, {}, "deploy.placement.")
+    if affinity:
+        pod.spec["affinity"] = affinity
+    if spread:
+        pod.spec["topologySpreadConstraints"] = spread
+
+
+def one_per_node(selector: Mapping[str, str]) -> Document:
+    """The anti-affinity that keeps a service's pods off each other's nodes."""
+    term = {"topologyKey": LABEL_HOSTNAME, "labelSelector": {"matchLabels": dict(selector)}}
+    return {"requiredDuringSchedulingIgnoredDuringExecution": [term]}
+
+
+def _key(name: str) -> str | None:
+    """The node label for a Swarm constraint key."""
+    for prefix in ("node.labels.", "engine.labels."):
+        if name.startswith(prefix):
+            return name.removeprefix(prefix)
+    return _KEYS.get(name)
+
+
+def _spread(key: str, otherwise: str, selector: Mapping[str, str], skew: int) -> Document:
+    labels = {"matchLabels": dict(selector)}
+    return {"maxSkew": skew, "topologyKey": key, "whenUnsatisfiable": otherwise, "labelSelector": labels}
+
+
+def strategy(pod: PodBuilder, deploy: Fields, replicas: int) -> Document:
+    """Read `update_config`; fields of a Deployment's spec."""
+    update = deploy.section("update_config")
+    parallel, order = update.whole("parallelism"), update.text("order")
+    delay = update.duration("delay")
+    for key in ("monitor", "max_failure_ratio", "failure_action"):
+        if update.take(key) is not None:
+            pod.note(f"deploy.update_config.{key}", "a rollout stops by itself while new pods do not become ready")
+    pod.building.notes.leftovers(pod.service, update, {}, "deploy.update_config.")
+    if order not in (None, "start-first", "stop-first"):
+        raise ComposeError(f"{update.path}.order must be start-first or stop-first, not {order!r}")
+    spec: Document = {"minReadySeconds": math.ceil(delay)} if delay else {}
+    if parallel is None and order is None:
+        return spec
+    count = min(parallel or replicas, max(replicas, 1)) or 1
+    first = order == "start-first"
+    rolling = {"maxSurge": count if first else 0, "maxUnavailable": 0 if first else count}
+    return {**spec, "strategy": {"type": "RollingUpdate", "rollingUpdate": rolling}}

@@ -1,0 +1,139 @@
+"""Mutable state for building a pod from a service."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.mounted import Mounted
+from kybern.admin.compose.notes import Notes, Remark
+from kybern.admin.compose.project import Project
+from kybern.api.syntax import names
+from kybern.document import Document
+
+# The API's object size limit, minus overhead.
+MAX_CONTENT_BYTES = 1_000_000
+
+
+@dataclass(frozen=True)
+class ConvertOptions:
+    """Conversion options from the command line, and what the cluster has already."""
+
+    # The node with the host folders.
+    folders_on: str = ""
+    volume_size: str = "10Gi"
+    # Whether images are going to be built and pushed.
+    build: bool = False
+    # The absolute paths of the host that the user wants the services to run without.
+    skipped: frozenset[str] = frozenset()
+    mounted: Mounted = field(default_factory=Mounted)
+
+
+@dataclass(frozen=True)
+class MissingMount:
+    """A file or folder of the host that a service mounts and would not get."""
+
+    service: str
+    source: str
+    reason: str
+    # The claim that would take a folder's place if it existed; empty for a file.
+    claim: str
+
+
+@dataclass
+class ProjectBuilder:
+    """A project that is being converted."""
+
+    project: Project
+    namespace: str
+    settings: ConvertOptions
+    notes: Notes
+    # The DNS labels of its services.
+    labels: Mapping[str, str]
+    # ConfigMaps, Secrets and claims by kind and name: several services may use one.
+    objects: dict[tuple[str, str], Document] = field(default_factory=dict)
+
+    def keep(self, document: Document) -> None:
+        """Add an object, once.
+
+        Raises:
+            ComposeError: when another one has its name: a service would get the wrong file or secret.
+        """
+        kind, name = document["kind"], document["metadata"]["name"]
+        if self.objects.setdefault((kind, name), document) != document:
+            raise ComposeError(f"two different things would both be the {kind} {name}", "rename one of them")
+
+
+@dataclass
+class PodBuilder:
+    """A service's pod, filled in as its fields are read."""
+
+    building: ProjectBuilder
+    service: str
+    fields: Fields
+    container: Document = field(default_factory=dict)
+    spec: Document = field(default_factory=dict)
+    labels: dict[str, str] = field(default_factory=dict)
+    annotations: dict[str, str] = field(default_factory=dict)
+    # Whether it writes to a persistent volume, so that old and new pods must not overlap.
+    keeps: bool = False
+    # The paths in the container at which the file mounts something of the host.
+    binds: list[str] = field(default_factory=list)
+    missing: list[MissingMount] = field(default_factory=list)
+    # Whether it writes to a node's folder.
+    writes_to_host: bool = False
+    # Whether it has a restriction that cannot be converted, so that it must not run.
+    refused: bool = False
+    # Whether other services depend on it.
+    awaited: bool = False
+    # Metadata for the workload object but not its pods.
+    outer: dict[str, str] = field(default_factory=dict)
+    _contents: list[bytes] = field(default_factory=list)
+
+    @property
+    def label(self) -> str:
+        """The DNS label of the service."""
+        return self.building.labels[self.service]
+
+    def note(self, name: str, text: str) -> None:
+        """Note that a field is converted differently or not at all."""
+        self.building.notes.add(self.service, name, text)
+
+    def remark(self, name: str, text: str) -> None:
+        """Note that a field is not converted, where that makes no difference to the service."""
+        self.note(name, Remark(text))
+
+    def refuse(self, name: str, text: str) -> None:
+        """Note that a field restricts access in a way that cannot be converted."""
+        self.refused = True
+        self.note(name, f"refused, because it would run without this restriction: {text}")
+
+    def annotations_of(self, key: str, labels: Mapping[str, str | None]) -> dict[str, str]:
+        """Compose's labels hold any text, as annotations do. Those with invalid names get a note."""
+        invalid = [name for name in labels if names.qualified(name.lower())]
+        if invalid:
+            self.note(key, f"{', '.join(invalid)}: not a valid annotation name")
+        return {name: value or "" for name, value in labels.items() if name not in invalid}
+
+    def depend(self, *contents: object) -> None:
+        """Record file or variable contents whose change must replace the pod."""
+        self._contents.append(msgspec.json.encode(contents, order="deterministic"))
+
+    def digest(self) -> str:
+        """A short digest of those contents; empty when there are none."""
+        return hashlib.sha256(b"\0".join(self._contents)).hexdigest()[:16] if self._contents else ""
+
+    def mount(self, name: str, volume: Document, path: str, **more: object) -> None:
+        """Mount a volume of the pod, which may be mounted already at another place."""
+        volumes = self.spec.setdefault("volumes", [])
+        # Different sources can have the same label.
+        if any(v["name"] == name and v != {"name": name, **volume} for v in volumes):
+            name = f"{name[:54]}-{hashlib.sha256(repr(volume).encode()).hexdigest()[:8]}"
+        if all(v["name"] != name for v in volumes):
+            volumes.append({"name": name, **volume})
+        self.container.setdefault("volumeMounts", []).append({"name": name, "mountPath": path, **more})

@@ -1,0 +1,141 @@
+"""What runs a service's pods: a Deployment, a StatefulSet, a DaemonSet, or a Job for what runs once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.service import placement
+from kybern.admin.compose.service.pod_builder import PodBuilder
+from kybern.document import Document
+
+_CONDITIONS = {
+    "none": "no",
+    "no": "no",
+    "on-failure": "on-failure",
+    **dict.fromkeys(("any", "always", "unless-stopped"), "always"),
+}
+# A Job's retry limit if none is given.
+_UNLIMITED_RETRIES = 1_000_000
+
+
+def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
+    """Build the pod's workload; `awaited_end` means that another service waits for it to complete.
+
+    The template copies the pod's current labels, so read the networks first.
+    """
+    fields = pod.fields
+    deploy = fields.section("deploy")
+    mode = deploy.text("mode") or "replicated"
+    replicas = deploy.whole("replicas")
+    scale = fields.whole("scale")
+    count = next((n for n in (replicas, scale) if n is not None), 1)
+    restart, attempts = _restart(pod, deploy)
+    selector = {naming.PROJECT: pod.building.project.name, naming.SERVICE: pod.label}
+    placement.place(pod, deploy, selector)
+    strategy = placement.strategy(pod, deploy, count)
+    if pod.writes_to_host and count == 1:
+        # A deleted pod's replacement waits until it is gone; the strategy covers only rollouts.
+        pod.spec.setdefault("affinity", {})["podAntiAffinity"] = placement.one_per_node(selector)
+    _outer_labels(pod, deploy)
+    pod.building.notes.leftovers(pod.service, deploy, placement.FIELD_NOTES, "deploy.")
+    once = awaited_end or mode.endswith("-job") or (restart in ("no", "on-failure") and not _serves(pod))
+    _note_strategy(pod, strategy, replicated=not once and mode != "global")
+    if once:
+        if mode.startswith("global"):
+            pod.note("deploy.mode", f"{mode}: it runs once, not on every node")
+        return _job(pod, restart or "no", attempts, count)
+    if restart in ("no", "on-failure"):
+        limit = f", also after {attempts} failures" if attempts else ""
+        pod.note("restart", f"{restart}: it serves others, so it is restarted whenever it exits{limit}")
+    if mode == "global":
+        return _object("apps/v1", "DaemonSet", pod, {"selector": {"matchLabels": selector}, "template": _template(pod)})
+    if mode != "replicated":
+        raise ComposeError(f"{deploy.path}.mode must be replicated, global, replicated-job or global-job, not {mode!r}")
+    spec: Document = {"replicas": count, "selector": {"matchLabels": selector}, "template": _template(pod)}
+    if pod.keeps:
+        # Replace pods without overlap, so that the volume has a single writer.
+        if "hostname" in pod.spec:
+            # A StatefulSet names its hosts after its pods.
+            spec["template"]["spec"].setdefault("hostnameOverride", pod.spec["hostname"])
+        other_fields = {k: v for k, v in strategy.items() if k != "strategy"}
+        return _object("apps/v1", "StatefulSet", pod, {**spec, **other_fields, "serviceName": pod.label})
+    if pod.writes_to_host:
+        strategy = {**strategy, "strategy": {"type": "Recreate"}}
+    return _object("apps/v1", "Deployment", pod, {**spec, **strategy})
+
+
+def _note_strategy(pod: PodBuilder, strategy: Document, *, replicated: bool) -> None:
+    if strategy and not replicated:
+        pod.note("deploy.update_config", "only replicated services that keep running have these settings")
+    elif "strategy" in strategy and (pod.keeps or pod.writes_to_host):
+        text = "it writes to a volume or folder, so each old pod stops before a new one starts"
+        pod.note("deploy.update_config", text)
+
+
+def _restart(pod: PodBuilder, deploy: Fields) -> tuple[str, int | None]:
+    """The restart policy (`no`, `on-failure`, `always` or unset) and retry limit."""
+    fields = pod.fields
+    text = fields.text("restart") or ""
+    text = {"false": "no", "true": "always"}.get(text, text)
+    kind, _, max_attempts = text.partition(":")
+    if kind not in ("", "no", "always", "on-failure", "unless-stopped") or (
+        max_attempts and not max_attempts.isdecimal()
+    ):
+        raise ComposeError(f"{fields.path}.restart must be no, always, on-failure or unless-stopped, not {text!r}")
+    attempts = int(max_attempts) if max_attempts else None
+    policy = deploy.section("restart_policy")
+    condition = policy.text("condition")
+    policy_attempts = policy.whole("max_attempts")
+    for key in ("delay", "window"):
+        if policy.duration(key) is not None:
+            pod.remark(f"deploy.restart_policy.{key}", "the wait before a restart doubles from 10 s to 5 min")
+    pod.building.notes.leftovers(pod.service, policy, {}, "deploy.restart_policy.")
+    if condition is not None:
+        if condition not in _CONDITIONS:
+            raise ComposeError(f"{policy.path}.condition must be none, on-failure or any, not {condition!r}")
+        kind, attempts = _CONDITIONS[condition], None
+    attempts = attempts if policy_attempts is None else policy_attempts
+    if policy_attempts and kind != "on-failure":
+        pod.note("deploy.restart_policy.max_attempts", "only `condition: on-failure` has a limit")
+    if condition is not None and text:
+        pod.remark("restart", "`deploy.restart_policy` takes its place")
+    return kind, attempts
+
+
+def _serves(pod: PodBuilder) -> bool:
+    """Whether other services connect to it, so that it is not a one-off job."""
+    return bool(pod.container.get("ports") or pod.container.get("readinessProbe")) or pod.awaited
+
+
+def _outer_labels(pod: PodBuilder, deploy: Fields) -> None:
+    """Swarm's labels of the service, which its containers do not have."""
+    pod.outer |= pod.annotations_of("deploy.labels", deploy.pairs("labels"))
+
+
+def _job(pod: PodBuilder, restart: str, attempts: int | None, count: int) -> Document:
+    limit = 0 if restart == "no" else attempts if attempts is not None else _UNLIMITED_RETRIES
+    pod.spec["restartPolicy"] = "Never" if restart == "no" else "OnFailure"
+    spec: Document = {"backoffLimit": limit, "template": _template(pod)}
+    if pod.keeps or pod.writes_to_host:
+        spec["podReplacementPolicy"] = "Failed"
+    if count != 1:
+        spec |= {"completions": count, "parallelism": count}
+    return _object("batch/v1", "Job", pod, spec)
+
+
+def _template(pod: PodBuilder) -> Document:
+    labels = {naming.PROJECT: pod.building.project.name, naming.SERVICE: pod.label, **pod.labels}
+    digest = pod.digest()
+    annotations = {**pod.annotations, **({naming.CONTENTS: digest} if digest else {})}
+    metadata: Document = {"labels": labels, **({"annotations": annotations} if annotations else {})}
+    # Docker's containers get no variables of other services, and no token.
+    quiet = {"enableServiceLinks": False, "automountServiceAccountToken": False}
+    return {"metadata": metadata, "spec": {"containers": [pod.container], **pod.spec, **quiet}}
+
+
+def _object(version: str, kind: str, pod: PodBuilder, spec: Mapping[str, object]) -> Document:
+    metadata: Document = {"name": pod.label, **({"annotations": dict(pod.outer)} if pod.outer else {})}
+    return {"apiVersion": version, "kind": kind, "metadata": metadata, "spec": dict(spec)}

@@ -1,0 +1,128 @@
+"""Takes pods and volumes off a machine before `kybern cluster remove` resets it, and says what stays behind."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from kybern.admin.fleet import masters, volumes
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet.volumes import Storage
+from kybern.api.helpers.backups.volume_transfers import transfer_of
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.host.drain import require_other_copies
+
+_KEEP_VOLUMES = "--keep-volumes"
+_DRAIN_ONLY = "--drain-only"
+
+
+@dataclass(frozen=True, slots=True)
+class Emptying:
+    """What is to be done with the pods and volumes of a machine that runs. `plan` makes it."""
+
+    machine: Shell
+    master: Shell
+    inventory: Inventory
+    # The options that `kybern reset` has there: the machine may run an older version than this client.
+    options: frozenset[str]
+    drains: bool
+    moves: bool
+    # What the user is told before the question.
+    warning: Sequence[str]
+
+    async def run(self, report: Report) -> list[str]:
+        """Drain the machine and move its volumes; returns what to say in the end about the volumes that stay.
+
+        Raises:
+            UserError: when pods do not leave, or the machine must stay for the sake of a volume.
+        """
+        name = self.machine.name
+        # The drain comes first, because a move stops pods without regard to their disruption budgets.
+        if self.drains and _DRAIN_ONLY in self.options:
+            report(f"{name}: moving its pods")
+            await self.machine.change(f"kybern reset {_DRAIN_ONLY}", report, verbose=True)
+        if self.moves:
+            await volumes.move_off(name, self.master, self.inventory, report)
+        # All that may have taken hours, in which a second copy may have failed.
+        storage = await volumes.look(self.master, self.inventory)
+        if self.drains:
+            require_other_copies(name, storage.last_copies(name))
+            _require_no_transfer(name, storage)
+        _require_kept(name, storage, self.options)
+        if not (left := storage.describe(name, datetime.now(UTC), paths=True)):
+            return []
+        return [
+            f"These volumes were not moved, so their pods cannot start. Their data is still on the disk of {name}:",
+            *left,
+            f"To use them again, add {name} to the cluster again, or copy their files with `kybern volume import`.",
+        ]
+
+    @property
+    def reset_command(self) -> str:
+        """It keeps the volumes even if the API knows of none: a folder there may be the last copy of something."""
+        words = ["kybern", "reset", "--yes"]
+        if not self.drains or _DRAIN_ONLY in self.options:
+            words.append("--no-drain")
+        if _KEEP_VOLUMES in self.options:
+            words.append(_KEEP_VOLUMES)
+        return " ".join(words)
+
+
+async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bool) -> Emptying:
+    """Look at a machine's volumes. Changes nothing.
+
+    Raises:
+        UserError: when the volumes cannot be listed, or the machine must stay for the sake of a volume.
+    """
+    name = machine.name
+    options = frozenset(re.findall(r"--[a-z-]+", await machine.ask("COLUMNS=200 TERM=dumb kybern reset --help")))
+    storage = await volumes.look(master, inventory)
+    if drain:
+        require_other_copies(name, storage.last_copies(name))
+    claims = storage.describe(name, datetime.now(UTC))
+    moves = drain and bool(claims) and _has_destination(await masters.settings(master, inventory))
+    if moves:
+        heading = "These volumes will be moved while their pods are stopped. What cannot be moved stays on its disk:"
+    else:
+        _require_kept(name, storage, options)
+        reason = "A move needs a backup destination, and the cluster has none" if drain else "--no-drain moves nothing"
+        heading = f"{reason}. These volumes will stay on its disk, and their pods cannot start:"
+    return Emptying(machine, master, inventory, options, drain, moves, [heading, *claims] if claims else [])
+
+
+async def warning_of_loss(name: str, master: Shell, inventory: Inventory) -> list[str]:
+    """What to tell the user about the volumes of a machine that is gone."""
+    try:
+        claims = (await volumes.look(master, inventory)).describe(name, datetime.now(UTC))
+    except HostError as error:
+        # Nothing is deleted on that machine, and removing it may be what repairs the cluster.
+        return f"Its volumes cannot be listed. {error}".splitlines()
+    heading = "No other node has the data of these volumes; `kybern volume restore` brings a backup back:"
+    return [heading, *claims] if claims else []
+
+
+def _has_destination(settings: Document) -> bool:
+    return bool(settings.get("volume_backup", {}).get("destination"))
+
+
+def _require_no_transfer(name: str, storage: Storage) -> None:
+    """A move goes on in the cluster when the command that has asked for it is interrupted."""
+    at_stake = {volume.name for volume in storage.at_stake(name)}
+    for volume in storage.volumes:
+        transfer = transfer_of(volume.metadata.annotations)
+        if transfer is not None and not transfer.ended and (volume.name in at_stake or transfer.target.node == name):
+            problem = f"{name} stays in the cluster, because volume {volume.name} is being moved or restored"
+            raise UserError(problem, "run this again when that has ended")
+
+
+def _require_kept(name: str, storage: Storage, options: frozenset[str]) -> None:
+    if _KEEP_VOLUMES not in options and (claims := storage.describe(name, datetime.now(UTC))):
+        listed = ", ".join(claim.strip() for claim in claims)
+        raise UserError(
+            f"{name} stays in the cluster, because its version of Kybern would delete {listed}",
+            "run `kybern cluster upgrade` first, or move these claims with `kybern volume move`",
+        )

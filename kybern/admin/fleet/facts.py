@@ -1,0 +1,194 @@
+"""Looks at a machine: its system, its addresses, and the cluster that it is in. Runs facts.sh there."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import re
+import socket
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from kybern.admin.fleet.inventory import MASTER, NODE
+from kybern.admin.fleet.shell import BUSY, LOCK_TIMEOUT, HostError, Report, Shell, resource
+from kybern.config import yaml_file
+
+# A digest of the machine's place in a cluster.
+_STAMP = "stamp() { { cat /etc/kybern/pki/ca.crt; ls /etc/kybern/{store,node}.yaml; true; } 2>/dev/null | cksum; }\n"
+# Links of containers and virtual machines, and Kybern's own.
+_OTHER_LINKS = ("docker", "br-", "veth", "ky", "virbr", "lxcbr", "lxdbr", "incusbr", "cni", "flannel", "podman")
+
+
+@dataclass(frozen=True, slots=True)
+class Membership:
+    """What a machine's files say about its place in a cluster."""
+
+    cluster: str
+    # The CAs that it trusts; there are two while one replaces the other.
+    cas: frozenset[str]
+    name: str
+    role: str
+    address: str
+    # The masters that it knows of: name and address.
+    masters: Mapping[str, str]
+    endpoint: str = ""
+    # Whether it has got as far as starting. A master that has not may be missing from the store.
+    complete: bool = True
+    # The daemons that it is configured for, and which do not run or would not after a reboot.
+    stopped: tuple[str, ...] = ()
+    # The sections `ports` and `cluster` of its cluster.yaml.
+    ports: Mapping[str, int] = field(default_factory=dict)
+    settings: Mapping[str, Any] = field(default_factory=dict)
+    # Whether none of the machine's interfaces has `address` any more.
+    address_gone: bool = False
+    # A further address at which a master serves the API, if none of its interfaces has that any more.
+    lost_api_address: str = ""
+    # Empty unless its cluster was restored from a backup.
+    restore_id: str = ""
+
+    def is_same_cluster(self, other: Membership) -> bool:
+        """Whether two machines are in one cluster. The CA is not enough: a restored cluster has the original's."""
+        return bool(self.cas & other.cas) and self.restore_id == other.restore_id
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """What was found on a machine."""
+
+    hostname: str
+    # That of the default route comes first.
+    addresses: tuple[str, ...]
+    machine_id: str = ""
+    boot_id: str = ""
+    system: str = "debian"
+    # The distributions that it is derived from.
+    like: tuple[str, ...] = ()
+    release: str = "12"
+    architecture: str = "amd64"
+    free_disk: int = 1 << 40
+    controllers: frozenset[str] = frozenset({"cpu", "memory", "pids"})
+    # The `flag` lines of facts.sh.
+    flags: frozenset[str] = frozenset({"systemd", "apt"})
+    listening: frozenset[int] = frozenset()
+    udp_ports: frozenset[int] = frozenset()
+    # The link that each network is routed to, except for Kybern's own links.
+    routes: Mapping[str, str] = field(default_factory=dict)
+    # Units of other Kubernetes distributions that start at boot.
+    rivals: tuple[str, ...] = ()
+    # Seconds by which its clock is ahead of this computer's.
+    clock_offset: float = 0.0
+    # The address that ssh dials, if it is known, and the one at which it arrives. NAT makes them differ.
+    dialed: str = ""
+    arrives_at: str = ""
+    # Of Kybern; empty if it is not installed.
+    version: str = ""
+    membership: Membership | None = None
+    stamp: str = ""
+
+    @property
+    def is_member(self) -> bool:
+        """Whether it has joined a cluster."""
+        return self.membership is not None and self.membership.complete
+
+
+async def look(shell: Shell, report: Report | None = None) -> Facts:
+    """The facts of a machine. With `report`, it first waits for work that an earlier run has left going on.
+
+    Raises:
+        HostError: when they cannot be read.
+    """
+    lines, offset = [], 0.0
+    async for line in shell.lines(_STAMP + resource("facts.sh").decode(), patience=LOCK_TIMEOUT if report else 0):
+        if line.startswith("==> ") and report:
+            report(f"{shell.name}: {line.removeprefix('==> ')}")
+        elif line.startswith("time "):
+            offset = float(line.split()[1]) - time.time()
+        lines.append(line)
+    dialed = ""
+    with contextlib.suppress(OSError, UnicodeError):
+        dialed = await asyncio.to_thread(socket.gethostbyname, shell.hostname)
+    try:
+        return replace(parse(lines), clock_offset=offset, dialed=dialed, arrives_at=shell.arrives_at)
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        remedy = "`kybern status` there says more; `kybern reset` removes them"
+        raise HostError(f"{shell.name}: its files in /etc/kybern cannot be read: {error}", remedy) from error
+
+
+def unless_changed(facts: Facts) -> str:
+    """The first lines of a script that must not run if another run has given the machine a place in the meantime."""
+    return f'{_STAMP}[ "$(stamp)" = "{facts.stamp}" ] || exit {BUSY}\n'
+
+
+def parse(lines: Iterable[str]) -> Facts:
+    """The output of facts.sh. Pure.
+
+    Raises:
+        ValueError: when one of Kybern's files is damaged.
+    """
+    values: dict[str, list[str]] = {}
+    for line in lines:
+        key, _, value = line.partition(" ")
+        values.setdefault(key, []).append(value.strip())
+
+    def one(key: str) -> str:
+        return values.get(key, [""])[0]
+
+    links = [value.partition(" ") for value in values.get("address", ())]
+    addresses = [address for address, _, link in links if not link.startswith(_OTHER_LINKS)]
+    files = {name: base64.b64decode(data) for name, _, data in (v.partition(" ") for v in values.get("file", ()))}
+    flags = frozenset(values.get("flag", ()))
+    routes = (value.partition(" ") for value in values.get("route", ()))
+    return Facts(
+        hostname=one("hostname"),
+        addresses=tuple(dict.fromkeys(filter(None, [one("default_address"), *addresses]))),
+        machine_id=one("machine_id"),
+        boot_id=one("boot_id"),
+        system=one("system"),
+        like=tuple(one("like").split()),
+        release=one("release"),
+        architecture=one("architecture"),
+        free_disk=int(one("free_disk") or 1 << 40),
+        controllers=frozenset(one("controllers").split()),
+        flags=flags,
+        listening=frozenset(map(int, values.get("port", ()))),
+        udp_ports=frozenset(map(int, values.get("udp", ()))),
+        routes={network: link for network, _, link in routes if not link.startswith("ky")},
+        rivals=tuple(values.get("rival", ())),
+        version=one("version"),
+        membership=_membership(files, flags, {address for address, _, _ in links}),
+        stamp=re.sub(r"[^0-9 ]", "", one("stamp")),
+    )
+
+
+def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: set[str]) -> Membership | None:
+    """Files are read without their models: the machine may have another version."""
+    # Joining writes the CA last.
+    if "pki/ca.crt" not in files or not files.keys() & {"store.yaml", "node.yaml"}:
+        return None
+    cluster = yaml_file.parse(files["cluster.yaml"])
+    is_master = "store.yaml" in files
+    own = yaml_file.parse(files["store.yaml" if is_master else "node.yaml"])
+    daemons = ["store", "master"] * is_master + ["node"] * ("node.yaml" in files)
+    settings = cluster.get("cluster") or {}
+    address = own["peer_address"].rpartition(":")[0] if is_master else own["address"]
+    extra = yaml_file.parse(files.get("master.yaml", b"{}")).get("extra_rest_addresses") or ()
+    lost = [at for at in (address, *extra) if at not in addresses and not at.startswith("127.")]
+    return Membership(
+        cluster=settings.get("name", "kybern"),
+        cas=frozenset(re.findall(r"BEGINCERTIFICATE-+([^-]+)", "".join(files["pki/ca.crt"].decode().split()))),
+        name=own["name"],
+        role=MASTER if is_master else NODE,
+        address=address,
+        masters=cluster["members"],
+        endpoint=cluster["endpoint"],
+        complete=not is_master or bool(flags & {"store_data", "store-enabled"}),
+        stopped=tuple(f"kybern-{d}" for d in daemons if not {f"{d}-enabled", f"{d}-active"} <= flags),
+        ports=cluster.get("ports") or {},
+        settings=settings,
+        address_gone=address in lost,
+        lost_api_address=next((at for at in lost if at != address), ""),
+        restore_id=str(cluster.get("restore_id", "")),
+    )

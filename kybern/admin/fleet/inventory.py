@@ -1,0 +1,188 @@
+"""The cluster file on the user's computer: which machines a cluster should have, and how ssh reaches them.
+
+It holds wishes, no secrets and no record of what was done. Users edit it, so its comments and its encoding stay.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import stat
+from collections.abc import Sequence
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+import yaml
+
+from kybern import atomic_file
+from kybern.admin.fleet.ssh import Destination
+from kybern.bootstrap.cluster_file import check_name, parse_settings
+from kybern.config import yaml_edit, yaml_file
+from kybern.config.validation import MAX_NODE_NAME_LENGTH
+from kybern.errors import UserError
+from kybern.host.installer import RUNTIMES
+from kybern.struct import Frozen, replace
+
+DEFAULT_FILE = Path("kybern-cluster.yaml")
+MASTER, NODE = "master", "node"
+_HEADING = "# `kybern cluster up` makes the machines match this file. It holds no secrets.\n"
+
+
+class Host(Frozen, forbid_unknown_fields=True, omit_defaults=True):
+    """A machine. What is empty is chosen when it joins."""
+
+    ssh: str
+    # A master runs pods too.
+    role: Literal["master", "node", ""] = ""
+    # The address of one of its interfaces, at which the others reach it.
+    address: str = ""
+
+
+class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
+    """The file's content."""
+
+    name: str = "kybern"
+    # By name. Until a machine from the command line has been looked at, its key is a `Provisional`.
+    hosts: dict[str, Host] = {}
+    # The key file for ssh.
+    identity: str = ""
+    # The network from which new machines take their address.
+    network: str = ""
+    # `https://HOST:PORT`, at which a new cluster's API is reached from outside: a load balancer, or a public address.
+    endpoint: str = ""
+    # What runs the containers of new machines.
+    runtime: str = ""
+    # As for `kybern config set`.
+    settings: dict[str, Any] = {}
+
+    def destinations(self) -> dict[str, Destination]:
+        """Where ssh finds each machine."""
+        return {name: Destination.parse(host.ssh) for name, host in self.hosts.items()}
+
+    def assignments(self) -> list[str]:
+        """The settings as NAME=VALUE."""
+        return [f"{k}={v if isinstance(v, str) else json.dumps(v, default=str)}" for k, v in self.settings.items()]
+
+
+class Provisional(str):
+    """The key of a machine that has no name yet: its destination, for messages."""
+
+    __slots__ = ()
+
+
+def with_hosts(inventory: Inventory, arguments: Sequence[str]) -> Inventory:
+    """The inventory with the machines of a command line, each `[NAME=]DESTINATION`. None is ever dropped. Pure.
+
+    Raises:
+        UserError: when one is malformed, or is given twice.
+    """
+    hosts, seen = dict(inventory.hosts), set[object]()
+    for argument in arguments:
+        name, named, ssh = argument.rpartition("=")
+        destination = Destination.parse(ssh)
+        if named:
+            check_name(argument, name, MAX_NODE_NAME_LENGTH)
+        if destination in seen or name in seen:
+            raise UserError(f"{ssh if destination in seen else name} is given twice")
+        seen |= {destination, name or destination}
+        known = next((key for key, host in hosts.items() if Destination.parse(host.ssh) == destination), None)
+        if known is not None:
+            if named and name != known and name in hosts:
+                raise UserError(f"{argument}: the cluster file has {ssh} as {known}, and another machine as {name}")
+            hosts = {name if named and key == known else key: host for key, host in hosts.items()}
+        elif named:
+            hosts[name] = replace(hosts.get(name, Host(ssh)), ssh=ssh)
+        elif ssh not in hosts:
+            hosts[Provisional(ssh)] = Host(ssh)
+    return replace(inventory, hosts=hosts)
+
+
+def check(inventory: Inventory) -> None:
+    """Check what the types leave open. Pure.
+
+    Raises:
+        UserError: naming the field and the rule.
+    """
+    check_name("name", inventory.name)
+    for name, host in inventory.hosts.items():
+        if not isinstance(name, Provisional):
+            check_name("hosts", name, MAX_NODE_NAME_LENGTH)
+        try:
+            Destination.parse(host.ssh)
+            IPv4Address(host.address or 0)
+        except UserError as error:
+            raise UserError(f"hosts.{name}.ssh: {error}") from error
+        except ValueError as error:
+            raise UserError(f"hosts.{name}.address: {host.address!r} is not an IPv4 address") from error
+    try:
+        IPv4Network(inventory.network or 0, strict=False)
+    except ValueError as error:
+        raise UserError(f"network: {inventory.network!r} is not an IPv4 network, such as 10.0.0.0/24") from error
+    if inventory.endpoint and not re.fullmatch(r"https://[a-zA-Z0-9.-]+(:[0-9]{1,5})?/?", inventory.endpoint):
+        raise UserError(f"endpoint: {inventory.endpoint!r} must be of the form https://HOST:PORT")
+    if inventory.runtime not in ("", *RUNTIMES):
+        raise UserError(f"runtime: {inventory.runtime!r} must be one of {', '.join(RUNTIMES)}")
+    if "name" in inventory.settings:
+        raise UserError("settings: the cluster's name is not set here", "use --name, or the file's own field `name`")
+    parse_settings(inventory.assignments())
+
+
+def parse(data: bytes) -> Inventory:
+    """A file's content. Pure.
+
+    Raises:
+        UserError: naming the line or the field, and the rule.
+    """
+    try:
+        document = yaml_file.parse(data)
+    except ValueError as error:
+        raise UserError(str(error)) from error
+    if isinstance(document, dict):
+        # What is left when the last entry of a section is deleted.
+        document = {key: value for key, value in document.items() if value is not None}
+        if isinstance(hosts := document.get("hosts"), dict):
+            document["hosts"] = {name: _converted(host, Host, f"hosts.{name}") for name, host in hosts.items()}
+    inventory: Inventory = _converted(document or {}, Inventory, "")
+    check(inventory)
+    return inventory
+
+
+def _converted(value: object, kind: Any, field: str) -> Any:
+    try:
+        return msgspec.convert(value, kind)
+    except msgspec.ValidationError as error:
+        fields = ", ".join(kind.__struct_fields__)
+        roles = f"; a role is {MASTER} or {NODE}" * (kind is Host)
+        raise UserError(f"{field}{': ' * bool(field)}{error}", f"the fields are {fields}{roles}") from error
+
+
+def load(path: Path) -> Inventory | None:
+    """Read the file; None if there is none.
+
+    Raises:
+        UserError: when it is not valid.
+    """
+    try:
+        return parse(path.read_bytes())
+    except FileNotFoundError:
+        return None
+    except UserError as error:
+        raise UserError(f"{path}: {error}", error.hint) from error
+
+
+def save(path: Path, inventory: Inventory) -> bool:
+    """Write the file if it differs; returns whether it did."""
+    before = load(path)
+    if before == inventory:
+        return False
+    document = {"name": inventory.name, **msgspec.to_builtins(inventory)}
+    data = (_HEADING + yaml.safe_dump(document, sort_keys=False, allow_unicode=True)).encode()
+    if before is not None and before.hosts:
+        edited = yaml_edit.edit(path.read_bytes(), {"name": before.name, **msgspec.to_builtins(before)}, document)
+        with contextlib.suppress(UserError):
+            data = edited if parse(edited) == inventory else data
+    atomic_file.write(path.resolve(), data, mode=0o644 if before is None else stat.S_IMODE(path.stat().st_mode))
+    return True

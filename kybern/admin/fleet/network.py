@@ -1,0 +1,70 @@
+"""Finds out at which addresses machines reach the masters, by trying. Runs ports.pl there.
+
+A common prefix proves nothing: two providers give out the same private ranges. So a machine that is to become a master
+listens on a master's ports and answers with a word of its own, and all others dial each of its addresses.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import shlex
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from kybern.admin.fleet.shell import Shell, on_all, resource
+
+# Seconds. Two runs that each hold one machine's lock must not wait for each other.
+_LISTENER_PATIENCE = 2
+
+
+class Dial(NamedTuple):
+    """A connection from one machine to a port of a master, or of any master if that is empty."""
+
+    caller: str
+    master: str
+    address: str
+    port: int
+
+
+# The dials that succeeded, each with the address that the caller used.
+Reach = Mapping[Dial, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What to try. Machines in `listeners` have no daemon yet that would answer on these ports."""
+
+    dials: Sequence[Dial]
+    listeners: Mapping[str, Sequence[int]]
+
+
+async def try_out(survey: Survey, shells: Mapping[str, Shell]) -> Reach:
+    """Try all dials at once. It changes nothing, and takes five seconds if packets are dropped.
+
+    Raises:
+        HostError: when a machine cannot listen or dial.
+    """
+    files = {"ports.pl": resource("ports.pl")}
+    words = {name: secrets.token_hex(8) for name in survey.listeners}
+
+    async def listen(stack: contextlib.AsyncExitStack, name: str) -> None:
+        script = shlex.join(["perl", "ports.pl", "listen", words[name], *map(str, survey.listeners[name])])
+        # Under the lock, so that a run that looks meanwhile does not take these ports for another program's.
+        lines: AsyncGenerator[str, None] = shells[name].lines(script, files, patience=_LISTENER_PATIENCE)
+        stack.push_async_callback(lines.aclose)
+        async for line in lines:
+            if line == "listening":
+                return
+
+    async def dial(caller: str) -> dict[Dial, str]:
+        own = {d: f"{d.address}:{d.port}:{words.get(d.master, '')}" for d in survey.dials if d.caller == caller}
+        output = await shells[caller].ask(shlex.join(["perl", "ports.pl", "dial", *set(own.values())]), files)
+        sources = dict(line.split() for line in output.splitlines())
+        return {d: sources[target] for d, target in own.items() if target in sources}
+
+    async with contextlib.AsyncExitStack() as stack:
+        await on_all(listen(stack, name) for name in survey.listeners)
+        answers = await on_all(map(dial, {d.caller for d in survey.dials}))
+    return {d: source for answer in answers for d, source in answer.items()}

@@ -1,0 +1,111 @@
+"""The wheel that machines get: that of the running program, or one that is built from a source.
+
+pipx and uv keep neither the wheel nor the checkout that they installed from, and a git branch moves on. So the wheel is
+put together again from the installed files, which their RECORD lists.
+"""
+
+from __future__ import annotations
+
+import base64
+import csv
+import hashlib
+import io
+import subprocess
+import sys
+import tempfile
+import zipfile
+from dataclasses import dataclass
+from importlib import metadata
+from pathlib import Path, PurePosixPath
+
+from kybern.errors import UserError
+from kybern.version import BUILD_FILE
+
+_PACKAGE = Path(__file__).resolve().parents[2]
+# Of a .dist-info folder, what comes with the wheel. The rest is the installer's.
+_METADATA = ("METADATA", "WHEEL", "entry_points.txt", "licenses")
+
+
+@dataclass(frozen=True, slots=True)
+class Wheel:
+    """A wheel's file name and content."""
+
+    name: str
+    data: bytes
+
+    def installer(self) -> bytes:
+        """Its own `deploy/install.sh`."""
+        with zipfile.ZipFile(io.BytesIO(self.data)) as archive:
+            return archive.read("kybern/share/install.sh")
+
+
+def own_wheel() -> Wheel:
+    """The very version that is running.
+
+    Raises:
+        UserError: when its files are incomplete, or its checkout cannot be built.
+    """
+    if not (_PACKAGE / BUILD_FILE).exists():
+        return build(str(_PACKAGE.parent))
+    for distribution in metadata.distributions(name="kybern", path=[str(_PACKAGE.parent)]):
+        return repack(distribution)
+    raise UserError(f"{_PACKAGE} was not installed from a wheel", "install Kybern with pipx, uv or pip")
+
+
+def build(source: str) -> Wheel:
+    """The wheel of a checkout or a git URL; or the one that `source` is.
+
+    Raises:
+        UserError: when it cannot be built.
+    """
+    if source.endswith(".whl") and (wheel := Path(source)).is_file():
+        return Wheel(wheel.name, wheel.read_bytes())
+    command = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "wheel", "--no-deps"]
+    with tempfile.TemporaryDirectory(prefix="kybern-wheel-") as folder:
+        result = subprocess.run([*command, "--wheel-dir", folder, source], capture_output=True, text=True, check=False)
+        wheels = list(Path(folder).glob("kybern-*.whl"))
+        if result.returncode != 0 or len(wheels) != 1:
+            raise UserError(f"{source} cannot be built: {' '.join(result.stderr.split()[-40:])}")
+        return Wheel(wheels[0].name, wheels[0].read_bytes())
+
+
+def repack(distribution: metadata.Distribution) -> Wheel:
+    """The wheel that a distribution was installed from. It is the same every time, so machines install it only once.
+
+    Raises:
+        UserError: when one of its files is missing.
+    """
+    stem = f"kybern-{distribution.version}"
+    files = {}
+    # Not `distribution.files`, which leaves out what is missing.
+    for path, *_ in csv.reader((distribution.read_text("RECORD") or "").splitlines()):
+        if name := _name_in_wheel(PurePosixPath(path), stem):
+            try:
+                files[name] = Path(str(distribution.locate_file(path))).read_bytes()
+            except OSError as error:
+                raise UserError(f"Kybern's file {error.filename}: {error.strerror}", "install it again") from error
+    record = io.StringIO()
+    rows = [(name, f"sha256={_digest(data)}", len(data)) for name, data in sorted(files.items())]
+    csv.writer(record, lineterminator="\n").writerows([*rows, (f"{stem}.dist-info/RECORD", "", "")])
+    wheel = io.BytesIO()
+    with zipfile.ZipFile(wheel, "w") as archive:
+        for name, data in [*sorted(files.items()), (f"{stem}.dist-info/RECORD", record.getvalue().encode())]:
+            entry = zipfile.ZipInfo(name)
+            entry.external_attr = 0o100644 << 16
+            archive.writestr(entry, data, zipfile.ZIP_DEFLATED)
+    return Wheel(f"{stem}-py3-none-any.whl", wheel.getvalue())
+
+
+def _name_in_wheel(path: PurePosixPath, stem: str) -> str:
+    """Empty for what the installer has added: scripts, bytecode and its own notes."""
+    first, *rest = path.parts
+    if "__pycache__" in rest or (first.endswith(".dist-info") and rest[0] not in _METADATA):
+        return ""
+    if first != "..":
+        return str(path)
+    below_prefix = [part for part in rest if part != ".."]
+    return "/".join([f"{stem}.data/data", *below_prefix]) if below_prefix[0] == "share" else ""
+
+
+def _digest(data: bytes) -> str:
+    return base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()

@@ -1,0 +1,608 @@
+"""Decides what `kybern cluster up` does, from the cluster file and the facts of its machines. Pure.
+
+`describe` completes the file and refuses unfit machines, `survey` says which connections to try, and `plan` chooses the
+addresses and lists the steps. Refusals are collected, so that the user learns of all at once.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import re
+import statistics
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
+
+from kybern.admin.fleet.facts import Facts, Membership
+from kybern.admin.fleet.inventory import MASTER, NODE, Host, Inventory, Provisional
+from kybern.admin.fleet.network import Dial, Reach, Survey
+from kybern.admin.host.cluster_status import ClusterStatus
+from kybern.bootstrap import cluster_file
+from kybern.bootstrap.cluster_file import ClusterFile, Ports
+from kybern.config.validation import MAX_MASTER_NAME_LENGTH, MAX_NODE_NAME_LENGTH
+from kybern.errors import UserError
+from kybern.host import installer
+from kybern.struct import replace
+
+DEFAULT_MASTERS = 3
+# Seconds: between machines, whose leases must agree; and against this computer, which must accept new certificates.
+MAX_CLOCK_SKEW, MAX_CLIENT_CLOCK_SKEW = 30.0, 240.0
+MIN_FREE_DISK = 2 << 30
+_MIN_RELEASES = {"debian": (12,), "ubuntu": (22, 4)}
+# In the order of preference. The last is that of carrier-grade NAT and of Tailscale.
+_PRIVATE = (("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"), ("100.64.0.0/10",))
+_RESET = "`sudo kybern reset` there removes that, with its data"
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    """A rule that a machine breaks."""
+
+    host: str
+    problem: str
+    remedy: str = ""
+
+
+class RefusedError(UserError):
+    """Some machines are unfit, so none was changed."""
+
+    def __init__(self, refusals: Iterable[Refusal]) -> None:
+        self.refusals = list(dict.fromkeys(refusals))
+        lines = (f"\n  {r.host}: {r.problem}" + f"\n    {r.remedy}" * bool(r.remedy) for r in self.refusals)
+        super().__init__(f"nothing was changed, because:{''.join(lines)}")
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """A machine of the file, with what was found on it."""
+
+    name: str
+    host: Host
+    facts: Facts
+
+    @property
+    def is_master(self) -> bool:
+        """Whether it is to be a master."""
+        return self.host.role == MASTER
+
+    @property
+    def member(self) -> Membership | None:
+        """Its place in the cluster, if it has joined."""
+        return self.facts.membership if self.facts.is_member else None
+
+    @property
+    def joins(self) -> bool:
+        """Whether it has yet to get its role, or to get it at another address."""
+        return self.member is None or self.member.role != self.host.role or self.moves
+
+    @property
+    def moves(self) -> bool:
+        """Whether it is a node that has lost its address. It joins again at another, and keeps its data."""
+        return self.member is not None and self.member.role == NODE and self.member.address_gone
+
+
+class Action(enum.Enum):
+    """What is done to a machine."""
+
+    INSTALL = enum.auto()
+    START = enum.auto()
+    MOVE_API = enum.auto()
+    INIT = enum.auto()
+    JOIN_MASTER = enum.auto()
+    JOIN_NODE = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """An action on a machine. A master also serves the API at `api_address`, where the user's computer reaches it."""
+
+    action: Action
+    machine: Machine
+    address: str = ""
+    api_address: str = ""
+    # The first master creates the cluster with this endpoint; a node from outside joins through it.
+    endpoint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The steps in their order, and what the user should know."""
+
+    steps: Sequence[Step]
+    # Every machine's address in the cluster.
+    addresses: Mapping[str, str]
+    # For a new cluster, beside those of the file.
+    settings: Mapping[str, str]
+    notes: Sequence[str]
+
+
+def describe(inventory: Inventory, facts: Mapping[str, Facts], version: str, masters: int = 0) -> list[Machine]:
+    """The machines, each with a name and a role. New ones become masters until there are `masters`; 0 is the default.
+
+    Raises:
+        RefusedError: when one is unfit for that, or for a client of this `version`.
+    """
+    roles = _roles(inventory, facts, masters)
+    machines = [
+        Machine(_name(key, facts[key]), replace(host, role=roles[key]), facts[key])
+        for key, host in inventory.hosts.items()
+    ]
+    refusals = [
+        *_duplicates(machines),
+        *(refusal for machine in machines if machine.joins for refusal in _unfit(machine, inventory, machines)),
+        *(refusal for machine in machines for refusal in _contradictions(machine)),
+        *_of_other_clusters(inventory, machines),
+        *_removed(machines),
+        *_versions(machines, version),
+        *_clocks(machines),
+    ]
+    if not any(machine.is_master for machine in machines) and not refusals:
+        refusals.append(Refusal(machines[0].name, "no machine is a master", "give one `role: master`"))
+    if refusals:
+        raise RefusedError(refusals)
+    return machines
+
+
+def _name(key: str, facts: Facts) -> str:
+    if not isinstance(key, Provisional):
+        return key
+    return facts.membership.name if facts.membership else facts.hostname.partition(".")[0].lower()
+
+
+def _roles(inventory: Inventory, facts: Mapping[str, Facts], wanted: int) -> dict[str, str]:
+    roles = {key: host.role or getattr(facts[key].membership, "role", "") for key, host in inventory.hosts.items()}
+    undecided = [key for key, role in roles.items() if not role]
+    present = list(roles.values()).count(MASTER)
+    if wanted > present + len(undecided):
+        raise UserError(
+            f"--masters {wanted}: there are only {present + len(undecided)} masters and new machines",
+            "a node becomes a master when you change its role in the cluster file",
+        )
+    if 0 < wanted < present:
+        raise UserError(f"--masters {wanted}: there are {present} already", "`kybern cluster remove` takes one out")
+    if not wanted:
+        # Two masters survive no more losses than one.
+        wanted = DEFAULT_MASTERS if present + len(undecided) >= DEFAULT_MASTERS else 1
+    return roles | {key: MASTER if n < wanted - present else NODE for n, key in enumerate(undecided)}
+
+
+def _duplicates(machines: Sequence[Machine]) -> Iterator[Refusal]:
+    for number, machine in enumerate(machines):
+        ssh, own = machine.host.ssh, machine.facts
+        for earlier in machines[:number]:
+            other = earlier.facts
+            if (own.machine_id, own.boot_id, own.addresses) == (other.machine_id, other.boot_id, other.addresses):
+                remedy = f"list each machine once; to reach it another way from now on: {earlier.name}={ssh}"
+                yield Refusal(ssh, f"it is the same machine as {earlier.host.ssh}", remedy)
+                break
+            if machine.name == earlier.name:
+                remedy = f"give it another in the cluster: NAME={ssh}"
+                yield Refusal(ssh, f"it has the same name as {earlier.host.ssh}, {machine.name}", remedy)
+                break
+
+
+def _unfit(machine: Machine, inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
+    ssh, facts = machine.host.ssh, machine.facts
+    try:
+        limit = MAX_MASTER_NAME_LENGTH if machine.is_master else MAX_NODE_NAME_LENGTH
+        if cluster_file.check_name("its name", machine.name, limit) == "localhost":
+            yield Refusal(ssh, "its name is localhost", f"give it another in the cluster: NAME={ssh}")
+    except UserError as error:
+        yield Refusal(ssh, str(error), f"give it another in the cluster: NAME={ssh}")
+    release = tuple(map(int, re.findall(r"\d+", facts.release)))
+    too_old = bool(release) and release < _MIN_RELEASES.get(facts.system, ())
+    if too_old or "apt" not in facts.flags or not {facts.system, *facts.like} & _MIN_RELEASES.keys():
+        system = f"{facts.system or 'an unknown system'} {facts.release}".strip()
+        yield Refusal(ssh, f"it runs {system}", "Kybern needs Debian 12 or Ubuntu 22.04, or later")
+        return
+    if facts.architecture not in ("amd64", "arm64"):
+        yield Refusal(ssh, f"its system is for {facts.architecture}", "install one for amd64 or arm64")
+    if "systemd" not in facts.flags:
+        yield Refusal(ssh, "systemd does not run there", "Kybern's daemons are systemd units")
+    if facts.free_disk < MIN_FREE_DISK and not facts.version:
+        remedy = f"/opt and /var/lib need {MIN_FREE_DISK >> 30} GiB"
+        yield Refusal(ssh, f"only {facts.free_disk >> 20} MiB of its disk are free", remedy)
+    ports = _ports(machines)
+    needed = {*_master_ports(ports) * machine.is_master, *[ports.agent] * (facts.membership is None)}
+    if taken := sorted(needed & facts.listening):
+        remedy = "`sudo ss -ltnp` there shows them; is it in another Kubernetes cluster?"
+        yield Refusal(ssh, f"other programs listen on {_numbers('port', taken)}", remedy)
+    if facts.rivals:
+        remedy = f"uninstall that and reboot, or at least: sudo systemctl disable --now {' '.join(facts.rivals)}"
+        yield Refusal(ssh, f"another Kubernetes starts at boot there: {', '.join(facts.rivals)}", remedy)
+    if facts.membership is None and facts.flags & {"store_data", "store-enabled", "node-enabled"}:
+        yield Refusal(ssh, "it has the remains of an earlier cluster", _RESET)
+    if not candidates(machine, inventory):
+        wish = machine.host.address or inventory.network
+        problem = f"it has no address {'in ' * ('/' in wish)}{wish}" if wish else "it has no IPv4 address"
+        yield Refusal(ssh, problem, f"its interfaces have {', '.join(facts.addresses)}" if facts.addresses else "")
+    # The installer's own rules, which it could apply only once Python is there.
+    found = installer.HostFacts(
+        runtime=inventory.runtime or installer.DOCKER,
+        controllers=facts.controllers,
+        docker_snap="docker_snap" in facts.flags,
+        programs=facts.flags & {"dockerd"},
+    )
+    yield from (Refusal(ssh, p.text, p.remedy) for p in installer.preflight_checks(found, node=True) if p.fatal)
+
+
+def _contradictions(machine: Machine) -> Iterator[Refusal]:
+    """Where the file differs from a member in a way that only leaving the cluster can change."""
+    if (member := machine.member) is None:
+        return
+    remedy = "correct the cluster file; or remove the machine with `kybern cluster remove`, and add it again"
+    if member.name != machine.name:
+        yield Refusal(machine.host.ssh, f"it has joined as {member.name}, not as {machine.name}", remedy)
+    if member.role == MASTER and not machine.is_master:
+        yield Refusal(machine.host.ssh, "it is a master, and the cluster file makes it a node", remedy)
+    if machine.host.address not in ("", member.address) and not machine.moves:
+        yield Refusal(machine.host.ssh, f"it has joined at {member.address}, not at {machine.host.address}", remedy)
+    if member.address_gone and member.role == MASTER:
+        otherwise = f"`kybern cluster remove {member.name}`, and add it again"
+        if len(member.masters) == 1:
+            otherwise = "`sudo kybern master set-address ADDRESS` there"
+        problem = f"it is a master at {member.address}, and none of its interfaces has that address"
+        yield Refusal(machine.host.ssh, problem, f"give it that address again; or run {otherwise}")
+
+
+def _removed(machines: Sequence[Machine]) -> Iterator[Refusal]:
+    """Masters that were taken out while they were away."""
+    masters = [(m, m.member) for m in machines if m.member and m.member.role == MASTER]
+    for machine, own in masters:
+        views = [other.masters for _, other in masters if other is not own and other.is_same_cluster(own)]
+        if views and not any(own.name in view for view in views):
+            remedy = f"if it was removed with --gone, it still has its place in the cluster: {_RESET}"
+            yield Refusal(machine.host.ssh, f"the other masters know no master {own.name}", remedy)
+
+
+def own_cluster(name: str, machines: Sequence[Machine]) -> Membership | None:
+    """The cluster that the machines are to form, as one of its masters sees it; None if there is none yet.
+
+    It is that of the first master, which is where a cluster is created. If that machine was reinstalled, it is the one
+    that knows it. Any other is somebody else's, even if it has the same name.
+    """
+    first = next((machine.name for machine in machines if machine.is_master), "")
+    masters = (m.member for m in machines if m.member is not None and m.member.role == MASTER)
+    return next((member for member in masters if member.cluster == name and first in member.masters), None)
+
+
+def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
+    name = inventory.name
+    own = own_cluster(name, machines)
+    for machine in machines:
+        found = machine.facts.membership
+        if found is None or (own is not None and found.is_same_cluster(own)):
+            continue
+        if own is not None and found.cas & own.cas:
+            # Joining it without being asked would let a drill take the machines of the original.
+            problem = "its cluster and the first master's share a CA, but one of them was restored from a backup"
+            remedy = (
+                "list the machines of one cluster only. If its cluster is gone, run `sudo kybern token create` "
+                "on the first master, and on this machine the printed command with --force"
+            )
+            yield Refusal(machine.host.ssh, problem, remedy)
+            continue
+        # All that an interrupted `kybern init` has left.
+        if own is None and not found.complete and list(found.masters) == [machine.name]:
+            continue
+        masters = ", ".join(f"{master} ({address})" for master, address in found.masters.items())
+        option = f" with --name {found.cluster}" * (found.cluster != name)
+        remedy = f"to work on that cluster, list its masters first{option}; {_RESET}"
+        yield Refusal(
+            machine.host.ssh, f"it is in another cluster, {found.cluster}, with the masters {masters}", remedy
+        )
+    if own is not None and inventory.endpoint not in ("", own.endpoint):
+        remedy = "another comes only with a new cluster: `kybern backup restore --endpoint` makes one from a backup"
+        yield Refusal(
+            "endpoint", f"the cluster was created with {own.endpoint}, and its certificates name that", remedy
+        )
+    if own is not None and any(machine.joins for machine in machines):
+        views = [set(m.member.masters) for m in machines if m.member and m.member.role == MASTER]
+        for master in sorted(set.intersection(*views) - {m.member.name if m.member else m.name for m in machines}):
+            remedy = f"list it too; if it is gone for good: kybern cluster remove {master} --gone"
+            yield Refusal(master, f"it is a master of the cluster {name}, but not among the machines", remedy)
+
+
+def _versions(machines: Sequence[Machine], version: str) -> Iterator[Refusal]:
+    other = next((m for m in machines if m.member and m.facts.version != version), None)
+    if other is not None and any(machine.joins for machine in machines):
+        problem = (
+            f"it runs Kybern {other.facts.version or 'of an unknown version'}, and new machines would get {version}"
+        )
+        yield Refusal(other.host.ssh, problem, "run `kybern cluster upgrade` first, or use that version here")
+
+
+def _clocks(machines: Sequence[Machine]) -> Iterator[Refusal]:
+    if not any(machine.joins for machine in machines):
+        return
+    # Of two machines, the one that agrees with this computer is taken to be right.
+    offsets = [machine.facts.clock_offset for machine in machines]
+    usual = min(statistics.median_low(offsets), statistics.median_high(offsets), key=abs)
+    for machine in machines:
+        if abs(skew := machine.facts.clock_offset - usual) > MAX_CLOCK_SKEW:
+            problem = f"its clock is {abs(skew):.0f} s {'ahead of' if skew > 0 else 'behind'} the others"
+            yield Refusal(machine.host.ssh, problem, "there: sudo apt-get install systemd-timesyncd, or chrony")
+    if abs(usual) > MAX_CLIENT_CLOCK_SKEW:
+        problem = f"its clock is {abs(usual):.0f} s {'behind' if usual > 0 else 'ahead of'} the machines'"
+        yield Refusal("this computer", problem, "set the clock that is wrong: certificates depend on it")
+
+
+def _ports(machines: Sequence[Machine]) -> Ports:
+    known = next((machine.member.ports for machine in machines if machine.member), {})
+    return replace(Ports(), **{name: port for name, port in known.items() if name in msgspec.to_builtins(Ports())})
+
+
+def _master_ports(ports: Ports, *, for_node: bool = False) -> tuple[int, ...]:
+    return (ports.rest, ports.grpc, ports.join) + (ports.store, ports.peers) * (not for_node)
+
+
+def _rank(address: str) -> int:
+    """Lower for a more private address."""
+    matches = (n for n, ranges in enumerate(_PRIVATE) if any(IPv4Address(address) in IPv4Network(r) for r in ranges))
+    return next(matches, len(_PRIVATE))
+
+
+def candidates(machine: Machine, inventory: Inventory) -> list[str]:
+    """The addresses that a machine may have in the cluster, the best first."""
+    if machine.member is not None and not machine.moves:
+        return [machine.member.address]
+    network = IPv4Network(inventory.network or "0.0.0.0/0", strict=False)
+    if machine.host.address:
+        network = IPv4Network(machine.host.address)
+    addresses = [address for address in machine.facts.addresses if IPv4Address(address) in network]
+    # A node behind NAT has no address in the masters' network, and needs none.
+    if not (addresses or machine.is_master or machine.host.address):
+        addresses = list(machine.facts.addresses)
+    # In the same order on every machine, so that they choose the same of two private networks.
+    return sorted(addresses, key=lambda address: (_rank(address), address))
+
+
+def _dials(master: Machine, address: str, machines: Sequence[Machine]) -> list[Dial]:
+    """The connections that must work for a master to have an address, unless they have worked before."""
+    # Its daemons would not answer.
+    if not master.joins and master.member is not None and master.member.stopped:
+        return []
+    ports = _ports(machines)
+    callers = (machine for machine in machines if machine is not master and (machine.joins or master.joins))
+    return [
+        Dial(c.name, master.name, address, p) for c in callers for p in _master_ports(ports, for_node=not c.is_master)
+    ]
+
+
+def _endpoint(inventory: Inventory, machines: Sequence[Machine]) -> str:
+    """The way to the masters for nodes outside their network, as on EC2; empty if there is none.
+
+    Their certificates must cover it, so a cluster has it from the start or not at all.
+    """
+    if (own := own_cluster(inventory.name, machines)) is not None:
+        return own.endpoint * (urlsplit(own.endpoint).hostname not in own.masters.values())
+    first = next(machine.facts for machine in machines if machine.is_master)
+    is_public = (
+        bool(first.dialed) and _rank(first.dialed) == len(_PRIVATE) and not IPv4Address(first.dialed).is_loopback
+    )
+    behind_nat = is_public and first.dialed not in first.addresses
+    return inventory.endpoint or f"https://{first.dialed}:{Ports().rest}" * behind_nat
+
+
+def _endpoint_dials(inventory: Inventory, machines: Sequence[Machine]) -> list[Dial]:
+    host, ports = urlsplit(_endpoint(inventory, machines)).hostname, _ports(machines)
+    nodes = (machine for machine in machines if machine.joins and not machine.is_master)
+    return [Dial(node.name, "", host, port) for node in nodes for port in (ports.grpc, ports.join) if host]
+
+
+def survey(inventory: Inventory, machines: Sequence[Machine]) -> Survey:
+    """The connections to try."""
+    masters = [machine for machine in machines if machine.is_master]
+    dials = [d for master in masters for a in candidates(master, inventory) for d in _dials(master, a, machines)]
+    dials += _endpoint_dials(inventory, machines)
+    ports = _master_ports(_ports(machines))
+    return Survey(dials, {master.name: ports for master in masters if master.joins and dials})
+
+
+def plan(
+    inventory: Inventory,
+    machines: Sequence[Machine],
+    reach: Reach,
+    version: str,
+    stored: Mapping[str, Any] | None = None,
+) -> Plan:
+    """The steps that make the machines match the file. There are none if they do. `stored` are the settings in force.
+
+    Raises:
+        RefusedError: when machines do not reach each other, or an address is one that the cluster gives out.
+    """
+    addresses: dict[str, str] = {}
+    refusals: list[Refusal] = []
+    detours = _endpoint_dials(inventory, machines)
+    have_detour = {dial.caller for dial in detours} - {dial.caller for dial in detours if dial not in reach}
+    outsiders: set[str] = set()
+    for master in (machine for machine in machines if machine.is_master):
+        addresses[master.name] = _master_address(master, inventory, machines, reach)
+        failed = [dial for dial in _dials(master, addresses[master.name], machines) if dial not in reach]
+        outsiders |= have_detour & {dial.caller for dial in failed}
+        refusals += _closed(master, [dial for dial in failed if dial.caller not in have_detour])
+    for node in (machine for machine in machines if not machine.is_master):
+        # The address from which it reaches a master is also the one that NAT leaves it.
+        sources = [
+            s for d, s in reach.items() if d.caller == node.name and d.address == addresses.get(d.master, d.address)
+        ]
+        own = candidates(node, inventory)
+        addresses[node.name] = next((address for address in own if address in sources), own[0])
+    if refusals := refusals or list(_unusable(inventory, machines, addresses)):
+        raise RefusedError(refusals)
+    own_settings = stored or getattr(own_cluster(inventory.name, machines), "settings", None)
+    is_public = len(machines) > 1 and any(_rank(address) == len(_PRIVATE) for address in addresses.values())
+    settings = {"pod_transport": "wireguard"} if is_public and own_settings is None else {}
+    transport = {**(own_settings or settings), **inventory.settings}.get("pod_transport", "auto")
+    port = (own_settings or {}).get("wireguard_port")
+    port = cluster_file.parse_settings(inventory.assignments(), wireguard_port=port).wireguard_port
+    if (is_public or outsiders) and transport in ("auto", "wireguard"):
+        _require_wireguard_port(machines, port)
+    notes = list(_notes(machines, version, transport if is_public or outsiders else "", port))
+    endpoint = _endpoint(inventory, machines) if outsiders else inventory.endpoint
+    notes += [f"{name} reaches the masters only through {urlsplit(endpoint).hostname}." for name in sorted(outsiders)]
+    notes += _outside_network(inventory, machines, addresses)
+    steps = [
+        dataclasses.replace(step, endpoint=endpoint)
+        if step.action is Action.INIT or step.machine.name in outsiders
+        else step
+        for step in _steps(machines, addresses)
+    ]
+    return Plan(steps, addresses, settings, notes)
+
+
+def _outside_network(inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[str]:
+    for machine in (m for m in machines if inventory.network and not m.host.address):
+        network = IPv4Network(inventory.network, strict=False)
+        if IPv4Address(address := addresses[machine.name]) in network:
+            continue
+        if machine.joins:
+            yield f"{machine.name} has no address in {inventory.network}, and uses {address}."
+        elif any(IPv4Address(own) in network for own in machine.facts.addresses):
+            yield f"{machine.name} keeps its address {address}: the network {inventory.network} is for new machines."
+
+
+def _require_wireguard_port(machines: Sequence[Machine], port: int) -> None:
+    """A VPN of the user's is likely to have the same port."""
+    if taken := [m for m in machines if m.facts.membership is None and port in m.facts.udp_ports]:
+        remedy = f"the pods' WireGuard can have another: --set wireguard_port={port + 1}"
+        raise RefusedError(Refusal(m.host.ssh, f"another program has UDP port {port}", remedy) for m in taken)
+
+
+def _master_address(master: Machine, inventory: Inventory, machines: Sequence[Machine], reach: Reach) -> str:
+    """The best address that all others reach; if there is none, the one that comes closest."""
+    own = candidates(master, inventory)
+    if len(machines) == 1:
+        # Nothing proves that a private address leads anywhere.
+        return _front_address(master.facts) if _front_address(master.facts) in own else own[0]
+    return min(own, key=lambda address: sum(dial not in reach for dial in _dials(master, address, machines)))
+
+
+def _front_address(facts: Facts) -> str:
+    """The address of the interface that leads to the user's computer."""
+    return facts.arrives_at if facts.arrives_at in facts.addresses else facts.addresses[0]
+
+
+def _closed(master: Machine, failed: Sequence[Dial]) -> Iterator[Refusal]:
+    callers: dict[tuple[int, ...], list[str]] = {}
+    for caller in dict.fromkeys(dial.caller for dial in failed):
+        callers.setdefault(tuple(sorted(d.port for d in failed if d.caller == caller)), []).append(caller)
+    remedy = (
+        "a master needs an address on one of its interfaces that all machines reach; open the ports in the firewall"
+    )
+    if not master.joins:
+        remedy = "open the ports in the firewall; machines outside a private network of the masters need a VPN into it"
+    elif all(len(ports) >= len(_master_ports(Ports(), for_node=True)) for ports in callers):
+        remedy += ". One behind NAT can only be a node: list it last, and give fewer --masters"
+    if "ufw" in master.facts.flags:
+        remedy = "ufw is enabled there: sudo ufw allow from ADDRESS, for each machine and for the pods' 10.244.0.0/16"
+    for ports, names in callers.items():
+        problem = f"{', '.join(names)} cannot connect to {failed[0].address} on TCP {_numbers('port', ports)}"
+        yield Refusal(master.host.ssh, problem, remedy)
+
+
+def _unusable(inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[Refusal]:
+    joining = [machine for machine in machines if machine.joins]
+    if not joining:
+        return
+    if (own := own_cluster(inventory.name, machines)) is None:
+        settings = cluster_file.parse_settings(inventory.assignments(), name=inventory.name)
+        cluster_file.check_new(ClusterFile("https://localhost", {}, settings), ())
+    else:
+        ranges = {field: own.settings.get(field) for field in ("pod_cidr", "service_cidr", "virtual_address")}
+        settings = cluster_file.parse_settings([], **ranges)
+    nodes = {machine.name for machine in machines if not machine.is_master}
+    for machine in joining:
+        address = addresses[machine.name]
+        try:
+            cluster_file.check_host(ClusterFile("", {}, settings), "its address", address)
+        except UserError as error:
+            remedy = (
+                "--network chooses another; a new cluster can have other ranges: --set pod_cidr=... service_cidr=..."
+            )
+            yield Refusal(machine.host.ssh, str(error), remedy)
+        else:
+            yield from _diverted(machine, (settings.pod_cidr, settings.service_cidr))
+        # Two homes may well have the same network. The masters, which see the NATs, have the last word.
+        may_share = nodes if machine.name in nodes and _rank(address) < len(_PRIVATE) else {machine.name}
+        if twin := next((name for name, at in addresses.items() if at == address and name not in may_share), ""):
+            yield Refusal(machine.host.ssh, f"{twin} has its address too, {address}", "each machine needs its own")
+
+
+def _diverted(machine: Machine, ranges: Sequence[str]) -> Iterator[Refusal]:
+    """A route of a new machine that would take packets away from the cluster, as flannel and Calico leave them."""
+    for network, link in machine.facts.routes.items() if machine.facts.membership is None else ():
+        if own := next((r for r in ranges if IPv4Network(network, strict=False).subnet_of(IPv4Network(r))), ""):
+            remedy = "reboot it if another Kubernetes has left that; a new cluster can have --set pod_cidr=..."
+            yield Refusal(machine.host.ssh, f"it routes {network} to {link}, and the cluster uses {own}", remedy)
+            return
+
+
+def _steps(machines: Sequence[Machine], addresses: Mapping[str, str]) -> list[Step]:
+    steps = [Step(Action.INSTALL, machine) for machine in machines if machine.member is None]
+    steps += [Step(Action.START, m) for m in machines if m.member and m.member.stopped and not m.moves]
+    for machine in (machine for machine in machines if machine.member and machine.member.lost_api_address):
+        if (front := _front_address(machine.facts)) != addresses[machine.name]:
+            steps.append(Step(Action.MOVE_API, machine, api_address=front))
+    exists = any(machine.member for machine in machines)
+    for machine in (machine for machine in machines if machine.joins and machine.is_master):
+        address, front = addresses[machine.name], _front_address(machine.facts)
+        steps.append(Step(Action.JOIN_MASTER if exists else Action.INIT, machine, address, front * (front != address)))
+        exists = True
+    nodes = (machine for machine in machines if machine.joins and not machine.is_master)
+    return steps + [Step(Action.JOIN_NODE, node, addresses[node.name]) for node in nodes]
+
+
+def _notes(machines: Sequence[Machine], version: str, public_transport: str, wireguard_port: int) -> Iterator[str]:
+    if others := [machine.name for machine in machines if machine.member and machine.facts.version != version]:
+        yield f"This client is {version}, unlike {', '.join(others)}: `kybern cluster upgrade` installs it there."
+    for machine in machines:
+        if machine.member and machine.moves:
+            yield f"{machine.name} has lost its address {machine.member.address}, so it joins again. It keeps its data."
+    if not any(machine.joins for machine in machines) or len(machines) == 1:
+        return
+    if not public_transport:
+        yield "The machines reach each other at private addresses."
+    elif public_transport in ("wireguard", "auto"):
+        yield f"Pod traffic crosses a public network, so WireGuard encrypts it. That needs UDP port {wireguard_port}."
+    else:
+        yield f"Pod traffic crosses a public network, and with pod_transport={public_transport} it is not encrypted."
+    for machine_id in dict.fromkeys(machine.facts.machine_id for machine in machines):
+        if len(clones := [m.name for m in machines if m.facts.machine_id == machine_id != ""]) > 1:
+            # Kybern does not depend on it: it sets its links' MAC addresses, and tells machines apart by more.
+            yield (
+                f"{', '.join(clones)} have the same machine ID, so DHCP may give them the same address. For a new one: "
+                "rm -f /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup; reboot"
+            )
+    count = sum(machine.is_master for machine in machines)
+    if count % 2 == 0:
+        yield f"{count} masters survive no more losses than {count - 1}; use an odd number."
+    elif count == 1:
+        yield "The cluster has one master, and its API stops when that does. Three masters survive the loss of one."
+
+
+def check_against(state: ClusterStatus, machines: Sequence[Machine]) -> None:
+    """Compare new machines with what the running cluster has, which may be more than the file lists.
+
+    Raises:
+        RefusedError: when the name of one is in use.
+    """
+    running = {row.name: row.address for row in state.daemons if row.kind != "address" and row.state == "Serving"}
+    new = (m for m in machines if m.facts.membership is None and m.name in running)
+    # With its own address, it is the machine itself, which another run has added meanwhile.
+    if taken := [m for m in new if running[m.name].partition(":")[0] not in m.facts.addresses]:
+        raise RefusedError(
+            Refusal(
+                m.host.ssh, f"another machine runs as {m.name}, at {running[m.name]}", f"name it: NAME={m.host.ssh}"
+            )
+            for m in taken
+        )
+
+
+def _numbers(noun: str, numbers: Sequence[int]) -> str:
+    return f"{noun}{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"

@@ -1,0 +1,231 @@
+"""Connects to machines with the system's `ssh`, so that the user's configuration, agent and jump hosts apply.
+
+Each machine gets one connection, which all scripts share, so ssh and sudo ask their questions once. It is a child of
+this process and ends with it; one that persisted could outlive a reinstallation of the machine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import re
+import shlex
+import tempfile
+from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from kybern import command
+from kybern.admin.fleet.shell import HostError, Shell, terminate
+from kybern.errors import UserError
+
+_DESTINATION = re.compile(
+    r"(?:ssh://)?(?:(?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>[0-9]{1,5}))?", re.ASCII
+)
+# Given first, these win over the user's configuration, which may be meant for a terminal.
+_OPTIONS = (
+    "RequestTTY=no", "RemoteCommand=none", "ClearAllForwardings=yes", "PermitLocalCommand=no", "LogLevel=ERROR",
+    "ControlPersist=no", "ConnectTimeout=20", "ServerAliveInterval=15", "ServerAliveCountMax=4",
+)  # fmt: skip
+_LOGIN_TIMEOUT = 90.0
+# sshd, as a jump host, drops connections beyond ten that have not logged in yet.
+_MAX_PARALLEL_LOGINS = 8
+_MAX_PASSWORD_ATTEMPTS = 3
+_GREETING = "kybern-connected"
+# It keeps the connection open until its standard input ends.
+_GREET = (
+    'if [ "$(id -u)" = 0 ]; then r=root; elif sudo -k -n true >/dev/null 2>&1; then r=sudo; '
+    "elif LC_ALL=C sudo -k -n true 2>&1 | grep -q have.a.tty; then r=tty; "
+    "elif command -v sudo >/dev/null; then r=password; else r=none; fi; "
+    f"echo; echo {_GREETING} $r $SSH_CONNECTION; exec cat >/dev/null"
+)
+_NO_ANSWER = ("timed out", "Could not resolve", "Connection refused", "No route", "unreachable")
+# What ssh says when no answer of the user would help.
+_HOPELESS = (*_NO_ANSWER, "HAS CHANGED")
+
+
+class UnreachableError(HostError):
+    """No sshd answers at a machine's address."""
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """Whom ssh logs in as, and where. What is empty is left to its configuration."""
+
+    host: str
+    user: str = ""
+    port: int = 0
+
+    @classmethod
+    def parse(cls, text: str) -> Destination:
+        """`[USER@]HOST[:PORT]`. The host may be an alias, or an IPv6 address; with a port, that goes into brackets.
+
+        Raises:
+            UserError: for anything else. ssh would hand some characters to a shell, or take them for an option.
+        """
+        user, at, host = text.rpartition("@")
+        with contextlib.suppress(ValueError):
+            text = f"{user}{at}[{ipaddress.IPv6Address(host)}]"
+        match = _DESTINATION.fullmatch(text)
+        if match is None or not 0 < int(match["port"] or 22) < 65536:
+            raise UserError(f"{text!r} is not a machine for ssh: write [USER@]HOST[:PORT], such as root@203.0.113.7")
+        return cls(match["host"].strip("[]"), match["user"] or "", int(match["port"] or 0))
+
+    def arguments(self) -> list[str]:
+        """For the command line of ssh."""
+        return [*["-l", self.user] * bool(self.user), *["-p", str(self.port)] * bool(self.port), self.host]
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """How to log in. `ask_password` is None if there is no terminal; ssh then asks nothing either."""
+
+    identity: str = ""
+    accept_host_keys: bool = False
+    sudo_password: str = ""
+    ask_password: Callable[[str], str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Connections:
+    """By name: the machines that were reached, and why the others were not."""
+
+    shells: dict[str, Shell]
+    failures: dict[str, HostError]
+
+
+@contextlib.asynccontextmanager
+async def connect(destinations: Mapping[str, Destination], login: Login) -> AsyncIterator[Connections]:
+    """Log in to all machines at once; then, one after the other, to those at which ssh or sudo has a question.
+
+    Raises:
+        UserError: when there is no ssh.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+        # Not $TMPDIR: the path of a socket has about 100 characters at most.
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kybern-ssh-", dir="/tmp")))
+        limit = asyncio.Semaphore(_MAX_PARALLEL_LOGINS)
+        sockets = {name: folder / str(number) for number, name in enumerate(destinations)}
+
+        async def attempt(name: str, *, interactive: bool = False) -> tuple[Shell, str] | HostError:
+            try:
+                async with limit:
+                    return await _log_in(stack, name, destinations[name], login, sockets[name], interactive=interactive)
+            except HostError as error:
+                return error
+
+        result, password = Connections({}, {}), login.sudo_password
+        for name, first in zip(destinations, await asyncio.gather(*map(attempt, destinations)), strict=True):
+            may_help = isinstance(first, HostError) and not any(text in str(first) for text in _HOPELESS)
+            outcome = await attempt(name, interactive=True) if may_help and login.ask_password else first
+            if isinstance(outcome, HostError):
+                result.failures[name] = outcome
+                continue
+            shell, privilege = outcome
+            try:
+                password = await _become_root(shell, privilege, login, password)
+                result.shells[name] = shell
+            except HostError as error:
+                result.failures[name] = error
+        yield result
+
+
+async def _log_in(
+    stack: contextlib.AsyncExitStack,
+    name: str,
+    destination: Destination,
+    login: Login,
+    socket: Path,
+    *,
+    interactive: bool,
+) -> tuple[Shell, str]:
+    """Open the shared connection; returns its shell, and how the user becomes root."""
+    options = [*_OPTIONS, f"ControlPath={socket}", *["StrictHostKeyChecking=accept-new"] * login.accept_host_keys]
+    ssh = ["ssh", *(f"-o{option}" for option in options)]
+    if login.identity:
+        # An agent with many keys would use up the attempts that sshd allows.
+        ssh += ["-i", login.identity, "-oIdentitiesOnly=yes"]
+    batch, target = ["-oBatchMode=yes"], destination.arguments()
+    arguments = [*ssh, "-oControlMaster=yes", *batch * (not interactive), *target, shlex.join(["sh", "-c", _GREET])]
+    errors, pipe = socket.with_suffix(".log"), asyncio.subprocess.PIPE
+    try:
+        with errors.open("wb") as log:
+            # BatchMode does not reach the ssh for a jump host; without a terminal that cannot ask either.
+            process = await asyncio.create_subprocess_exec(
+                *arguments, stdin=pipe, stdout=pipe, stderr=log, start_new_session=not interactive
+            )
+    except FileNotFoundError as error:
+        raise UserError("there is no ssh on this computer", "install OpenSSH's client") from error
+    stack.push_async_callback(_hang_up, process)
+    assert process.stdout is not None  # noqa: S101 - it is a pipe
+    said = []
+    try:
+        async with asyncio.timeout(None if interactive else _LOGIN_TIMEOUT):
+            async for line in process.stdout:
+                words = line.decode(errors="replace").split()
+                if words[:1] == [_GREETING]:
+                    shell = Shell(name, (*ssh, "-oControlMaster=no", *batch, *target), arrives_at="".join(words[4:5]))
+                    shell.hostname = await _hostname(destination)
+                    return shell, words[1]
+                said.append(" ".join(words))
+    except TimeoutError:
+        raise HostError(
+            f"{name}: the login timed out", "does the user's shell wait for input when it starts?"
+        ) from None
+    await process.wait()
+    raise _login_error(name, destination, login, [*said, *errors.read_text(errors="replace").splitlines()])
+
+
+async def _hang_up(process: asyncio.subprocess.Process) -> None:
+    terminate(process)
+    if process.stdin is not None:
+        process.stdin.close()
+    await process.wait()
+
+
+async def _hostname(destination: Destination) -> str:
+    settings = (await command.run_async(["ssh", "-G", *destination.arguments()], check=False)).stdout
+    match = re.search(r"^hostname (\S+)$", settings, re.MULTILINE)
+    return match[1] if match else destination.host
+
+
+def _login_error(name: str, destination: Destination, login: Login, lines: list[str]) -> HostError:
+    text, typed = " ".join(lines), shlex.join(destination.arguments())
+    if "HAS CHANGED" in text:
+        remedy = f"if you have reinstalled that machine, `ssh {typed}` shows how to remove the old key"
+        # It may be that of a jump host.
+        whose = re.search(r"Host key for (\S+) has changed", text)
+        return HostError(f"{name}: the host key {f'of {whose[1]} ' if whose else ''}HAS CHANGED", remedy)
+    if "Host key verification failed" in text and login.accept_host_keys:
+        # The options of ssh's command line do not apply to a jump host.
+        return HostError(f"{name}: the host key of its jump host is not known", f"`ssh {typed} true` asks for it")
+    if "Host key verification failed" in text:
+        remedy = f"check it with `ssh {typed}`, or trust new keys with --accept-host-keys"
+        return HostError(f"{name}: its host key is not known", remedy)
+    last = "; ".join([line.strip() for line in lines if line.strip()][-2:]) or "no answer"
+    remedy = "--identity names a key file, and `ssh-copy-id` installs one" if "Permission denied" in text else ""
+    kind = UnreachableError if any(words in text for words in _NO_ANSWER) else HostError
+    return kind(f"{name}: cannot log in: {last}", remedy or f"`ssh {typed} true` must work")
+
+
+async def _become_root(shell: Shell, privilege: str, login: Login, password: str) -> str:
+    """Let a shell use sudo if it must; returns the password that was last typed."""
+    shell.sudo = privilege != "root"
+    if privilege == "none":
+        raise HostError(f"{shell.name}: the user is not root, and there is no sudo", "log in as root, or install sudo")
+    if privilege == "tty":
+        remedy = "log in as root, or add `Defaults:USER !requiretty` with visudo there"
+        raise HostError(f"{shell.name}: sudo works only on a terminal there (requiretty)", remedy)
+    if privilege != "password":
+        return password
+    ask = None if login.sudo_password else login.ask_password
+    refusal = "it needs a password"
+    for _ in range(_MAX_PASSWORD_ATTEMPTS if ask else 1):
+        # One machine's password goes to another only if the user says so.
+        typed = ask(f"[sudo] password on {shell.name}{' (Enter: the same)' * bool(password)}: ") if ask else ""
+        shell.password = typed or password
+        if shell.password and not (refusal := await shell.refusal_of_sudo()):
+            return shell.password
+    remedy = "the user must be allowed to use sudo; without a terminal, --sudo-password-file gives the password"
+    raise HostError(f"{shell.name}: sudo refuses: {refusal}", remedy)

@@ -1,0 +1,323 @@
+"""Carries out the plan of `kybern cluster up`, and tells the user's kubeconfig how to reach the result."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import shlex
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from kybern.admin.fleet import facts, inventory, kubeconfig, masters, network, package, plan, upgrading
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.plan import Action, Machine, Plan, Refusal, RefusedError, Step
+from kybern.admin.fleet.shell import BusyError, HostError, Report, Shell, on_all
+from kybern.admin.fleet.ssh import Connections, Destination, UnreachableError
+from kybern.admin.host.cluster_status import ClusterStatus
+from kybern.bootstrap.cluster_file import Ports
+from kybern.errors import UserError
+from kybern.struct import replace
+from kybern.version import version
+
+# How often a run starts over because another one has come between.
+_MAX_ATTEMPTS = 4
+# Where the kubeconfig expects a tunnel to a cluster that this computer cannot reach.
+_TUNNEL_PORT = 16443
+_MASTER_DAEMONS: tuple[str, ...] = ("store", "master")
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What the user asks for, and which files may be written."""
+
+    inventory: Inventory
+    file: Path
+    kubeconfigs: Sequence[Path]
+    masters: int = 0
+    dry_run: bool = False
+    # What the file had when the command began.
+    loaded: Inventory | None = None
+
+
+def require_all(connections: Connections) -> None:
+    """Go on only if every machine was reached.
+
+    Raises:
+        RefusedError: naming those that were not.
+    """
+    refusals = []
+    for name, error in connections.failures.items():
+        remedy = error.hint
+        if isinstance(error, UnreachableError) and not isinstance(name, inventory.Provisional):
+            remedy += f". For a new address: kybern cluster up {name}=USER@HOST. If it is gone for good: "
+            remedy += f"kybern cluster remove {name} --gone"
+        refusals.append(Refusal(name, str(error).removeprefix(f"{name}: "), remedy))
+    if refusals:
+        raise RefusedError(refusals)
+
+
+async def up(request: Request, connections: Connections, report: Report) -> None:
+    """Make the machines match the inventory.
+
+    Raises:
+        RefusedError: when a machine is unfit; then nothing is changed.
+        HostError: when a step fails. Another run goes on from there.
+    """
+    require_all(connections)
+    kubeconfig.check_writable(kubeconfig.default_file(kubeconfig.read(request.kubeconfigs)))
+    for attempts_left in range(_MAX_ATTEMPTS - 1, -1, -1):
+        try:
+            return await _attempt(request, connections.shells, report)
+        except BusyError as error:
+            if not attempts_left:
+                raise
+            report(f"{error}; looking again")
+
+
+async def _described(request: Request, by_key: Mapping[str, Shell], report: Report) -> list[Machine]:
+    found = dict(zip(by_key, await on_all(facts.look(shell, report) for shell in by_key.values()), strict=True))
+    return plan.describe(request.inventory, found, version(), request.masters)
+
+
+async def _stored_settings(master: Machine, shell: Shell, wanted: Inventory) -> Mapping[str, object] | None:
+    """None if there is no cluster yet, or it does not answer: it may need the plan's steps first."""
+    if master.member and not master.member.stopped:
+        with contextlib.suppress(HostError):
+            return await masters.settings(shell, wanted)
+    return None
+
+
+async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report) -> None:
+    wanted = request.inventory
+    try:
+        machines = await _described(request, by_key, report)
+    except RefusedError:
+        # One machine may have been looked at before a step of another run, and the next after it.
+        machines = await _described(request, by_key, report)
+    shells = {}
+    for key, machine in zip(wanted.hosts, machines, strict=True):
+        shells[machine.name], by_key[key].name = by_key[key], machine.name
+    wanted = replace(wanted, hosts={machine.name: machine.host for machine in machines})
+    # A master that is in the cluster already, if there is one.
+    guide = min((machine for machine in machines if machine.is_master), key=lambda machine: machine.joins)
+    joins = any(machine.joins for machine in machines)
+    stored = await _stored_settings(guide, shells[guide.name], wanted) if joins else None
+    reach = await network.try_out(plan.survey(wanted, machines), shells)
+    planned = plan.plan(wanted, machines, reach, version(), stored)
+    for line in (*_overview(machines, planned), *planned.notes):
+        report(line)
+    saved = inventory.load(request.file)
+    if saved not in (request.loaded, wanted):
+        raise UserError(f"{request.file} was edited meanwhile, or written by another run", "run this again")
+    if guide.member and joins:
+        state = await masters.status(shells[guide.name])
+        upgrading.require_no_reboots(state)
+        plan.check_against(state, machines)
+    # In the file, a setting that the cluster refuses would fail every later run too.
+    if guide.member and not guide.member.stopped and wanted.settings != (saved or Inventory()).settings:
+        await masters.check_settings(shells[guide.name], wanted)
+    if request.dry_run:
+        for step in planned.steps:
+            report(f"{step.machine.name}: would be {_doing(step)}")
+        report("Nothing was changed.")
+        return
+    # First, so that `kybern cluster up` alone finishes what is interrupted.
+    if saved != wanted:
+        kubeconfig.check_writable(request.file)
+        inventory.save(request.file, wanted)
+        report(f"Wrote {request.file}.")
+    # The file does not get the plan's own settings, or every later run would insist on them.
+    complete = replace(wanted, settings={**planned.settings, **wanted.settings})
+    if planned.steps and wanted.settings and guide.member and not guide.member.stopped:
+        # A new machine may not start without one of them. If the cluster needs the steps first, they are set below.
+        with contextlib.suppress(HostError):
+            await masters.apply_settings(shells[guide.name], (), wanted, report)
+    await _act(planned.steps, complete, shells, shells[guide.name], report)
+    state = await masters.until_serving(shells[guide.name], {m.name: _daemons(m) for m in machines})
+    of_masters = [shells[machine.name] for machine in machines if machine.is_master]
+    changed = await masters.apply_settings(shells[guide.name], of_masters, wanted, report) or bool(planned.steps)
+    report(f"The cluster {wanted.name} is up." if changed else f"The cluster {wanted.name} is up; nothing was changed.")
+    for line in unlisted(state, shells, request.file):
+        report(line)
+    await update_kubeconfig(request.kubeconfigs, wanted.name, machines, planned.addresses, shells, report)
+
+
+def unlisted(state: ClusterStatus, names: Collection[str], file: Path) -> list[str]:
+    """A line for each machine of the cluster that the file does not name. Pure."""
+    others = sorted({row.name for row in state.daemons if row.kind != "address"} - set(names))
+    remedy = "`kybern cluster add` lists it; `sudo kybern reset` on it takes it out."
+    return [f"{name} is in the cluster, but not in {file}. {remedy}" for name in others]
+
+
+def _overview(machines: Sequence[Machine], planned: Plan) -> list[str]:
+    return [
+        f"{m.name}: {m.host.role} at {planned.addresses[m.name]} "
+        f"({m.facts.system.capitalize()} {m.facts.release}, {m.facts.architecture}{', new' * m.joins})"
+        for m in machines
+    ]
+
+
+def _daemons(machine: Machine) -> tuple[str, ...]:
+    """A master that was set up by hand may be no node."""
+    runs_pods = (
+        machine.member is None or "node-enabled" in machine.facts.flags or "kybern-node" in machine.member.stopped
+    )
+    return _MASTER_DAEMONS * machine.is_master + ("node",) * runs_pods
+
+
+def _doing(step: Step) -> str:
+    stopped = step.machine.member.stopped if step.machine.member else ()
+    return {
+        Action.INSTALL: f"installing Kybern {version()}",
+        Action.START: f"starting {', '.join(stopped)}",
+        Action.MOVE_API: f"moving the API to {step.api_address}",
+        Action.INIT: "creating the cluster",
+        Action.JOIN_MASTER: "joining as a master",
+        Action.JOIN_NODE: "joining as a node",
+    }[step.action]
+
+
+def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.Invitation | None = None) -> str:
+    """What a machine runs for a step. It finds the wheel and `token` in its folder. Pure."""
+    machine = step.machine
+    if step.action is Action.START:
+        return shlex.join(["systemctl", "enable", "--now", *(machine.member.stopped if machine.member else ())])
+    if step.action is Action.MOVE_API:
+        old = re.escape(machine.member.lost_api_address if machine.member else "")
+        edit = ["sed", "-i", "--follow-symlinks", rf"s/\b{old}\b/{step.api_address}/", "/etc/kybern/master.yaml"]
+        return f"{shlex.join(edit)}\nsystemctl restart kybern-master"
+    # --force replaces what an interrupted attempt has left; the first line makes sure that it is no more than that.
+    place = ["--force", f"--name={machine.name}", f"--address={step.address}"]
+    if machine.is_master:
+        place += ["--node", *[f"--api-address={step.api_address}"] * bool(step.api_address)]
+    if step.action is Action.INSTALL:
+        command = [
+            "bash",
+            "deploy/install.sh",
+            "--node",
+            *[f"--runtime={wanted.runtime}"] * bool(wanted.runtime),
+            wheel,
+        ]
+    elif invitation is None:
+        settings = (f"--set={assignment}" for assignment in wanted.assignments())
+        command = ["kybern", "init", *place, f"--cluster-name={wanted.name}", "--no-tokens", *settings]
+        command += [f"--endpoint={step.endpoint}"] * bool(step.endpoint)
+    else:
+        command = ["kybern", "join", machine.host.role, *place, "--token-file=token"]
+        _, colon, port = invitation.master.partition(":")
+        master = f"{urlsplit(step.endpoint).hostname}{colon}{port}" if step.endpoint else invitation.master
+        command += [f"--master={master}", f"--ca={invitation.ca}"]
+    # Where a join was interrupted, the installer keeps the old version for an upgrade that will not come.
+    after = "\nrm -rf /opt/kybern.previous" * (step.action is Action.INSTALL)
+    return facts.unless_changed(machine.facts) + shlex.join(command) + after
+
+
+async def _act(
+    steps: Sequence[Step], wanted: Inventory, shells: Mapping[str, Shell], guide: Shell, report: Report
+) -> None:
+    said: set[str] = set()
+
+    def once(line: str) -> None:
+        """Joining repeats the installer's notes."""
+        if line not in said:
+            said.add(line)
+            report(line)
+
+    async def run(step: Step, text: str, files: Mapping[str, bytes] | None = None) -> None:
+        report(f"{step.machine.name}: {_doing(step)}")
+        await shells[step.machine.name].change(text, once, files)
+
+    async def join(joining: Sequence[Step]) -> None:
+        async with masters.invitation(guide, for_master=joining[0].machine.is_master) as invitation:
+            files = {"token": invitation.token.encode()}
+            await on_all(run(step, script(step, wanted, invitation=invitation), files) for step in joining)
+
+    of = {action: [step for step in steps if step.action is action] for action in Action}
+    if of[Action.INSTALL]:
+        wheel = await asyncio.to_thread(package.own_wheel)
+        files = {wheel.name: wheel.data, "deploy/install.sh": wheel.installer()}
+        await on_all(run(step, script(step, wanted, wheel.name), files) for step in of[Action.INSTALL])
+    await on_all(run(step, script(step, wanted)) for step in (*of[Action.START], *of[Action.INIT]))
+    for step in of[Action.MOVE_API]:
+        await run(step, script(step, wanted))
+    # A node's name is given out again only once it is not ready.
+    if moving := [shells[step.machine.name] for step in steps if step.machine.moves]:
+        await on_all(shell.change("systemctl stop kybern-node", once) for shell in moving)
+        await masters.until_not_ready(guide, [shell.name for shell in moving])
+    # The store takes one new member at a time.
+    for step in of[Action.JOIN_MASTER]:
+        if "store_joining" in step.machine.facts.flags and step.machine.facts.membership is not None:
+            # The store may count this member already, and have no majority without it.
+            await shells[step.machine.name].change("systemctl start kybern-store", once)
+        await masters.until_serving(guide, {guide.name: _MASTER_DAEMONS})
+        await join([step])
+        await masters.until_serving(guide, {step.machine.name: _MASTER_DAEMONS})
+    waiting, before = of[Action.JOIN_NODE], {guide.name: _MASTER_DAEMONS}
+    while waiting:
+        # The masters let a node share its address only with one that has told them of its NAT.
+        first = [step for n, step in enumerate(waiting) if all(step.address != s.address for s in waiting[:n])]
+        await masters.until_serving(guide, before)
+        await join(first)
+        waiting, before = [s for s in waiting if s not in first], {step.machine.name: ("node",) for step in first}
+
+
+def api_urls(machine: Machine, address: str, shell: Shell) -> list[str]:
+    """Where this computer may reach a master. Where ssh does comes first: a public address may be on no interface."""
+    port = machine.member.ports.get("rest", Ports().rest) if machine.member else Ports().rest
+    hosts = [f"[{shell.hostname}]" if ":" in shell.hostname else shell.hostname, address, *machine.facts.addresses[:1]]
+    return [f"https://{host}:{port}" for host in dict.fromkeys(hosts)]
+
+
+async def update_kubeconfig(
+    files: Sequence[Path],
+    cluster: str,
+    machines: Sequence[Machine],
+    addresses: Mapping[str, str],
+    shells: Mapping[str, Shell],
+    report: Report,
+    *,
+    create: bool = True,
+) -> None:
+    """Give the user a context for the cluster, and one for each master in case the first is down.
+
+    Without `create`, files that do not have the cluster stay as they are.
+
+    Raises:
+        HostError: when the first master has no credentials.
+    """
+    urls = {m.name: api_urls(m, addresses[m.name], shells[m.name]) for m in machines if m.is_master}
+    first = next(machine for machine in machines if machine.is_master)
+    credentials, own_server = await masters.credentials(shells[first.name])
+    answering = await asyncio.gather(*(kubeconfig.first_that_answers(credentials, each) for each in urls.values()))
+    servers = {name: server or urls[name][0] for name, server in zip(urls, answering, strict=True)}
+    documents = kubeconfig.read(files)
+    destinations = [machine.host.ssh for machine in machines if machine.is_master]
+    file, name = kubeconfig.place(documents, cluster, credentials, destinations)
+    if not create and not kubeconfig.server_of(documents[file], name):
+        return
+    # A server of the user's choice stays while it works. Next comes a virtual address or a load balancer.
+    shared = [own_server] * all(own_server not in each for each in urls.values())
+    default = await kubeconfig.first_that_answers(
+        credentials, [kubeconfig.server_of(documents[file], name), *shared, *answering]
+    )
+    if not any(answering):
+        servers["ssh.tunnel"] = f"https://127.0.0.1:{_TUNNEL_PORT}"
+    by_context = {"": default or servers[first.name], **servers}
+    document = kubeconfig.merged(documents[file], name, credentials, by_context, destinations)
+    current = kubeconfig.current_context({**documents, file: document}.values())
+    if not current:
+        document["current-context"] = current = name
+    if document != documents[file]:
+        kubeconfig.write(file, document)
+        report(f"Wrote the context {name} into {file}.")
+    if not default:
+        port = servers[first.name].rpartition(":")[2]
+        forward = ["ssh", "-N", "-L", f"{_TUNNEL_PORT}:{addresses[first.name]}:{port}"]
+        report(f"This computer does not reach the API at {servers[first.name]}. Open that port to it, or use a tunnel:")
+        report(f"  {shlex.join([*forward, *Destination.parse(first.host.ssh).arguments()])} &")
+        report(f"  kubectl config use-context {name}/ssh.tunnel")
+    elif current.partition("/")[0] != name:
+        report(f"Your current context is still {current}. To switch: kubectl config use-context {name}")

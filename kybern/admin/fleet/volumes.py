@@ -1,0 +1,170 @@
+"""The volumes of a machine that leaves the cluster: which there are, and their moves to other nodes.
+
+A master reads the API and runs `kybern volume move`, because the user's computer may reach the machines by SSH only.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+import msgspec
+
+from kybern.admin.fleet import masters
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell
+from kybern.api.helpers import replication
+from kybern.api.helpers.claims_at_stake import describe_volume
+from kybern.api.helpers.pods import node_affinity
+from kybern.api.helpers.volume_binding import StorageObject, claim_key, host_path_of, is_reserved_for
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.api.types import Node, Pod
+
+# How many nodes are tried for one move. The cluster refuses a node that has no room for the volume's pods.
+_MAX_TARGETS = 3
+_NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]
+# It runs on a master of any version, so it uses only stable modules. It leaves out the pods' containers and
+# annotations, which may hold secrets: an error quotes the last lines of the output.
+_LIST_OBJECTS = b"""
+import asyncio, json, pathlib, sys
+from kybern.api import errors, resources
+from kybern.client.kubeconfig import read_access
+from kybern.client.objects import ObjectsClient
+
+async def main():
+    api = ObjectsClient(read_access([pathlib.Path(sys.argv[1])], sys.argv[2]))
+    core = {resource.plural: resource for resource in resources.BUILT_IN if not resource.group}
+    found = {}
+    for plural in ("persistentvolumes", "persistentvolumeclaims", "nodes", "pods"):
+        found[plural] = [json.loads(bytes(item)) for item in (await api.list(core[plural])).items]
+    for pod in found["pods"]:
+        pod["metadata"] = {key: pod["metadata"][key] for key in ("name", "namespace")}
+        pod["spec"] = {key: value for key, value in pod["spec"].items() if not key.lower().endswith("containers")}
+        pod["status"] = {"phase": pod.get("status", {}).get("phase", "")}
+    print(json.dumps(found, indent=0))
+
+try:
+    asyncio.run(main())
+except errors.StatusError as error:
+    sys.exit(error.message)
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """Claims of one namespace that must stay together, and the nodes that may take them, the best first."""
+
+    namespace: str
+    claims: Sequence[str]
+    targets: Sequence[str]
+
+
+class Storage(msgspec.Struct, frozen=True):
+    """The cluster's volumes, and the objects that decide where they can go. Its methods are pure."""
+
+    volumes: list[StorageObject] = msgspec.field(name="persistentvolumes")
+    claims: list[StorageObject] = msgspec.field(name="persistentvolumeclaims")
+    nodes: list[Node]
+    pods: list[Pod]
+
+    def at_stake(self, node: str) -> list[StorageObject]:
+        """The volumes of the built-in provisioners whose data no other node has."""
+        return [
+            volume
+            for volume in self.volumes
+            if (record.needs(node) if (record := replication.of_volume(volume)) else _node_of(volume) == node)
+        ]
+
+    def last_copies(self, node: str) -> list[str]:
+        """The claims of the replicated volumes among those."""
+        return [claim_key(volume) or volume.name for volume in self.at_stake(node) if replication.of_volume(volume)]
+
+    def describe(self, node: str, now: datetime, *, paths: bool = False) -> list[str]:
+        """An indented line for each volume at stake."""
+        return sorted(
+            f"  {describe_volume(volume, self._claim_of(volume), now)}" + (f" in {_folder_of(volume)}" if paths else "")
+            for volume in self.at_stake(node)
+        )
+
+    def moves(self, node: str) -> list[Move]:
+        """The moves that take all claims off a node. A pod runs only where all of its volumes are."""
+        local = (self._claim_of(volume) for volume in self.at_stake(node) if not replication.of_volume(volume))
+        groups = [{(claim.namespace, claim.name)} for claim in local if claim is not None and not claim.deleting]
+        pods = [pod for pod in self.pods if not pod.finished]
+        for used in map(_claims_of, pods):
+            if joined := [group for group in groups if group & used]:
+                groups = [*(group for group in groups if group not in joined), set().union(*joined)]
+        load, moves = Counter(map(_node_of, self.volumes)), []
+        for group in sorted(groups, key=min):
+            users = [pod for pod in pods if group & _claims_of(pod)]
+            suitable = (other.name for other in self.nodes if other.name != node and _suits(other, users))
+            targets = sorted(suitable, key=lambda name: (load[name], name))[:_MAX_TARGETS]
+            load.update(targets[:1] * len(group))
+            moves.append(Move(min(group)[0], sorted(name for _, name in group), targets))
+        return moves
+
+    def _claim_of(self, volume: StorageObject) -> StorageObject | None:
+        return next((claim for claim in self.claims if is_reserved_for(volume, claim)), None)
+
+
+def _node_of(volume: StorageObject) -> str:
+    return _NODE_OF({"metadata": {"annotations": volume.metadata.annotations}, "spec": volume.spec})
+
+
+def _folder_of(volume: StorageObject) -> str:
+    record = replication.of_volume(volume)
+    return record.folder if record else host_path_of(volume)
+
+
+def _claims_of(pod: Pod) -> set[tuple[str, str]]:
+    claims = (volume.persistent_volume_claim for volume in pod.spec.volumes)
+    return {(pod.namespace, claim.claim_name) for claim in claims if claim is not None}
+
+
+def _suits(node: Node, pods: Sequence[Pod]) -> bool:
+    if not node.ready or node.spec.unschedulable:
+        return False
+    return all(
+        node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, "NoSchedule", "NoExecute")
+        for pod in pods
+    )
+
+
+async def look(master: Shell, inventory: Inventory) -> Storage:
+    """Read the cluster's volumes.
+
+    Raises:
+        HostError: when the master or its API does not answer.
+    """
+    arguments = shlex.join([masters.KUBECONFIG, masters.own_context(master, inventory)])
+    output = await master.ask(f"no_proxy='*' NO_PROXY='*' {PYTHON} list.py {arguments}", {"list.py": _LIST_OBJECTS})
+    try:
+        return msgspec.json.decode(output, type=Storage)
+    except msgspec.MsgspecError as error:
+        raise HostError(f"{master.name}: its list of the volumes cannot be read: {error}") from error
+
+
+async def move_off(node: str, master: Shell, inventory: Inventory, report: Report) -> None:
+    """Move a node's claims to other nodes. A move that fails is reported, and stops no other move.
+
+    Raises:
+        HostError: when the volumes cannot be listed.
+    """
+    command = ["kybern", "volume", "move", *masters.access_options(master, inventory)]
+    for move in (await look(master, inventory)).moves(node):
+        names = ", ".join(f"{move.namespace}/{claim}" for claim in move.claims)
+        if not move.targets:
+            report(f"{node}: no other node can take {names}")
+        for target in move.targets:
+            report(f"{node}: moving {names} to {target}")
+            script = shlex.join([*command, f"--namespace={move.namespace}", f"--to={target}", *move.claims])
+            try:
+                await master.change(script, report, verbose=True)
+            except HostError:
+                # The command's own lines have given the reason.
+                report(f"{node}: the move to {target} has failed")
+            else:
+                break

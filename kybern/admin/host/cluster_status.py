@@ -1,0 +1,267 @@
+"""The state of every daemon of the cluster, as seen from this host (`kybern status`, `kybern upgrade`)."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import msgspec
+
+from kybern.admin.host.masters import current_cluster
+from kybern.api.errors import StatusError
+from kybern.bootstrap import health_checks
+from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.cluster_file import ClusterFile, Layout
+from kybern.bootstrap.health_checks import Health, NodeInfo, StoreStatus
+from kybern.config import settings
+from kybern.config.addresses import split
+from kybern.config.models import Tls
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.findings import Finding, HealthReport
+from kybern.rpc.agents import AgentAddress, through_tunnel
+from kybern.rpc.tunnels import TunnelClient
+
+# Fewer than a master allows one node, on which this may run.
+_MAX_PARALLEL_TUNNELS = 32
+_TUNNELLED = "through a tunnel"
+VIRTUAL_ADDRESS_EVENTS = "kubectl -n kube-system get events --field-selector reason=VirtualAddressFailed"
+
+
+class DaemonRow(msgspec.Struct, frozen=True):
+    """One daemon. `kind` is store, master, node or address; `state` Serving, NotServing, NotReady or Down."""
+
+    kind: str
+    name: str
+    address: str
+    state: str
+    leader: bool = False
+    detail: str = ""
+    version: str = ""
+    # The cluster settings in which it differs from most masters.
+    differing_settings: tuple[str, ...] = ()
+    # Of a node: whether its Node is ready.
+    ready: bool = False
+
+    @property
+    def problem(self) -> str:
+        """Its entry among the cluster's problems, while it does not serve."""
+        return f"{self.kind} {self.name}: {self.detail}"
+
+
+class ClusterStatus(msgspec.Struct, frozen=True):
+    """The state of the whole cluster. `problems` is empty when all daemons serve."""
+
+    cluster: str
+    daemons: list[DaemonRow]
+    problems: list[str]
+    # The setting, as most masters have it; empty if they do not tell.
+    trusted_networks: tuple[str, ...] = ()
+    findings: list[Finding] = []
+    # Whether these are all findings of the cluster.
+    complete: bool = False
+    # Whether `kybern cluster reboot`, or its time window, is at work. Only a master tells.
+    rebooting: bool = False
+
+
+def credentials(folder: Path) -> tuple[Tls, Tls | None]:
+    """This host's client certificates for masters and nodes, and (on masters) for the store.
+
+    Raises:
+        UserError: when there is no certificate here.
+    """
+    layout = Layout(folder, folder)
+    for name in ("master-client", "admin", "node"):
+        if layout.key(name).exists():
+            store = layout.tls("store-client", "store-ca") if layout.key("store-client").exists() else None
+            return layout.tls(name, "ca"), store
+    raise UserError(f"{folder}/pki has no client certificate", "run this on a master or a node")
+
+
+async def gather_status(folder: Path) -> ClusterStatus:
+    """Query every daemon that this host has credentials for. The findings are those that nodes have published."""
+    file = current_cluster(folder)
+    api, store = credentials(folder)
+    (stores, alarms), masters, (nodes, findings) = await asyncio.gather(
+        _stores(file, store), _masters(file, api), _nodes(file, api)
+    )
+    daemons = [*stores, *masters, *(nodes or [])]
+    problems = [row.problem for row in daemons if row.state != "Serving"]
+    problems += [f"store: the alarm {alarm} is on: `kybern store status` tells more" for alarm in sorted(alarms)]
+    if stores and not any(r.leader for r in stores):
+        problems.append("the store has no leader: nothing can be written")
+    if nodes is None:
+        problems.append("no master answers: the nodes are not known")
+    serving = [row.address for row in masters if row.state == "Serving"]
+    rebooting = store is not None and await health_checks.is_rebooting(serving, api)
+    return ClusterStatus(file.cluster.name, daemons, problems, findings=findings, rebooting=rebooting)
+
+
+async def health_report(folder: Path, status: ClusterStatus) -> HealthReport | int | None:
+    """The findings from the first master that tells them; else the status of a refusal, or None if none answers."""
+    port, (tls, _) = read_cluster(folder).ports.rest, credentials(folder)
+    masters = [row for row in status.daemons if row.kind == "master" and row.state != "Down"]
+    refusal = None
+    # The leader knows most about the controllers.
+    for row in sorted(masters, key=lambda row: (row.state != "Serving", not row.leader)):
+        answer = await asyncio.to_thread(health_checks.health_report, split(row.address)[0], port, tls)
+        if isinstance(answer, HealthReport):
+            return answer
+        refusal = refusal or answer
+    return refusal
+
+
+async def store_members(folder: Path) -> dict[str, StoreStatus | None]:
+    """What each member says when it is asked thoroughly; nothing on a node, which may not ask."""
+    file, (_, tls) = current_cluster(folder), credentials(folder)
+    if tls is None:
+        return {}
+    asking = (health_checks.store_status(f"{a}:{file.ports.store}", tls, thorough=True) for a in file.members.values())
+    return dict(zip(file.members, await asyncio.gather(*asking), strict=True))
+
+
+async def compare_settings(folder: Path, status: ClusterStatus) -> ClusterStatus:
+    """The status with `differing_settings` filled in, for the masters and nodes that tell theirs.
+
+    If the settings have a virtual address, it gets a row.
+    """
+    rest_port, (tls, _) = read_cluster(folder).ports.rest, credentials(folder)
+    serving = [split(row.address)[0] for row in status.daemons if row.kind == "master" and row.state == "Serving"]
+
+    async def settings_of(row: DaemonRow) -> Document | None:
+        if row.kind == "store" or row.state == "Down":
+            return None
+        if row.detail.startswith(_TUNNELLED) and serving:
+            return await asyncio.to_thread(health_checks.settings_in_force, serving[0], rest_port, tls, row.name)
+        host, port = split(row.address)
+        port = rest_port if row.kind == "master" else port
+        return await asyncio.to_thread(health_checks.settings_in_force, host, port, tls)
+
+    rows = list(zip(status.daemons, await asyncio.gather(*map(settings_of, status.daemons)), strict=True))
+    masters = [own for row, own in rows if row.kind == "master" and own is not None]
+    common = max(masters, key=masters.count, default={})
+    daemons = [
+        msgspec.structs.replace(row, differing_settings=tuple(settings.differences(common, own or {})))
+        for row, own in rows
+    ]
+    status = msgspec.structs.replace(
+        status, daemons=daemons, trusted_networks=tuple(common.get("trusted_networks", ()))
+    )
+    address = common.get("virtual_address")
+    return await _with_virtual_address(status, address, rest_port, tls) if address else status
+
+
+async def _with_virtual_address(status: ClusterStatus, address: str, port: int, tls: Tls) -> ClusterStatus:
+    masters = [row.address for row in status.daemons if row.kind == "master" and row.state == "Serving"]
+    holder = await health_checks.lease_holder(masters, tls, health_checks.VIRTUAL_ADDRESS_LEASE)
+    if await asyncio.to_thread(health_checks.answers_as_master, address, port, tls):
+        row = DaemonRow("address", "virtual", f"{address}:{port}", "Serving", detail=f"on {holder}" if holder else "")
+        return msgspec.structs.replace(status, daemons=[*status.daemons, row])
+    row = DaemonRow("address", "virtual", f"{address}:{port}", "Down", detail="no master answers there")
+    problem = f"no master answers at the virtual address {address}; `{VIRTUAL_ADDRESS_EVENTS}` says why"
+    return msgspec.structs.replace(status, daemons=[*status.daemons, row], problems=[*status.problems, problem])
+
+
+async def _stores(file: ClusterFile, tls: Tls | None) -> tuple[list[DaemonRow], set[str]]:
+    """The members and the active alarms."""
+    if tls is None:
+        return [], set()  # nodes have no credentials for the store
+    addresses = {n: f"{a}:{file.ports.store}" for n, a in file.members.items()}
+    healths = await asyncio.gather(*(health_checks.health(a, tls) for a in addresses.values()))
+    member_statuses = await asyncio.gather(*(health_checks.store_status(a, tls) for a in addresses.values()))
+    statuses = dict(zip(addresses, member_statuses, strict=True))
+    leader = health_checks.store_leader(statuses)
+    rows = []
+    for (name, address), health in zip(addresses.items(), healths, strict=True):
+        status = statuses[name]
+        detail = f"revision {status.revision}, term {status.term}" if status is not None else ""
+        why = status.trouble or "it knows no leader" if status is not None and health.state == "NotServing" else ""
+        rows.append(
+            _row(
+                "store",
+                name,
+                address,
+                Health(health.state, why or health.problem),
+                leader=name == leader,
+                detail=detail,
+                version=status.version if status else "",
+            )
+        )
+    return rows, {alarm for status in statuses.values() if status is not None for alarm in status.alarms}
+
+
+async def _masters(file: ClusterFile, tls: Tls) -> list[DaemonRow]:
+    addresses = {n: f"{a}:{file.ports.grpc}" for n, a in file.members.items()}
+    healths = await asyncio.gather(*(health_checks.health(a, tls) for a in addresses.values()))
+    serving = [a for a, h in zip(addresses.values(), healths, strict=True) if h.serves]
+    leader = health_checks.holder_name(await health_checks.lease_holder(serving, tls), list(addresses))
+    versions = await asyncio.gather(
+        *(
+            _master_version(host, file.ports.rest, tls, health)
+            for host, health in zip(file.members.values(), healths, strict=True)
+        )
+    )
+    return [
+        _row("master", name, address, health, leader=name == leader, version=version)
+        for (name, address), health, version in zip(addresses.items(), healths, versions, strict=True)
+    ]
+
+
+async def _master_version(host: str, port: int, tls: Tls, health: Health) -> str:
+    return "" if health.state == "Down" else await asyncio.to_thread(health_checks.master_version, host, port, tls)
+
+
+async def _nodes(file: ClusterFile, tls: Tls) -> tuple[list[DaemonRow] | None, list[Finding]]:
+    masters = [f"{a}:{file.ports.grpc}" for a in file.members.values()]
+    nodes = await health_checks.list_nodes(masters, tls)
+    if nodes is None:
+        return None, []
+    healths = await asyncio.gather(*(_node_health(n.address, tls) for n in nodes))
+    # A Node that is ready has a connection to a master, even if its address leads nowhere from here.
+    hidden = [n for n, health in zip(nodes, healths, strict=True) if n.ready and n.address and health.state == "Down"]
+    tunnelled = await _health_through_tunnels(hidden, masters, tls)
+    rows = []
+    for node, direct in zip(nodes, healths, strict=True):
+        health, detail = (tunnelled[node.name], _TUNNELLED) if node.name in tunnelled else (direct, "")
+        row = _row("node", node.name, node.address, health, detail=detail, version=node.version)
+        if health.serves and not node.ready:
+            row = msgspec.structs.replace(row, state="NotReady", detail="it is serving, but its Node is not ready")
+        if node.twin:
+            twin = f"the machine at {node.twin} has this name too: kybern why node/{node.name}"
+            row = msgspec.structs.replace(row, detail="; ".join(filter(None, (row.detail, twin))))
+        rows.append(msgspec.structs.replace(row, ready=node.ready))
+    return rows, [finding for node in nodes for finding in node.findings]
+
+
+async def _node_health(address: str, tls: Tls) -> Health:
+    return await health_checks.health(address, tls) if address else Health("Down", "its Node has no address")
+
+
+async def _health_through_tunnels(nodes: list[NodeInfo], masters: list[str], tls: Tls) -> dict[str, Health]:
+    """By name, of those nodes that open a tunnel."""
+    tunnels = TunnelClient(tls, lambda: masters)
+    limit = asyncio.Semaphore(_MAX_PARALLEL_TUNNELS)
+    healths = {}
+
+    async def ask(node: NodeInfo) -> None:
+        async with limit:
+            try:
+                connection = await through_tunnel(tunnels.open, AgentAddress(node.name, node.address), tls)
+            except StatusError:
+                return
+            try:
+                healths[node.name] = await health_checks.health_over(connection.channel)
+            finally:
+                await connection.close()
+
+    try:
+        await asyncio.gather(*map(ask, nodes))
+    finally:
+        await tunnels.close()
+    return healths
+
+
+def _row(
+    kind: str, name: str, address: str, health: Health, *, leader: bool = False, detail: str = "", version: str = ""
+) -> DaemonRow:
+    return DaemonRow(kind, name, address, health.state, leader, health.problem or detail, version)

@@ -1,0 +1,86 @@
+"""The volumes that a reset would delete, for its question and its guard. Reads the disk, volumes and claims."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from pathlib import Path
+
+from kybern.admin.host import cleanup
+from kybern.api.errors import StatusError
+from kybern.api.helpers import replication
+from kybern.api.helpers.claims_at_stake import describe_volume
+from kybern.api.helpers.volume_binding import StorageObject, host_path_of, is_reserved_for
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.types import decode
+from kybern.bootstrap.cluster_file import Layout
+from kybern.client.interface import Client
+from kybern.formats import trash
+
+
+def folders(layout: Layout) -> list[Path]:
+    """The folders with users' data that a reset deletes."""
+    return [path for path in cleanup.volume_paths(layout) if path.is_dir()]
+
+
+def trash_folders(layout: Layout) -> list[Path]:
+    """The machine's trash folders on all disks. A reset deletes the agent's list of them."""
+    return sorted({cleanup.trash_folder(layout), *trash.indexed_folders(layout.data / "node")})
+
+
+def describe_trash(folder: Path) -> list[str]:
+    """A sentence for each directory that a reset has left in a trash folder."""
+    try:
+        entries = trash.entries_in(folder)
+    except OSError as error:
+        return [f"{folder} may hold the data of volumes, and cannot be read: {error.strerror}"]
+    return [
+        f"{entry.data} stays: it holds the files of a deleted claim"
+        if entry.is_deleted
+        else f"{entry.data} stays: Kybern has set it aside, and it may be a volume's last copy"
+        for entry in entries
+    ]
+
+
+def deleted_claims(layout: Layout) -> list[Path]:
+    """The directories in the trash that a reset deletes with the volumes."""
+    return [entry.data for entry in trash.entries_in(cleanup.trash_folder(layout)) if entry.is_deleted]
+
+
+def is_replica(folder: Path) -> bool:
+    """Whether a folder holds a copy of a replicated volume. A local volume's folder has a namespace in its name."""
+    return folder.name == _volume_name(folder) + replication.FOLDER_SUFFIX
+
+
+async def describe(client: Client, paths: Sequence[Path], now: datetime) -> list[str]:
+    """The claim of each folder with its size and last backup, or the path of a folder that no volume names.
+
+    Raises:
+        StatusError: when the API does not answer.
+    """
+    lines = []
+    for folder in paths:
+        volume = await _read(client, _volume_name(folder))
+        if volume is None or folder.name not in Path(host_path_of(volume)).parts:
+            lines.append(str(folder))
+            continue
+        owner = volume.spec.get("claimRef") or {}
+        claim = await _read(client, owner["name"], owner["namespace"]) if {"name", "namespace"} <= set(owner) else None
+        text = describe_volume(volume, claim if claim is not None and is_reserved_for(volume, claim) else None, now)
+        lines.append(f"a copy of {text}" if is_replica(folder) else text)
+    return sorted(lines)
+
+
+def _volume_name(folder: Path) -> str:
+    return folder.name.partition("_")[0]
+
+
+async def _read(client: Client, name: str, namespace: str = "") -> StorageObject | None:
+    """A volume, or with `namespace` a claim. A node may read only the claims that its pods use."""
+    resource = PERSISTENT_VOLUME_CLAIMS if namespace else PERSISTENT_VOLUMES
+    try:
+        return decode(await client.get(resource, name, namespace), StorageObject)
+    except StatusError as error:
+        if error.code not in (403, 404):
+            raise
+        return None

@@ -1,0 +1,1 @@
+"""Administers the store and reads its snapshots; the counterpart of etcdctl and etcdutl."""

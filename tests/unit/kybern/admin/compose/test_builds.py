@@ -1,0 +1,95 @@
+"""Services with `build:`: their images' names, and the calls of `docker build`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kybern.admin.compose.building import build_images
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.errors import UserError
+from tests.unit.kybern.admin.compose.test_converting import converted
+
+BUILD = ConvertOptions(build=True)
+FILE = """
+services:
+  web: {build: ., image: shop}
+  worker: {image: 'shop:latest'}
+  my_tool: {build: .}
+  elsewhere: {build: ./missing, image: published}
+"""
+
+
+def images(project: ConvertedProject) -> list[str]:
+    return [w.document["spec"]["template"]["spec"]["containers"][0]["image"] for w in project.workloads]
+
+
+def test_built_images_belong_to_their_namespace(tmp_path: Path) -> None:
+    web, tool = "localhost/shop/web:latest", "localhost/shop/my-tool:latest"
+    project = converted(tmp_path, FILE, BUILD)
+    assert (images(project), [build.image for build in project.builds]) == ([web, web, tool, "published"], [web, tool])
+    assert [note.service for note in project.notes if note.field == "build"] == ["elsewhere"]
+    project = converted(tmp_path, FILE)
+    assert (images(project), project.builds) == (["shop", "shop:latest", tool, "published"], [])
+
+
+def test_options_of_a_build(tmp_path: Path) -> None:
+    text = """
+    services:
+      web:
+        platform: linux/arm64
+        build:
+          context: app
+          dockerfile: docker/Web
+          target: final
+          args: [VERSION=1, FROM_SHELL, UNSET]
+          secrets: [token]
+          additional_contexts: {base: 'service:base', docs: ../docs}
+      base: {build: 'https://example.com/base.git#main'}
+    secrets: {token: {environment: TOKEN}}
+    """
+    base, web = converted(tmp_path, text, BUILD, environment={"FROM_SHELL": "a b", "TOKEN": "hunter2"}).builds
+    assert (base.arguments[0], base.arguments[-1]) == ("--file=Dockerfile", "https://example.com/base.git#main")
+    assert web.arguments == (
+        "--build-arg=FROM_SHELL=a b",
+        "--build-arg=VERSION=1",
+        "--build-context=base=docker-image://localhost/shop/base:latest",
+        f"--build-context=docs={tmp_path.parent}/docs",
+        f"--file={tmp_path}/app/docker/Web",
+        "--platform=linux/arm64",
+        "--secret=id=token,env=KYBERN_SECRET_TOKEN_0",
+        "--tag=localhost/shop/web:latest",
+        "--tag=shop-web",
+        "--target=final",
+        f"{tmp_path}/app",
+    )
+    assert web.environment == {"KYBERN_SECRET_TOKEN_0": "hunter2"}
+
+
+@pytest.mark.parametrize(
+    ("build", "message"),
+    [
+        ("{contxt: .}", "services.web.build.contxt is not a Compose field"),
+        ("{secrets: [key]}", "the file has no secret key"),
+        ("{additional_contexts: {a: 'service:db'}}", "there is no service db with `build:`"),
+        ("{additional_contexts: {a: 'service:web'}}", "builds need each other: web -> web"),
+    ],
+)
+def test_invalid_builds(tmp_path: Path, build: str, message: str) -> None:
+    with pytest.raises(ComposeError, match=message):
+        converted(tmp_path, f"services: {{web: {{build: {build}}}}}", BUILD)
+
+
+def test_a_missing_docker_and_a_failed_build_stop_the_apply(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    builds = converted(tmp_path, "services: {web: {build: {dockerfile_inline: FROM x}}}", BUILD).builds
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(UserError, match="building web needs docker"):
+        build_images(builds, print)
+    (tmp_path / "docker").write_text('#!/bin/sh\nread -r line; echo "$line $2" >"$0.given"; exit 1\n')
+    (tmp_path / "docker").chmod(0o755)
+    with pytest.raises(UserError, match="nothing was changed: the build of web failed"):
+        build_images(builds, print)
+    assert (tmp_path / "docker.given").read_text() == "FROM x --file=-\n"

@@ -1,0 +1,138 @@
+"""Compose settings that restrict access or keep data: converted, or refused with the reason."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from tests.unit.kybern.admin.compose.test_converting import converted, notes, service
+
+
+def specs(project: ConvertedProject, kind: str) -> dict[str, Any]:
+    return {d["metadata"]["name"]: d.get("spec") for d in project.manifests() if d["kind"] == kind}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "network_mode: 'service:vpn'",
+        "security_opt: ['seccomp=./strict.json']",
+        "security_opt: ['label=type:svirt_apache_t']",
+        "user: '1000:staff'",
+        "userns_mode: auto",
+        "tmpfs: ['/tmp:rw,noexec']",
+        "volumes: [{type: tmpfs, target: /keys, tmpfs: {mode: 0700}}]",
+    ],
+)
+def test_service_with_an_unconvertible_restriction_is_refused(tmp_path: Path, text: str) -> None:
+    project = converted(tmp_path, f"services: {{web: {{image: a, {text}}}, vpn: {{image: b}}}}")
+    assert (project.refused, list(specs(project, "Deployment"))) == (["web"], ["vpn"])
+    assert "refused, because" in notes(project)[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "context"),
+    [
+        ("user: postgres", {"runAsNonRoot": True}),
+        ("user: 'nobody:nogroup'", {"runAsUser": 65534, "runAsGroup": 65534}),
+        ("security_opt: ['apparmor=shop']", {"appArmorProfile": {"type": "Localhost", "localhostProfile": "shop"}}),
+    ],
+)
+def test_security_context(tmp_path: Path, text: str, context: dict[str, Any]) -> None:
+    assert service(tmp_path, text)[1]["securityContext"] == context
+
+
+def test_internal_network_and_network_mode_none_have_no_way_out(tmp_path: Path) -> None:
+    text = """
+    services:
+      db: {image: a, networks: [back], ports: ['5432:5432']}
+      web: {image: a, networks: [back, default], ports: [{target: 80, published: 81, mode: host}]}
+      offline: {image: a, network_mode: none}
+    networks: {back: {internal: true}}
+    """
+    project = converted(tmp_path, text)
+    policies = specs(project, "NetworkPolicy")
+    assert policies["internal-db"]["egress"] == [{"to": policies["network-back"]["ingress"][0]["from"]}]
+    assert policies["internal-offline"].keys() == {"podSelector", "policyTypes"}
+    assert policies["internal-offline"]["policyTypes"] == ["Ingress", "Egress"]
+    assert policies["published-web"]["ingress"] == [{"ports": [{"port": 80, "protocol": "TCP"}]}]
+    assert "internal-web" not in policies
+    assert "db-published" not in specs(project, "Service")
+
+
+@pytest.mark.parametrize(
+    ("port", "options"),
+    [
+        ("127.0.0.1:81:80", ""),
+        ("192.168.1.5:81:80", ""),
+        ("[0:0:0:0:0:0:0:1]:81:80", ""),
+        ("81:80", "com.docker.network.bridge.host_binding_ipv4: 127.0.0.1"),
+    ],
+)
+def test_port_bound_to_one_address_is_not_opened_to_others(tmp_path: Path, port: str, options: str) -> None:
+    networks = f"networks: {{default: {{driver_opts: {{{options}}}}}}}"
+    project = converted(tmp_path, f"services: {{db: {{image: a, ports: ['{port}']}}}}\n{networks}")
+    assert (list(specs(project, "Service")), list(specs(project, "NetworkPolicy"))) == (["db"], ["network-default"])
+
+
+def test_writers_of_host_folders_and_nfs_never_overlap(tmp_path: Path) -> None:
+    text = """
+    services:
+      host: {image: a, volumes: ['/srv/a_b:/a', '/srv/a-b:/b'], deploy: {update_config: {order: start-first}}}
+      reader: {image: a, volumes: ['/srv/a_b:/a:ro']}
+      nfs: {image: a, volumes: ['share:/data']}
+      once: {image: a, restart: on-failure, volumes: ['/srv/a_b:/a']}
+    volumes: {share: {driver_opts: {type: nfs, o: addr=192.0.2.1, device: ':/x'}}}
+    """
+    project = converted(tmp_path, text, ConvertOptions(folders_on="n1"))
+    deployments = specs(project, "Deployment")
+    assert (deployments["host"]["strategy"], deployments["reader"].get("strategy")) == ({"type": "Recreate"}, None)
+    volumes = deployments["host"]["template"]["spec"]["volumes"]
+    assert [volume["hostPath"]["path"] for volume in volumes] == ["/srv/a_b", "/srv/a-b"]
+    assert list(specs(project, "StatefulSet")) == ["nfs"]
+    assert specs(project, "Job")["once"]["podReplacementPolicy"] == "Failed"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "volumes: ['a_b:/a', 'a-b:/b']}}\nvolumes: {a_b: , a-b: }",
+        "networks: [a_b]}}\nnetworks: {a_b: , a-b: }",
+        "configs: [a_b, a-b]}}\nconfigs: {a_b: {content: x}, a-b: {content: y}}",
+    ],
+)
+def test_names_that_collide_are_refused(tmp_path: Path, text: str) -> None:
+    with pytest.raises(ComposeError, match="would both be"):
+        converted(tmp_path, f"services: {{web: {{image: a, {text}")
+
+
+def test_mounted_files_keep_their_x_bit_and_their_privacy(tmp_path: Path) -> None:
+    for name, mode in (("start.sh", 0o755), ("key.pem", 0o600)):
+        (tmp_path / name).write_text("x")
+        (tmp_path / name).chmod(mode)
+    project = converted(tmp_path, "services: {web: {image: a, volumes: ['./start.sh:/a:ro', './key.pem:/b']}}")
+    script, key = specs(project, "Deployment")["web"]["template"]["spec"]["volumes"]
+    assert (script["configMap"]["defaultMode"], key["secret"]) == (0o755, {"secretName": "web-key-pem"})
+    assert "key.pem: it is mounted read-only" in notes(project)[0]
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        ("A=^a+$", "^a+$"),
+        ('A="pa\\$word"', "pa$word"),
+        ("A='a\\\\b'", "a\\\\b"),
+        ("A: 1", "1"),
+        ("A=pg://${HOST}/${COMPOSE_PROJECT_NAME}", "pg://db/shop"),
+        ("A=${UNSET:-{x}y}", "{x}y"),
+    ],
+)
+def test_env_file_syntax(tmp_path: Path, written: str, value: str) -> None:
+    (tmp_path / "first.env").write_text("HOST=db\n")
+    (tmp_path / "second.env").write_text(f"{written}\n")
+    assert service(tmp_path, "env_file: [first.env, second.env]")[1]["env"][1] == {"name": "A", "value": value}

@@ -1,0 +1,314 @@
+"""What `kybern cluster up` does with the machines that it finds, and which it refuses."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kybern.admin.fleet import maintenance, plan, up, upgrading
+from kybern.admin.fleet.facts import Facts, Membership
+from kybern.admin.fleet.inventory import Host, Inventory, with_hosts
+from kybern.admin.fleet.masters import Invitation
+from kybern.admin.fleet.plan import Action, RefusedError
+from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
+from kybern.errors import UserError
+from kybern.findings import Finding, Next, Ref
+
+VERSION = "0.3.0+gabc"
+MASTERS = {"m1": "10.0.0.1", "m2": "10.0.0.2", "m3": "10.0.0.3"}
+
+
+def bare(number: int, **facts) -> Facts:
+    """It has a public and a private address."""
+    public = f"203.0.113.{number}"
+    own = Facts(f"m{number}.example.org", (public, f"10.0.0.{number}"), f"id{number}", f"boot{number}")
+    return replace(own, **{"dialed": public, "arrives_at": public, **facts})
+
+
+def member(number: int, version: str = VERSION, **changes) -> Facts:
+    role = "master" if number <= 3 else "node"
+    own = Membership(
+        "kybern", frozenset({"ca"}), f"m{number}", role, f"10.0.0.{number}", MASTERS, "https://10.0.0.1:6443"
+    )
+    return bare(number, version=version, membership=replace(own, **changes), listening=frozenset({6443, 10250}))
+
+
+def planned(
+    *facts: Facts, works=lambda dial: True, masters: int = 0, wanted: Inventory | None = None, stored=None
+) -> plan.Plan:
+    wanted = wanted or Inventory()
+    if not wanted.hosts:
+        wanted = with_hosts(wanted, [f"root@h{number}" for number in range(1, len(facts) + 1)])
+    machines = plan.describe(wanted, dict(zip(wanted.hosts, facts, strict=True)), VERSION, masters)
+    own = {machine.name: machine.facts.addresses for machine in machines}
+    reach = {
+        dial: next((a for a in own[dial.caller] if a[:3] == dial.address[:3]), own[dial.caller][0])
+        for dial in plan.survey(wanted, machines).dials
+        if works(dial)
+    }
+    return plan.plan(wanted, machines, reach, VERSION, stored)
+
+
+def steps(result: plan.Plan) -> str:
+    return ", ".join(f"{step.action.name} {step.machine.name}" for step in result.steps)
+
+
+def refusals(*facts: Facts, **options) -> list[tuple[str, str]]:
+    with pytest.raises(RefusedError) as refused:
+        planned(*facts, **options)
+    return [(refusal.host, refusal.problem) for refusal in refused.value.refusals]
+
+
+def test_three_bare_machines_become_masters_on_their_private_network() -> None:
+    result = planned(bare(1), bare(2), bare(3))
+    assert steps(result) == "INSTALL m1, INSTALL m2, INSTALL m3, INIT m1, JOIN_MASTER m2, JOIN_MASTER m3"
+    assert (result.addresses, result.settings) == (MASTERS, {})
+    assert [step.api_address for step in result.steps[3:]] == ["203.0.113.1", "203.0.113.2", "203.0.113.3"]
+
+
+@pytest.mark.parametrize(("count", "masters"), [(1, 1), (2, 1), (3, 3), (4, 3), (6, 3)])
+def test_the_number_of_masters_is_odd(count: int, masters: int) -> None:
+    actions = [step.action for step in planned(*map(bare, range(1, count + 1))).steps]
+    assert (actions.count(Action.JOIN_MASTER) + 1, actions.count(Action.JOIN_NODE)) == (masters, count - masters)
+
+
+def test_an_even_number_of_masters_must_be_asked_for_and_gets_a_note() -> None:
+    assert "use an odd number" in planned(bare(1), bare(2), masters=2).notes[-1]
+    with pytest.raises(UserError, match="--masters 3: there are only 2"):
+        planned(bare(1), bare(2), masters=3)
+
+
+def test_copies_of_one_disk_join_with_a_note() -> None:
+    assert "m1, m3 have the same machine ID" in planned(bare(1), bare(2), bare(3, machine_id="id1")).notes[-1]
+
+
+def test_a_private_prefix_that_leads_elsewhere_means_public_addresses_and_wireguard() -> None:
+    result = planned(*map(bare, range(1, 5)), works=lambda dial: dial.address.startswith("203"))
+    assert list(result.addresses.values()) == [f"203.0.113.{number}" for number in range(1, 5)]
+    assert result.settings == {"pod_transport": "wireguard"}
+    assert not any(step.api_address for step in result.steps)
+
+
+def test_a_network_or_an_address_of_the_user_s_choice_wins() -> None:
+    assert planned(bare(1), bare(2), wanted=Inventory(network="203.0.113.0/24")).addresses["m2"] == "203.0.113.2"
+    wanted = Inventory(hosts={"m1": Host("h1", address="10.9.9.9")})
+    assert refusals(bare(1), wanted=wanted) == [("h1", "it has no address 10.9.9.9")]
+
+
+def test_a_single_machine_takes_the_address_at_which_ssh_arrives() -> None:
+    assert planned(bare(1)).addresses == {"m1": "203.0.113.1"}
+
+
+def test_the_chosen_network_binds_masters_but_not_a_node_behind_nat() -> None:
+    home, public = bare(2, addresses=("192.168.1.10",)), Inventory(network="203.0.113.0/24")
+    result = planned(bare(1), home, wanted=public)
+    assert result.addresses == {"m1": "203.0.113.1", "m2": "192.168.1.10"}
+    assert "m2 has no address in 203.0.113.0/24, and uses 192.168.1.10." in result.notes
+    assert refusals(bare(1), home, wanted=public, masters=2) == [("root@h2", "it has no address in 203.0.113.0/24")]
+
+
+def test_a_node_outside_a_cloud_s_network_joins_through_the_public_address_of_a_master() -> None:
+    cloud = [bare(n, addresses=(f"10.0.0.{n}",), arrives_at=f"10.0.0.{n}") for n in (1, 2, 3)]
+    home = bare(4, addresses=("192.168.1.4",))
+    result = planned(*cloud, home, works=lambda dial: dial.caller != "m4" or dial.address == "203.0.113.1")
+    init, *_, join = result.steps[4:]
+    assert "--endpoint=https://203.0.113.1:6443" in up.script(init, Inventory())
+    assert "--master=203.0.113.1 " in up.script(join, Inventory(), invitation=Invitation("10.0.0.1", "sha256:0", "t"))
+    assert not any(step.endpoint for step in planned(*cloud).steps)
+
+
+def test_closed_ports_are_named_with_both_machines() -> None:
+    found = refusals(bare(1), bare(2), bare(3), works=lambda dial: dial.master != "m2" or dial.port > 6000)
+    assert found == [("root@h2", "m1, m3 cannot connect to 10.0.0.2 on TCP ports 2379, 2380")]
+
+
+def test_a_cluster_that_matches_needs_no_step_and_no_probe() -> None:
+    result = planned(*map(member, range(1, 5)), works=lambda dial: pytest.fail("dialed"))
+    assert (result.steps, result.notes) == ([], [])
+
+
+FIRST_ALONE = {"m1": "10.0.0.1"}
+
+
+@pytest.mark.parametrize(
+    ("facts", "expected"),
+    [
+        ([member(1, complete=False, masters=FIRST_ALONE), bare(2)], "INSTALL m1, INSTALL m2, INIT m1, JOIN_NODE m2"),
+        ([member(1), member(2, complete=False), member(3)], "INSTALL m2, JOIN_MASTER m2"),
+        ([member(1, masters=FIRST_ALONE), bare(2), bare(3)], "INSTALL m2, INSTALL m3, JOIN_MASTER m2, JOIN_MASTER m3"),
+        ([bare(1), member(2), member(3)], "INSTALL m1, JOIN_MASTER m1"),
+        ([member(1), member(2, stopped=("kybern-node",)), member(3), bare(4)], "INSTALL m4, START m2, JOIN_NODE m4"),
+    ],
+    ids=["init was interrupted", "join was interrupted", "growing", "the first was reinstalled", "a daemon is stopped"],
+)
+def test_only_what_is_missing_is_done(facts: list[Facts], expected: str) -> None:
+    assert steps(planned(*(f if f.is_member else replace(f, listening=frozenset()) for f in facts))) == expected
+
+
+@pytest.mark.parametrize(
+    ("third", "problem"),
+    [
+        (bare(3, hostname="M1"), "it has the same name as root@h1, m1"),
+        (bare(3, hostname="my_box"), "'my_box' is not a name"),
+        (bare(3, hostname="localhost.localdomain"), "its name is localhost"),
+        (bare(1), "it is the same machine as root@h1"),
+        (bare(3, release="11"), "it runs debian 11"),
+        (bare(3, system="ubuntu", release="20.04"), "it runs ubuntu 20.04"),
+        (bare(3, system="rocky", release="9.4", flags=frozenset({"systemd"})), "it runs rocky 9.4"),
+        (bare(3, architecture="armhf"), "its system is for armhf"),
+        (bare(3, flags=frozenset({"apt"})), "systemd does not run"),
+        (bare(3, flags=frozenset({"apt", "systemd", "store_data"})), "remains of an earlier cluster"),
+        (bare(3, flags=frozenset({"apt", "systemd", "docker_snap"})), "installed as a snap"),
+        (bare(3, controllers=frozenset({"cpu", "pids"})), "no cgroups for memory"),
+        (bare(3, free_disk=1 << 29), "only 512 MiB"),
+        (bare(3, listening=frozenset({22, 6443, 10250})), "other programs listen on ports 6443, 10250"),
+        (bare(3, clock_offset=-90.0), "its clock is 90 s behind the others"),
+        (bare(3, rivals=("k3s-agent",)), "another Kubernetes starts at boot there: k3s-agent"),
+        (bare(3, routes={"10.0.0.0/8": "eth1", "10.244.1.0/24": "flannel.1"}), "routes 10.244.1.0/24 to flannel.1"),
+        (bare(3, addresses=()), "no IPv4 address"),
+        (bare(3, addresses=("10.244.0.3",)), "lies in the range of the pods"),
+        (member(3, masters={"m3": "10.0.0.3"}), "it is in another cluster, kybern, with the masters m3"),
+        (member(3, role="node", masters={"prod": "10.1.1.1"}), "it is in another cluster"),
+    ],
+)
+def test_an_unfit_machine_is_named_with_the_rule(third: Facts, problem: str) -> None:
+    ((host, found),) = refusals(bare(1), bare(2), third)
+    assert host == "root@h3"
+    assert problem in found
+
+
+def test_another_ca_is_another_cluster_whatever_its_name() -> None:
+    assert refusals(member(1), member(2), member(3, cas=frozenset({"other"})))[0][0] == "root@h3"
+
+
+def test_nothing_joins_a_cluster_whose_masters_are_not_all_listed() -> None:
+    assert [host for host, _ in refusals(member(1), bare(4))] == ["m2", "m3"]
+
+
+def test_a_member_keeps_its_name_and_its_role() -> None:
+    wanted = Inventory(hosts={"m1": Host("h1"), "other": Host("h2"), "m3": Host("h3", "node")})
+    assert refusals(member(1), member(2), member(3), wanted=wanted) == [
+        ("h2", "it has joined as m2, not as other"),
+        ("h3", "it is a master, and the cluster file makes it a node"),
+    ]
+
+
+def test_another_version_is_a_note_until_a_machine_is_to_join() -> None:
+    old = [member(number, "0.2.0+gold") for number in (1, 2, 3)]
+    assert "kybern cluster upgrade" in planned(*old).notes[0]
+    assert "it runs Kybern 0.2.0+gold" in refusals(*old, bare(4))[0][1]
+
+
+def test_this_computer_s_clock_counts_too() -> None:
+    assert refusals(bare(1, clock_offset=600.0))[0][0] == "this computer"
+
+
+def test_a_script_has_no_token_and_the_user_s_text_is_quoted() -> None:
+    *_, init, join = planned(bare(1), bare(2)).steps
+    assert "secret" not in up.script(join, Inventory(), invitation=Invitation("10.0.0.1", "sha256:0", "id.secret"))
+    assert up.script(init, Inventory(settings={"acme.email": "a;$(b)"})).endswith(" '--set=acme.email=a;$(b)'")
+
+
+def test_an_upgrade_takes_masters_first_and_goes_on_where_it_stopped() -> None:
+    def order(*facts: Facts) -> list[str]:
+        machines = [plan.Machine(f.hostname[:2], Host("h"), f) for f in facts]
+        return [m.name for m in maintenance.upgrade_order(maintenance.Fleet(machines, member(1).membership), VERSION)]
+
+    unfinished = replace(member(2), flags=frozenset({"upgrading"}))
+    assert order(member(4, "0.2.0+g"), member(1), unfinished, member(3, "0.2.0+g")) == ["m2", "m3", "m4"]
+    assert order(member(1, "0.2.0+g"), replace(unfinished, version="")) == ["m2", "m1"]
+    with pytest.raises(RefusedError, match=r"m1: it runs 0\.10\.0"):
+        order(member(1, "0.10.0+g"))
+
+
+def stores(*down: str) -> ClusterStatus:
+    rows = [DaemonRow("store", name, at, "Down" if name in down else "Serving") for name, at in MASTERS.items()]
+    return ClusterStatus("kybern", rows, [row.problem for row in rows if row.name in down])
+
+
+def test_the_machine_whose_upgrade_was_cut_off_does_not_block_its_end() -> None:
+    assert upgrading.obstacles(stores("m2"), ["m2"]) == []
+    assert len(upgrading.obstacles(stores("m2", "m3"), ["m2"])) == 1
+
+
+def test_a_replicated_volume_that_is_not_whole_stops_an_upgrade() -> None:
+    claim = Ref("PersistentVolumeClaim", "data", "shop")
+    found = [Finding(reason, f"{reason}.", Next(""), claim) for reason in ("VolumeDegraded", "VolumeStepFailed")]
+    assert upgrading.obstacles(ClusterStatus("c", [], [], findings=found)) == ["VolumeDegraded"]
+
+
+def test_a_master_is_not_drained_if_the_store_cannot_spare_it() -> None:
+    maintenance.require_majority_without("m3", stores("m3"))
+    maintenance.require_majority_without("a-node", stores("m2", "m3"))
+    with pytest.raises(UserError, match="m3 is down, so the store has no majority without m2"):
+        maintenance.require_majority_without("m2", stores("m3"))
+
+
+def test_two_homes_may_have_the_same_address_but_a_master_may_not() -> None:
+    homes = [bare(number, addresses=("192.168.1.10",)) for number in (2, 3)]
+    assert steps(planned(bare(1), *homes, masters=1)).endswith("JOIN_NODE m2, JOIN_NODE m3")
+    assert "has its address too" in refusals(*homes)[0][1]
+
+
+def test_a_master_that_was_removed_while_it_was_away_is_no_member() -> None:
+    two = {"m1": "10.0.0.1", "m2": "10.0.0.2"}
+    found = refusals(member(1, masters=two), member(2, masters=two), member(3))
+    assert found == [("root@h3", "the other masters know no master m3")]
+
+
+def test_a_master_s_lost_address_is_named() -> None:
+    assert "none of its interfaces" in refusals(member(1), member(2), member(3, address_gone=True))[0][1]
+
+
+def test_a_node_and_a_master_s_api_follow_a_new_address() -> None:
+    node = member(4, address="10.0.0.99", address_gone=True, stopped=("kybern-node",))
+    result = planned(member(1, lost_api_address="203.0.113.77"), member(2), member(3), node)
+    assert (steps(result), result.addresses["m4"]) == ("MOVE_API m1, JOIN_NODE m4", "10.0.0.4")
+    assert r"s/\b203\.0\.113\.77\b/203.0.113.1/" in up.script(result.steps[0], Inventory())
+
+
+def test_the_port_of_the_user_s_vpn_matters_only_where_pods_need_wireguard() -> None:
+    machines, public = (bare(1), bare(2, udp_ports=frozenset({51820}))), Inventory(network="203.0.113.0/24")
+    assert planned(*machines).steps
+    assert refusals(*machines, wanted=public) == [("root@h2", "another program has UDP port 51820")]
+    other = Inventory(network=public.network, settings={"wireguard_port": "51821"})
+    assert "UDP port 51821" in planned(*machines, wanted=other).notes[0]
+
+
+def test_a_wireguard_port_that_was_set_later_counts_for_new_machines() -> None:
+    members = [member(n, address=f"203.0.113.{n}") for n in (1, 2, 3)]
+    machines = (*members, bare(4, udp_ports=frozenset({51820})))
+    assert refusals(*machines) == [("root@h4", "another program has UDP port 51820")]
+    assert "UDP port 51900" in planned(*machines, stored={"wireguard_port": 51900}).notes[0]
+
+
+def test_a_member_is_said_to_stay_outside_a_network_that_was_chosen_later() -> None:
+    notes = planned(member(1), wanted=Inventory(network="203.0.113.0/24")).notes
+    assert notes == ["m1 keeps its address 10.0.0.1: the network 203.0.113.0/24 is for new machines."]
+
+
+def test_a_new_machine_does_not_take_the_name_of_one_that_runs() -> None:
+    new = [plan.Machine("m3", Host("h"), bare(4))]
+    plan.check_against(stores("m3"), new)
+    with pytest.raises(RefusedError, match="another machine runs as m3"):
+        plan.check_against(stores(), new)
+
+
+def test_a_node_becomes_a_master_also_after_an_interruption() -> None:
+    wanted = Inventory(hosts={f"m{number}": Host(f"h{number}", "master") for number in (1, 2, 3)})
+    for third, expected in (({"role": "node"}, "JOIN_MASTER m3"), ({"complete": False}, "INSTALL m3, JOIN_MASTER m3")):
+        node = replace(member(3, **third), listening=frozenset({10250}))
+        assert steps(planned(member(1), member(2), node, wanted=wanted)) == expected
+
+
+def test_status_shows_a_removed_machine_that_has_come_back() -> None:
+    state = ClusterStatus("kybern", [DaemonRow("node", name, "10.0.0.5", "Serving") for name in ("m1", "m5")], [])
+    (line,) = up.unlisted(state, ["m1"], Path("file"))
+    assert line.startswith("m5 is in the cluster, but not in file.")
+
+
+def test_another_endpoint_is_refused_with_what_to_do() -> None:
+    with pytest.raises(RefusedError, match=r"only with a new cluster"):
+        planned(member(1), member(2), member(3), wanted=Inventory(endpoint="https://203.0.113.9:7443"))

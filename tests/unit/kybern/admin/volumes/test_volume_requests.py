@@ -1,0 +1,50 @@
+"""`kybern volume restore --fence` beside the node controller."""
+
+from typing import Any
+
+import pytest
+
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api import resources, wellknown
+from kybern.api.kinds.core import volumes
+from kybern.client.fake import FakeClient
+from kybern.clock import LoopClock, run_virtual
+from kybern.errors import UserError
+
+UNREACHABLE = {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}
+
+
+def taints_after_fencing(meanwhile):
+    """The node is changed to `meanwhile` right after the command has first read it."""
+    client, changes = FakeClient(LoopClock()), [meanwhile]
+
+    class Api:
+        patch = client.patch
+
+        async def read(self, resource, name, namespace=""):
+            document = await client.get(resource, name, namespace)
+            if resource == resources.NODES and changes:
+                client.put(resources.NODES, {"metadata": {"name": "n1"}, **changes.pop()})
+            return document
+
+    async def main():
+        claim = {"metadata": {"name": "data", "namespace": "default"}, "spec": {"volumeName": "v"}}
+        client.put(volumes.PERSISTENT_VOLUME_CLAIMS, claim)
+        on_n1 = {volumes.PROVISIONED_BY: volumes.PROVISIONER, volumes.VOLUME_NODE: "n1"}
+        client.put(volumes.PERSISTENT_VOLUMES, {"metadata": {"name": "v", "annotations": on_n1}})
+        client.put(resources.NODES, {"metadata": {"name": "n1"}, "spec": {}})
+        api: Any = Api()
+        await VolumeRequests(api, "default", lambda _: None).fence("n1", ["data"])
+
+    run_virtual(main())
+    return [taint["key"] for taint in client.all(resources.NODES)[0]["spec"]["taints"]]
+
+
+def test_fencing_survives_a_conflict_and_keeps_the_other_taint():
+    taints = taints_after_fencing({"spec": {"taints": [UNREACHABLE]}})
+    assert taints == [UNREACHABLE["key"], wellknown.TAINT_OUT_OF_SERVICE]
+
+
+def test_a_node_that_returns_meanwhile_is_not_fenced():
+    with pytest.raises(UserError, match="node n1 is ready"):
+        taints_after_fencing({"spec": {}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}})

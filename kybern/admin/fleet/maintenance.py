@@ -228,7 +228,7 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
         require_majority_without(name, state)
     emptied = await _confirm(removal, wanted, shells[name] if resets else None, _serving(staying, state, shells))
     # First, so that pods which cannot move cost the cluster no master.
-    left_behind = await emptied.run(report) if emptied is not None else []
+    left_behind = await _empty(emptied, staying, shells, report) if emptied is not None else []
     # On all of them: one that has not heard of a new master yet may be about to.
     is_master = any(m.member and name in m.member.masters for m in staying)
     await _take_out(name, emptied, staying if is_master else (), shells, report)
@@ -271,6 +271,18 @@ async def _confirm(removal: Removal, wanted: Inventory, machine: Shell | None, m
     return planned
 
 
+async def _empty(
+    planned: Emptying, staying: Sequence[Machine], shells: Mapping[str, Shell], report: Report
+) -> list[str]:
+    """Run `planned`, and check again that the machine may leave: another master may have failed in the meantime."""
+    left_behind = await planned.run(report)
+    name, state = planned.machine.name, await _state(staying, shells)
+    if state.rebooting:
+        raise UserError(f"machines are being rebooted; {name} stays in the cluster", "run this again afterwards")
+    require_majority_without(name, state)
+    return left_behind
+
+
 async def _take_out(
     name: str, emptied: Emptying | None, to_tell: Sequence[Machine], shells: Mapping[str, Shell], report: Report
 ) -> None:
@@ -296,7 +308,7 @@ def require_majority_without(name: str, state: ClusterStatus) -> None:
     down = [row.name for row in others if row.state != "Serving"]
     if any((row.kind, row.name) == ("store", name) for row in state.daemons) and 2 * len(down) >= len(others) > 0:
         raise UserError(
-            f"{', '.join(down)} is down, so the store has no majority without {name}; nothing was changed",
+            f"{', '.join(down)} is down, so the store has no majority without {name}; {name} stays in the cluster",
             f"bring that back first, or remove it: kybern cluster remove {down[0]} --gone",
         )
 

@@ -10,7 +10,7 @@ from kybern.admin.fleet import facts, maintenance, masters, up
 from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.fleet.ssh import Connections
-from kybern.admin.host.cluster_status import ClusterStatus
+from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, LastBackup, encode
 from kybern.api.helpers.backups.volume_transfers import TRANSFER, Directory, Transfer
@@ -170,3 +170,15 @@ async def test_a_restored_cluster_resets_no_machine_of_its_original(site, monkey
     monkeypatch.setattr(facts, "look", AsyncMock(side_effect=lambda shell, _: machines[shell.name]))
     await site.remove(drain=False)
     assert site.changes == changes
+
+
+async def test_the_majority_is_checked_again_after_the_volumes_have_moved(site, monkeypatch):
+    def status(_):
+        states = {"m1": "Serving", "m2": "Down" if site.changes else "Serving", "m4": "Serving"}
+        rows = [DaemonRow("store", name, "", state) for name, state in states.items()]
+        return ClusterStatus("kybern", rows, [])
+
+    monkeypatch.setattr(masters, "status", AsyncMock(side_effect=status))
+    with pytest.raises(UserError, match="no majority without m4; m4 stays in the cluster"):
+        await site.remove()
+    assert site.changes == ["kybern reset --drain-only", "move db to m1"]

@@ -1,7 +1,7 @@
 """Writes docs/reference from the configuration models and the command-line parsers: `python -m docs.generate`.
 
 A setting's description is the comment directly above its field, and a command's is its help text. Also writes the
-list of the code for older versions.
+list of the code for older versions, and the help pages.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
-from typing import Any, Literal, get_args, get_origin
+from typing import Any
 from unittest import mock
 
 import msgspec
@@ -28,6 +28,8 @@ import node.main
 import store.main
 from docs import legacy
 from kybern.bootstrap.cluster_file import ClusterFile
+from kybern.cli.help import pages as help_pages
+from kybern.cli.help import rendering
 from kybern.cli.main import application
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from lab.main import app as lab_application
@@ -45,7 +47,8 @@ _CONFIGURATION_INTRO = """\
 it after a change. An unknown or repeated field is an error. Durations are in seconds, and addresses are `IP:port`
 unless the description says otherwise."""
 _COMMANDS_INTRO = """\
-Every command takes `--help`. `kybern` manages a cluster; systemd runs the daemons
+Every command takes `--help`, which also shows examples. `--kubeconfig`, `--context` and `-n` may come before the name
+of a command that takes them. `kybern` manages a cluster; systemd runs the daemons
 [`kybern-store`](#kybern-store-daemon), [`kybern-master`](#kybern-master-daemon) and
 [`kybern-node`](#kybern-node-daemon); [`kybern-lab`](#kybern-lab) runs a trial cluster on one machine."""
 _TYPE_NAMES: dict[type[types.Type], str] = {
@@ -66,7 +69,14 @@ def pages() -> dict[Path, str]:
         REFERENCE / "configuration.md": configuration_page(),
         REFERENCE / "commands.md": commands_page(),
         REFERENCE.with_name("design") / "legacy.md": legacy_page(),
+        help_pages.FILE: help_file(),
     }
+
+
+def help_file() -> str:
+    """The pages that `kybern --help` prints."""
+    commands = rendering.walk(typer.main.get_command(application()))
+    return help_pages.file_text({name: rendering.page(name, command) for name, command in commands})
 
 
 def legacy_page() -> str:
@@ -201,21 +211,8 @@ def _typer_sections(name: str, command: Any) -> Iterator[str]:
 
 
 def _typer_row(parameter: Any) -> tuple[str, str, str]:
-    annotation = parameter.type_descriptor.annotation
-    choices = get_args(annotation) if get_origin(annotation) is Literal else ()
-    name = parameter.opts[0].strip("-_").upper().replace("-", "_")
-    placeholder = "|".join(map(str, choices)) or parameter.metavar or name
-    if parameter.param_type_name == "argument":
-        usage = placeholder + "..." * (parameter.nargs == -1)
-    else:
-        usage = ", ".join([*parameter.opts, *parameter.secondary_opts]) + f" {placeholder}" * (not parameter.is_flag)
-    notes = [
-        parameter.help,
-        "Can be given several times." if parameter.multiple and "repeat" not in (parameter.help or "").lower() else "",
-        f"Also read from `{parameter.envvar}`." if parameter.envvar else "",
-    ]
     default = "required" if parameter.required else _argument_default(parameter.default)
-    return f"`{usage}`", default, " ".join(filter(None, notes))
+    return f"`{rendering.usage(parameter)}`", default, rendering.description(parameter)
 
 
 def _parser_of(main: Callable[[Sequence[str]], int], arguments: Sequence[str]) -> argparse.ArgumentParser:

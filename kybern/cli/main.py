@@ -1,61 +1,45 @@
-"""The `kybern` command.
-
-Only the module of the command that is typed is imported: all of them together take a second.
-"""
+"""The `kybern` command. It prints the version and the help pages itself, and leaves all else to the parser."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING
 
-import typer
+from kybern.cli.arguments import HELP_OPTIONS, normalize
+from kybern.cli.help import pages
+from kybern.version import version
 
-from kybern.cli.util.exit_codes import invoke
-from kybern.cli.util.options import global_options
-
-_HELP = "Set up and maintain a Kybern cluster."
-# The module in kybern.cli.commands for each command, in the order of `kybern --help`. A group has its own name.
-_COMMANDS = {
-    "install": "install", "up": "up", "upgrade": "upgrade", "reset": "reset", "why": "why", "logs": "logs",
-    "apply": "compose", "delete": "compose", "dashboard": "dashboard", "simulate": "simulate", "timeline": "timeline",
-    "init": "init", "status": "status",
-}  # fmt: skip
-_GROUPS = (
-    "cluster", "config", "image", "join", "certs", "master", "store", "backup", "volume", "token", "encryption",
-    "alert",
-)  # fmt: skip
+if TYPE_CHECKING:
+    import typer
 
 
 def application(command: str = "") -> typer.Typer:
     """The application with only this command, or with all commands if the name is unknown."""
-    app = typer.Typer(
-        help=_HELP,
-        no_args_is_help=True,
-        pretty_exceptions_enable=False,
-        # Other modes keep the line breaks in a docstring's second paragraph.
-        rich_markup_mode="markdown",
-        context_settings={"help_option_names": ["-h", "--help"]},
-        callback=global_options,
-    )
-    is_known = command in _COMMANDS or command in _GROUPS
-    for name, module in _COMMANDS.items():
-        if not is_known or name == command:
-            app.command()(_import_command(module, name))
-    for name in _GROUPS:
-        if not is_known or name == command:
-            app.add_typer(_import_command(name, name), name=name)
-    return app
+    from kybern.cli import tree  # noqa: PLC0415 - help and the version do without the parser
 
-
-def _import_command(module: str, name: str) -> Any:
-    return getattr(import_module(f"kybern.cli.commands.{module}"), name)
+    return tree.application(command)
 
 
 def run(arguments: Sequence[str]) -> int:
     """Run a command line in this process; returns its exit code. The lab makes its hosts this way."""
-    return invoke(application(arguments[0] if arguments else ""), "kybern", arguments)
+    words = normalize(arguments)
+    if text := _fixed_answer(words):
+        print(text, end="")
+        return 0
+    from kybern.cli.util.exit_codes import invoke  # noqa: PLC0415 - help and the version do without the parser
+
+    return invoke(application(words[0] if words else ""), "kybern", words)
+
+
+def _fixed_answer(words: Sequence[str]) -> str:
+    """The version or a stored help page, if the command line asks for nothing else."""
+    match words:
+        case ["--version"]:
+            return f"kybern {version()}\n"
+        case [*command, option] if option in HELP_OPTIONS:
+            return pages.read().get(" ".join(["kybern", *command]), "")
+    return ""
 
 
 def main() -> int:
@@ -63,7 +47,7 @@ def main() -> int:
     return run(sys.argv[1:])
 
 
-def __getattr__(name: str) -> Any:
+def __getattr__(name: str) -> typer.Typer:
     """Legacy (0.1.0): `app`, the whole program, under the name that it offers."""
     if name == "app":
         return application()

@@ -88,7 +88,7 @@ def _row(listed: ListedAlert) -> list[str]:
 @alert.command("silence")
 def silence(
     about: Annotated[
-        list[str] | None, typer.Argument(metavar="[KIND/NAME]", help="Only alerts about this object: deploy/web.")
+        list[str] | None, typer.Argument(metavar="KIND/NAME", help="Only alerts about this object: deploy/web.")
     ] = None,
     namespace: Annotated[str, typer.Option("--namespace", "-n", help="Only alerts in this namespace.")] = "",
     reason: Annotated[str, typer.Option(help="Only alerts with this reason, such as NodeLost.")] = "",

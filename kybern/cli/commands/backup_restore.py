@@ -100,7 +100,7 @@ def restore(
     destination: Annotated[
         str,
         typer.Argument(
-            metavar="[DESTINATION]", help="Where the backups are. With --namespace, the default is the cluster's own."
+            metavar="DESTINATION", help="Where the backups are. With --namespace, the default is the cluster's own."
         ),
     ] = "",
     backup: Annotated[str, typer.Option(metavar="ID", help="An older backup. Default: the newest.")] = "",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -26,6 +27,7 @@ from kybern.backups import keys
 from kybern.backups.destination import CLUSTER, IMAGES, OWNER
 from kybern.backups.errors import BackupError
 from kybern.backups.keys import SYSTEM, Password
+from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
@@ -33,7 +35,7 @@ from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient, path
 from kybern.duration import format_age
 from kybern.errors import UserError
-from kybern.formatting import printable
+from kybern.formatting import count, printable
 
 T = TypeVar("T")
 
@@ -108,10 +110,12 @@ def check(
 @tending.command("remove")
 def remove(
     ids: Annotated[
-        list[str] | None, typer.Argument(metavar="[BACKUP]...", help="Ids from `kybern backup list --all`.")
+        list[str] | None, typer.Argument(metavar="BACKUP...", help="Ids from `kybern backup list --all`.")
     ] = None,
     claim: Annotated[str, typer.Option("--claim", help="All backups of this claim of the namespace.")] = "",
     every: Annotated[bool, typer.Option("--all", help="All backups of the namespace.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="List what would be removed; change nothing.")] = False,
+    yes: YesOption = False,
     namespace: OnlyOption = "",
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
@@ -122,8 +126,9 @@ def remove(
         raise UserError("name backups, or --claim, or --all", "`kybern backup list --all` shows them")
     if not ids and not namespace:
         raise UserError("--claim and --all need --namespace")
+    requests: list[Request] = []
 
-    async def run(api: ObjectsClient) -> None:
+    async def choose(api: ObjectsClient) -> None:
         listed, failures = await _read(api, _chosen(await backup_requests.overview(api), namespace))
         if namespace:
             _fail_for(failures)
@@ -134,11 +139,22 @@ def remove(
         if claim and not to_remove:
             raise UserError(printable(f"claim {claim} has no backup in namespace {namespace}"))
         repositories = dict.fromkeys([namespace] if every else (name for name, _ in to_remove))
-        requests = [Request("remove", name, tuple(b.id for n, b in to_remove if n == name)) for name in repositories]
+        requests.extend(
+            Request("remove", name, tuple(b.id for n, b in to_remove if n == name)) for name in repositories
+        )
+        totals = Counter((name, backup.claim) for name, backup in everything)
+        for key, number in Counter((name, backup.claim) for name, backup in to_remove).items():
+            subject = "/".join(filter(None, key))
+            typer.echo(printable(f"To remove: {number} of {count(totals[key], 'backup')} of {subject}"), err=True)
+
+    async def run(api: ObjectsClient) -> None:
         if failed := await _ask_each(api, requests):
             raise UserError(f"backups of {', '.join(failed)} may be left")
 
-    _call(run, kubeconfig, context, folder)
+    _call(choose, kubeconfig, context, folder)
+    if not dry_run:
+        confirm(namespace or "yes", yes=yes, only_on_terminal=True)
+        _call(run, kubeconfig, context, folder)
 
 
 @tending.command("password")

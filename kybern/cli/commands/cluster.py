@@ -22,7 +22,7 @@ from kybern.admin.fleet.ssh import Connections, Login
 from kybern.admin.fleet.up import Request
 from kybern.cli.commands.cluster_reboot import reboot
 from kybern.cli.commands.status import table
-from kybern.cli.util.console import prompt
+from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.findings import format_findings, is_healthy
 from kybern.cli.util.tables import OutputOption, render
 from kybern.client.kubeconfig import default_files
@@ -69,7 +69,7 @@ DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Check, and show w
 def up(
     hosts: Annotated[
         list[str] | None,
-        typer.Argument(metavar=f"[{_HOSTS}]", help="Machines, as for ssh. Default: those of the file."),
+        typer.Argument(metavar=_HOSTS, help="Machines, as for ssh. Default: those of the file."),
     ] = None,
     name: Annotated[str, typer.Option(help="Name of the cluster and of its context. Default: kybern.")] = "",
     masters: MastersOption = 0,
@@ -133,7 +133,7 @@ def remove(
     drain: Annotated[
         bool, typer.Option(help="First move its pods, as disruption budgets allow, and its volumes.")
     ] = True,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    yes: YesOption = False,
     file: FileOption = DEFAULT_FILE,
     kubeconfig: TargetKubeconfigOption = None,
     accept_host_keys: HostKeysOption = False,
@@ -150,12 +150,11 @@ def remove(
         remedy = "if it still runs, `kybern cluster add` puts it into the file; if not, add --gone"
         raise UserError(f"{file} has no machine {name}; it has {', '.join(wanted.hosts)}", remedy)
 
-    def confirm(warning: Sequence[str]) -> None:
+    def ask(warning: Sequence[str]) -> None:
         typer.echo("\n".join(map(printable, warning)), err=True)
-        if not yes and _interruptibly(prompt, f"Type its name ({name}) to go on: ") != name:
-            raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+        _interruptibly(lambda answer: confirm(answer, yes=yes), name)
 
-    removal, request = Removal(name, confirm, drain), Request(wanted, file, _kubeconfigs(kubeconfig))
+    removal, request = Removal(name, ask, drain), Request(wanted, file, _kubeconfigs(kubeconfig))
     needed = {n: host for n, host in wanted.hosts.items() if (not gone if n == name else host.role != inventory.NODE)}
     login = _login(wanted, file, accept_host_keys, sudo_password_file)
     _run(replace(wanted, hosts=needed), login, lambda reached: maintenance.remove(removal, request, reached, _say))

@@ -43,7 +43,7 @@ _PHASES = {
 
 
 def reboot(
-    machines: Annotated[list[str] | None, typer.Argument(metavar="[MACHINE]...", help="Default: all.")] = None,
+    machines: Annotated[list[str] | None, typer.Argument(metavar="MACHINE...", help="Default: all.")] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the order and any outages; change nothing.")] = False,
     watch: Annotated[bool, typer.Option("--watch", help="Only show the current reboots, or the last.")] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Give up the reboots that have not begun.")] = False,

@@ -33,7 +33,7 @@ _EMPTY = "# Settings for the whole cluster. `kybern config get` shows them all.\
 
 @config.command("get")
 def get(
-    name: Annotated[str, typer.Argument(metavar="[NAME]", help="One setting, such as dns.hosts. Default: all.")] = "",
+    name: Annotated[str, typer.Argument(metavar="NAME", help="One setting, such as dns.hosts. Default: all.")] = "",
     output: Annotated[Literal["yaml", "json"], typer.Option("--output", "-o", help="The format.")] = "yaml",
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",

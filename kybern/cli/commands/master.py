@@ -20,7 +20,8 @@ from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.cluster_file import Layout, check_host
 from kybern.cli.commands.join import host_layout
 from kybern.cli.commands.store import store
-from kybern.cli.util.console import prompt, run_with_spinner
+from kybern.cli.util.confirmation import YesOption, confirm
+from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.exit_codes import invoke
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.cli.util.tables import OutputOption
@@ -57,7 +58,7 @@ def remove(
     files_only: Annotated[
         bool, typer.Option(_FILES_ONLY, help="Change only this host's files, not the store.")
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    yes: YesOption = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would be done; change nothing.")] = False,
     output: OutputOption = "table",
     folder: FolderOption = CONFIG_DIR,
@@ -83,7 +84,7 @@ def remove(
 
 @master.command("recover")
 def recover(
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    yes: YesOption = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show how far this master's data goes; only restart its daemons.")
     ] = False,
@@ -231,8 +232,7 @@ def _remove_member(endpoints: StoreEndpoints, plan: RemovalPlan, member: MemberR
         "no more.",
         err=True,
     )
-    if not yes and prompt(f"Type the master's name ({plan.name}) to go on: ") != plan.name:
-        raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+    confirm(plan.name, yes=yes)
     try:
         run_with_spinner("removing the member", etcd_admin.remove_member(endpoints, int(member.id, 16)))
     except UserError as error:

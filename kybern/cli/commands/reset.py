@@ -22,7 +22,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.bootstrap import membership
 from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
-from kybern.cli.util.console import prompt
+from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.client.grpc import GrpcClient
 from kybern.config.agent_files import master_addresses
@@ -39,7 +39,7 @@ _NO_ANSWER = (StatusError, StartupError, TimeoutError)
 
 
 def reset(
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    yes: YesOption = False,
     keep_data: Annotated[
         bool, typer.Option("--keep-data", help="Stop the daemons and remove the pods, but keep configuration and data.")
     ] = False,
@@ -83,8 +83,7 @@ def reset(
         typer.echo(
             f"This machine is {host_name}. Its pods will be stopped{'' if keep_data else data_deleted}.", err=True
         )
-        if prompt(f"Type its name ({host_name}) to go on: ") != host_name:
-            raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+        confirm(host_name, yes=yes)
     if drain and node is not None:
         typer.echo(f"drain: {asyncio.run(_drain(node, doomed, comes_back=keep_data))}")
     leftovers = list(_reset_host(layout, node, keep_data=keep_data, keep_volumes=keep_volumes))

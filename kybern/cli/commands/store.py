@@ -15,7 +15,7 @@ import typer
 
 from kybern.admin.store import etcd_admin, snapshot_files
 from kybern.admin.store.etcd_admin import MemberRow, StatusRow, StoreEndpoints
-from kybern.cli.util.console import prompt as _asked
+from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.console import run_with_spinner as _run
 from kybern.cli.util.tables import Output, OutputOption, format_size, render
 from kybern.config.loading import load
@@ -277,7 +277,7 @@ def snapshot_restore(
 @store.command()
 def recover(
     context: typer.Context,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    yes: YesOption = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what the member has; change nothing.")] = False,
     bump_revision: BumpOption = None,
 ) -> None:
@@ -294,7 +294,7 @@ def recover(
 @store.command()
 def join(
     context: typer.Context,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    yes: YesOption = False,
 ) -> None:
     """Let this host's member join the running store: a new member, or one whose disk was lost. It must be stopped.
 
@@ -313,8 +313,7 @@ def join(
             f"{config.name} is a member already. It will be removed and join again, empty: do this when its data "
             f"in {config.data_dir} is lost for good. While it learns, the store survives one loss less."
         )
-        if not yes and _asked(f"Type the member's name ({config.name}) to go on: ") != config.name:
-            raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+        confirm(config.name, yes=yes)
     # First here: while the group still knows the old member, one without its data is not let in.
     _run_store_command("join", context, None, [])
 

@@ -24,7 +24,7 @@ from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.syntax import names
 from kybern.cli.util import trash
-from kybern.cli.util.console import prompt
+from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
@@ -65,7 +65,7 @@ def backup(
 
 @volume.command("list")
 def list_backups(
-    claim: Annotated[str, typer.Argument(metavar="[CLAIM]", help="Only this claim's. Default: all.")] = "",
+    claim: Annotated[str, typer.Argument(metavar="CLAIM", help="Only this claim's. Default: all.")] = "",
     output: OutputOption = "table",
     namespace: NamespaceOption = "",
     kubeconfig: KubeconfigOption = None,
@@ -208,7 +208,7 @@ def promote(
 def import_(
     claim: Annotated[str, typer.Argument(metavar="CLAIM", help="The PersistentVolumeClaim that gets the files.")],
     source: Annotated[
-        str, typer.Argument(metavar="[PATH]", help="A directory or tar file on this computer; - for standard input.")
+        str, typer.Argument(metavar="PATH", help="A directory or tar file on this computer; - for standard input.")
     ] = "",
     from_trash: Annotated[
         str, typer.Option("--from-trash", metavar="ENTRY", help="Instead of PATH: an entry, or its NAMESPACE/CLAIM.")
@@ -294,7 +294,7 @@ def purge(
     entries: Annotated[
         list[str], typer.Argument(metavar="ENTRY...", help="Entries of the trash; NAMESPACE/CLAIM for all of a claim.")
     ],
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    yes: YesOption = False,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -314,8 +314,8 @@ def purge(
     _call(find, "", kubeconfig, context, folder)
     if not yes:
         _tell(trash.table(doomed, datetime.now(UTC)))
-        if prompt("These may be the last copies of their files. Type yes to delete them: ") != "yes":
-            raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+        _tell("These may be the last copies of their files.")
+    confirm("yes", yes=yes)
     _call(run, "", kubeconfig, context, folder)
 
 

@@ -32,7 +32,7 @@ _MARKS = {State.FINE: "+", State.WAITING: "…", State.BROKEN: "x", State.UNKNOW
 def why(
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[KIND/NAME]", help="As kubectl takes it: deploy/web, pod web-1, nodes/n1."),
+        typer.Argument(metavar="KIND/NAME", help="As kubectl takes it: deploy/web, pod web-1, nodes/n1."),
     ] = None,
     namespace: NamespaceOption = "",
     output: OutputOption = "table",

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 from collections.abc import AsyncIterator, Coroutine
 from typing import Any, TypeVar
 
-import typer
 from rich.console import Console
 
 T = TypeVar("T")
@@ -22,12 +20,6 @@ def run_with_spinner(title: str, work: Coroutine[Any, Any, T]) -> T:
             return await work
 
     return asyncio.run(run())
-
-
-def prompt(question: str) -> str:
-    """Prompt for a line; empty if there is no input."""
-    typer.echo(question, nl=False, err=True)
-    return sys.stdin.readline().strip()
 
 
 @contextlib.asynccontextmanager

@@ -29,14 +29,15 @@ for module, names in {
         module.__dict__.pop(name, None)
 
 from kybern import pki
-from kybern.cli.main import run
+from kybern.cli.main import application, run
 from kybern.client.kubeconfig import Access
 from kybern.client.rest import context_of
 from kybern.clock import SystemClock
 
-# `--help` imports every command. These are imported only once a command runs.
-assert run(["--help"]) == 0
-for package in ("cli.util", "client", "admin.compose", "explain", "admin.fleet", "admin.backups", "admin.volumes", "images"):
+application()
+# These are imported only once a command runs.
+admin = ("admin.compose", "admin.fleet", "admin.backups", "admin.volumes")
+for package in ("cli.util", "client", "explain", "images", *admin):
     path = importlib.import_module(f"kybern.{package}").__path__
     for module in pkgutil.walk_packages(path, f"kybern.{package}."):
         importlib.import_module(module.name)

@@ -1,5 +1,6 @@
 """`kybern reset` deletes what Kybern created, and nothing else."""
 
+import io
 import os
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -79,7 +80,7 @@ def test_reset_does_not_descend_into_a_mount(tmp_path, run, monkeypatch):
 
 
 def test_reset_asks_before_it_deletes_data_without_a_configuration(tmp_path, run, monkeypatch):
-    monkeypatch.setattr(reset, "prompt", lambda _: "")
+    monkeypatch.setattr("sys.stdin", io.StringIO())
     with pytest.raises(UserError, match="not confirmed"):
         run(OURS, yes=False)
     assert files(tmp_path) == sorted(OURS)
@@ -103,7 +104,7 @@ def test_reset_names_the_claims_before_it_asks(run, api, monkeypatch, capsys):
     stored["spec"]["hostPath"]["path"] = f"/data/{VOLUME}"
     api.put(VOLUMES, stored)
     api.put(CLAIMS, claim("db"))
-    monkeypatch.setattr(reset, "prompt", lambda _: "")
+    monkeypatch.setattr("sys.stdin", io.StringIO())
     with pytest.raises(UserError, match="not confirmed"):
         run([*OURS, f"data/{VOLUME}_older/rows"], yes=False)
     said = capsys.readouterr().err

@@ -1,0 +1,32 @@
+"""Rewrites the spellings that kubectl's users know into the form that the parser takes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+HELP_OPTIONS = ("-h", "--help")
+# These options choose the cluster and the namespace. Each takes a value.
+CONNECTION_OPTIONS = ("--kubeconfig", "--context", "--namespace", "-n")
+
+
+def normalize(arguments: Sequence[str]) -> list[str]:
+    """Turn `help` and `version` into options, and move connection options behind the command's name."""
+    words: list[str] = []
+    connection: list[str] = []
+    rest = list(arguments)
+    while rest:
+        option, has_value, _ = rest[0].partition("=")
+        if not option.startswith("-"):
+            words.append(rest.pop(0))
+        elif option in CONNECTION_OPTIONS:
+            length = 1 if has_value else 2
+            connection += rest[:length]
+            del rest[:length]
+        else:
+            break
+    match words:
+        case ["help", *command]:
+            return [*command, "--help"]
+        case ["version"]:
+            return ["--version", *rest]
+    return [*words, *connection, *rest]

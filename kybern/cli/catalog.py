@@ -1,0 +1,12 @@
+"""The top-level commands, in the order of `kybern --help`."""
+
+# Each name is a function or a `typer.Typer` in the module of that name in `kybern.cli.commands`.
+SECTIONS = {
+    "Set up a cluster": ("cluster", "up", "config", "token", "encryption"),
+    "Run applications": ("apply", "delete", "image", "logs", "dashboard"),
+    "Find out what is wrong": ("status", "why", "alert", "timeline", "simulate"),
+    "Keep data safe": ("backup", "volume", "store"),
+    "On one machine of the cluster": ("install", "init", "join", "upgrade", "certs", "master", "reset"),
+}
+# The commands whose module has another name.
+MODULES = {"apply": "compose", "delete": "compose"}

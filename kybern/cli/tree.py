@@ -1,0 +1,62 @@
+"""Builds the tree of commands for typer."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import Any
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+from kybern.cli.arguments import HELP_OPTIONS
+from kybern.cli.catalog import MODULES, SECTIONS
+from kybern.cli.help import rendering
+from kybern.cli.util.options import global_options
+
+
+class _PlainHelp:
+    """Replaces typer's boxes, which leave a description 20 columns, with our own page."""
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        formatter.write(rendering.page(ctx.command_path, self))
+
+
+class _Command(_PlainHelp, TyperCommand):
+    pass
+
+
+class _Group(_PlainHelp, TyperGroup):
+    pass
+
+
+def application(command: str = "") -> typer.Typer:
+    """The application with only this command, or with all commands if the name is unknown.
+
+    Importing all commands takes a second.
+    """
+    app = typer.Typer(
+        help="Set up and maintain a Kybern cluster.",
+        no_args_is_help=True,
+        pretty_exceptions_enable=False,
+        rich_markup_mode=None,
+        context_settings={"help_option_names": list(HELP_OPTIONS)},
+        callback=global_options,
+    )
+    names = [name for section in SECTIONS.values() for name in section]
+    for name in [command] if command in names else names:
+        implementation = getattr(import_module(f"kybern.cli.commands.{MODULES.get(name, name)}"), name)
+        if isinstance(implementation, typer.Typer):
+            app.add_typer(implementation, name=name)
+        else:
+            app.command(name)(implementation)
+    _use_plain_help(app)
+    return app
+
+
+def _use_plain_help(app: typer.Typer) -> None:
+    app.info.cls = _Group
+    for command in app.registered_commands:
+        command.cls = _Command
+    for group in app.registered_groups:
+        if group.typer_instance is not None:
+            _use_plain_help(group.typer_instance)

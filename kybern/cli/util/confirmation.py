@@ -1,0 +1,30 @@
+"""The one way in which commands ask before they destroy something."""
+
+from __future__ import annotations
+
+import sys
+from typing import Annotated
+
+import typer
+
+from kybern.errors import UserError
+
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+
+
+def confirm(answer: str, *, yes: bool, only_on_terminal: bool = False) -> None:
+    """Go on only if the user types `answer`. The caller has said what is at stake.
+
+    Args:
+        answer: the name of what is destroyed, or `yes` where there is no single name.
+        yes: the value of `YesOption`.
+        only_on_terminal: for a command that was released without a question, so that scripts keep working.
+
+    Raises:
+        UserError: the user typed something else, or there is no input.
+    """
+    if yes or (only_on_terminal and not (sys.stdin.isatty() and sys.stderr.isatty())):
+        return
+    typer.echo(f"Type {answer} to go on: ", nl=False, err=True)
+    if sys.stdin.readline().strip() != answer:
+        raise UserError("not confirmed; nothing was changed", "--yes skips the question")

@@ -1,0 +1,112 @@
+"""Walks the tree of commands, and checks that all of them follow one design."""
+
+from __future__ import annotations
+
+import io
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import typer
+
+from kybern.cli import commands
+from kybern.cli.arguments import normalize
+from kybern.cli.help import rendering
+from kybern.cli.help.examples import EXAMPLES
+from kybern.cli.main import application, run
+from kybern.cli.util.confirmation import confirm
+from kybern.errors import UserError
+
+TREE = dict(rendering.walk(typer.main.get_command(application())))
+COMMANDS = {name: command for name, command in TREE.items() if not hasattr(command, "commands")}
+
+
+def options(command):
+    return {spelling: parameter for parameter in command.params for spelling in parameter.opts}
+
+
+def test_help_fits_80_columns_and_shows_no_python_types():
+    lines = [line for name, command in TREE.items() for line in rendering.page(name, command).splitlines()]
+    assert [line for line in lines if len(line) > 80 or re.search(r"<(bool|str|int|path)>", line)] == []
+
+
+def test_every_argument_and_option_is_described():
+    assert [
+        (name, p.name) for name, command in TREE.items() for p in command.params if not p.help and not p.hidden
+    ] == []
+
+
+def test_every_command_has_an_example_that_it_accepts():
+    assert {f"kybern {name}" for name in EXAMPLES} == set(COMMANDS)
+    for name, examples in EXAMPLES.items():
+        for example in examples:
+            COMMANDS[f"kybern {name}"].make_context(name, shlex.split(example))
+
+
+@pytest.mark.parametrize("option", ["--yes", "--context"])
+def test_a_shared_option_is_the_same_everywhere(option):
+    declared = [options(command)[option] for command in COMMANDS.values() if option in options(command)]
+    assert len({(tuple(parameter.opts), parameter.help) for parameter in declared}) == 1
+
+
+@pytest.mark.parametrize(
+    ("option", "companion"),
+    [("--context", "--kubeconfig"), ("--namespace", "-n"), ("--output", "-o"), ("--yes", "-y")],
+)
+def test_options_that_belong_together(option, companion):
+    assert [name for name, c in COMMANDS.items() if option in options(c) and companion not in options(c)] == []
+
+
+def test_no_command_has_a_confirmation_of_its_own():
+    modules = Path(commands.__file__).parent.rglob("*.py")
+    assert [
+        path.name for path in modules if re.search(r"not confirmed|typer\.confirm|\binput\(", path.read_text())
+    ] == []
+
+
+def test_help_and_the_version_import_no_command():
+    program = """
+import sys
+from kybern.cli.main import run
+assert [run(line.split()) for line in ("version", "--version", "help", "help backup run", "why -h")] == [0] * 5
+assert not {"typer", "asyncio", "kybern.cli.commands"} & set(sys.modules)
+"""
+    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    assert "Usage: kybern backup run" in output
+
+
+def test_help_after_arguments_is_the_same_page(capsys):
+    assert run(["why", "--help"]) == 0
+    stored = capsys.readouterr().out
+    assert run(["-n", "shop", "why", "deploy/web", "-h"]) == 0
+    assert capsys.readouterr().out == stored
+
+
+@pytest.mark.parametrize(
+    ("typed", "parsed"),
+    [
+        ("-n shop why deploy/web", "why deploy/web -n shop"),
+        ("--context=a backup -n shop list --all", "backup list --context=a -n shop --all"),
+        ("-n a why -n b", "why -n a -n b"),
+        ("-n help why", "why -n help"),
+        ("alert silence --comment -n x", "alert silence --comment -n x"),
+        ("config set a=b -n", "config set a=b -n"),
+    ],
+)
+def test_connection_options_may_come_before_the_command(typed, parsed):
+    assert normalize(typed.split()) == parsed.split()
+
+
+@pytest.mark.parametrize("typed", ["", "y\n", "m2\n"])
+def test_only_the_name_confirms(monkeypatch, typed):
+    monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
+    with pytest.raises(UserError, match="nothing was changed"):
+        confirm("m1", yes=False)
+
+
+def test_a_script_gets_no_new_question(capsys):
+    confirm("m1", yes=False, only_on_terminal=True)
+    assert capsys.readouterr().err == ""

@@ -9,6 +9,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
@@ -26,6 +27,7 @@ from kybern.findings import Finding, Next
 from kybern.formatting import sentence, several
 from kybern.key import Key
 from kybern.tasks import supervise
+from node.dns.docker_names import DockerNames
 from node.dns.overrides import OverridingResolver
 from node.dns.responder import Responder
 from node.dns.server import DnsServer
@@ -48,6 +50,7 @@ from node.network.overlay.pathfinder import PathFinder
 from node.network.overlay.peers import is_private
 from node.network.overlay.publisher import Publisher
 from node.network.perimeter import Perimeter
+from node.network.pods import docker_resolver
 from node.network.pods.bridge import LinuxPodNetwork
 from node.network.pods.cni import cni_wiring
 from node.network.pods.policy_gate import Enforcer, GuardedPodNetwork
@@ -63,6 +66,7 @@ from node.proxy.ingress.launcher import ProxyLauncher
 from node.proxy.interface import RoutingBackend
 from node.proxy.iptables import IptablesRouting
 from node.proxy.loopback import LoopbackPorts
+from node.proxy.loopback_relays import PodRelays, ServiceRelays
 from node.proxy.model import Target
 from node.proxy.nftables import SERVICE_TABLE, NftablesRouting, ipv6_routing
 from node.proxy.proxier import Proxier
@@ -120,7 +124,10 @@ class NetworkStack:
         self._events = EventRecorder(client, "kybern-network", clock, host=config.name)
         self._problems = ObjectProblems(self._events)
         reserved = settings.reserved_ports | {("tcp", port) for port in settings.local_ports}
-        self._loopback = LoopbackPorts(self.pods, self._problems, reserved, settings.ipv6)
+        namespaces = self._informers.of(kinds.NAMESPACES)
+        self._loopback = LoopbackPorts(PodRelays(self.pods, settings.ipv6), self._problems, reserved)
+        published = ServiceRelays(shared.services, namespaces, settings.address)
+        self._service_loopback = LoopbackPorts(published, self._problems, reserved)
         # Called when `address_problem` or `proxy_problem` may have changed.
         self.on_change: Callable[[], None] = lambda: None
         listening = parse_any(config.agent_address.rpartition(":")[0].strip("[]"))
@@ -138,10 +145,12 @@ class NetworkStack:
         self._cni = cni_wiring(config)
         self._sources: SourceGuard | None = None
         if not settings.by_cni:
-            namespaces = self._informers.of(kinds.NAMESPACES)
             self._sources = SourceGuard(settings, self._network.addresses, self.pods, namespaces, clock, self._problems)
         enforcers: list[Enforcer] = [*self.proxiers, self.policies, *([self._sources] if self._sources else [])]
-        self._guarded = GuardedPodNetwork(self._cni or self._network, self.pods, enforcers, self._ports_changed)
+        prepare = partial(docker_resolver.redirect, settings, self._problems)
+        self._guarded = GuardedPodNetwork(
+            self._cni or self._network, self.pods, enforcers, self._ports_changed, prepare
+        )
         self._dns = self._make_dns(config, clock)
 
     def _make_proxier(
@@ -171,9 +180,9 @@ class NetworkStack:
             self._forwarder,
             lambda servers: Forwarder(Upstreams(servers, settings.dns, clock), clock),
         )
-        return DnsServer(
-            Responder(Zone(settings, directory), directory, resolver), str(settings.dns), settings.dns_port
-        )
+        docker_names = DockerNames(settings, directory, self.pods)
+        responder = Responder(Zone(settings, directory), directory, resolver, docker_names)
+        return DnsServer(responder, str(settings.dns), settings.dns_port)
 
     async def _run_pod_network(self) -> None:
         await self.perimeter.ready.wait()
@@ -369,6 +378,7 @@ class NetworkStack:
             "load balancers": self._announcer.run,
             "health checks": self._checks.run,
             "host ports on loopback": self._loopback.run,
+            "Services on loopback": self._service_loopback.run,
             "network policies": self.policies.run,
             "cluster DNS": self._serve_dns,
             "address pools": self._follow_pools,

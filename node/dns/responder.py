@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
@@ -13,6 +14,7 @@ import dnslib
 from kybern.key import Key
 from node.dns import wire
 from node.dns.cache import Entry, ZoneCache
+from node.dns.docker_names import DockerNames
 from node.dns.records import Answer, Labels, Rcode, Record, Type
 from node.dns.services import InformerDirectory
 from node.dns.zone import Zone
@@ -60,7 +62,10 @@ class Resolver(Protocol):
 class Responder:
     """Answers packets. `answer_now` never waits; what it cannot answer goes through `answer_later`."""
 
-    def __init__(self, zone: Zone, directory: InformerDirectory, forwarder: Resolver) -> None:
+    def __init__(
+        self, zone: Zone, directory: InformerDirectory, forwarder: Resolver, docker_names: DockerNames | None = None
+    ) -> None:
+        self._docker_names = docker_names
         self._zone = zone
         self._directory = directory
         self._forwarder = forwarder
@@ -70,8 +75,20 @@ class Responder:
         self._reading = asyncio.Lock()
         directory.on_change(self._forget)
 
-    def answer_now(self, data: bytes, *, tcp: bool) -> bytes | wire.Query | None:
+    def answer_now(self, data: bytes, *, tcp: bool, client: str = "") -> bytes | wire.Query | None:
         """The answer, or the question if it must be forwarded or is large, or None to drop the packet."""
+        if self._docker_names is not None and self._docker_names.pod_at(client) is not None:
+            # These answers depend on the client, so they stay out of the cache.
+            with suppress(wire.NotAQueryError, wire.BadQueryError):
+                query = wire.parse_query(data)
+                if not self._directory.is_complete and len(query.name) == 1:
+                    # The name may be a service's, for which an upstream server would say NXDOMAIN.
+                    return wire.refuse(query, Rcode.SERVFAIL)
+                if (answer := self._docker_names.lookup(client, query.name, query.kind)) is not None:
+                    return query if answer.alias else wire.encode(query, answer, self._zone.apex, query.limit(tcp=tcp))
+        return self._answer_anybody(data, tcp=tcp)
+
+    def _answer_anybody(self, data: bytes, *, tcp: bool) -> bytes | wire.Query | None:
         entry = self._caches[tcp].get(data[2:])
         if entry is not None:
             return data[:2] + entry.next()
@@ -96,8 +113,10 @@ class Responder:
             return query
         return self._cache_answer(query, answer, self._encode(query, answer, tcp), tcp=tcp)
 
-    async def answer_later(self, query: wire.Query, *, tcp: bool) -> bytes:
+    async def answer_later(self, query: wire.Query, *, tcp: bool, client: str = "") -> bytes:
         """The answer to a question that `answer_now` gave back."""
+        if self._docker_names is not None and (own := self._docker_names.lookup(client, query.name, query.kind)):
+            return await self._follow(query, own, tcp=tcp)
         if not self._zone.owns(query.name) and self._zone.lookup(query.name, query.kind) is None:
             reply = await self._forwarder.ask(query.data, tcp=tcp)
             return wire.refuse(query, Rcode.SERVFAIL) if reply is None else reply
@@ -149,7 +168,7 @@ class Responder:
         return query.data[:2] + packets[0]
 
     async def _follow(self, query: wire.Query, answer: Answer, *, tcp: bool) -> bytes:
-        """An ExternalName Service: its CNAME, and what the name that it stands for has to say."""
+        """The answer for an alias, such as an ExternalName: its CNAME, and the records of its target."""
         chain: list[Record] = []
         target: Labels | None = None
         current: Answer | None = answer

@@ -101,7 +101,7 @@ class DnsServer:
 
     def received(self, data: bytes, client: tuple[str, int], transport: asyncio.DatagramTransport) -> None:
         """Answer a packet, now or later."""
-        answer = self._responder.answer_now(data, tcp=False)
+        answer = self._responder.answer_now(data, tcp=False, client=client[0])
         if isinstance(answer, bytes):
             transport.sendto(answer, client)
         elif answer is not None and (
@@ -116,13 +116,13 @@ class DnsServer:
             task.add_done_callback(lambda _: _count_down(self._client_waiting, client[0]))
 
     async def _later(self, query: wire.Query, client: tuple[str, int], transport: asyncio.DatagramTransport) -> None:
-        answer = await self._answer(query, tcp=False)
+        answer = await self._answer(query, client[0], tcp=False)
         if not transport.is_closing():
             transport.sendto(answer, client)
 
-    async def _answer(self, query: wire.Query, *, tcp: bool) -> bytes:
+    async def _answer(self, query: wire.Query, client: str, *, tcp: bool) -> bytes:
         try:
-            return await self._responder.answer_later(query, tcp=tcp)
+            return await self._responder.answer_later(query, tcp=tcp, client=client)
         except Exception:
             log.exception("no answer for %s", ".".join(query.name))
             return wire.refuse(query, Rcode.SERVFAIL)
@@ -138,22 +138,22 @@ class DnsServer:
         self._client_connections[client] += 1
         try:
             with contextlib.suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
-                await self._serve_connection(reader, writer)
+                await self._serve_connection(reader, writer, client)
         finally:
             self._connections -= 1
             _count_down(self._client_connections, client)
             writer.close()
 
-    async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client: str) -> None:
         while True:
             async with asyncio.timeout(IDLE_TIMEOUT):
                 (length,) = struct.unpack("!H", await reader.readexactly(2))
                 data = await reader.readexactly(length)
-            answer = self._responder.answer_now(data, tcp=True)
+            answer = self._responder.answer_now(data, tcp=True, client=client)
             if answer is None:
                 return
             if isinstance(answer, wire.Query):
-                answer = await self._answer(answer, tcp=True)
+                answer = await self._answer(answer, client, tcp=True)
             writer.write(struct.pack("!H", len(answer)) + answer)
             async with asyncio.timeout(IDLE_TIMEOUT):
                 await writer.drain()

@@ -46,7 +46,7 @@ class UnwiredPodNetwork(PodNetwork):
         return str(address)
 
     @override
-    async def admit(self, pod: Pod, address: str) -> None:
+    async def admit(self, pod: Pod, address: str, namespace: Path | None = None) -> None:
         """There is nothing to wait for."""
 
     @override

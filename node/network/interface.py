@@ -44,10 +44,11 @@ class Wiring(Protocol):
 class PodNetwork(Wiring, Protocol):
     """A wiring that knows what pods ask of the network."""
 
-    async def admit(self, pod: Pod, address: str) -> None:
+    async def admit(self, pod: Pod, address: str, namespace: Path | None = None) -> None:
         """Say which pod has the address, and wait until its host ports and network policies are in force.
 
         To be called before its containers start: an isolated pod must not be reachable for a moment.
+        `namespace` is needed for a sandbox that the runtime has wired, because `attach` has not seen it.
 
         Raises:
             NetworkError: when they are not in force in time.
@@ -70,7 +71,7 @@ class FakePodNetwork(PodNetwork):
         return self._addresses[sandbox]
 
     @override
-    async def admit(self, pod: Pod, address: str) -> None:
+    async def admit(self, pod: Pod, address: str, namespace: Path | None = None) -> None:
         pass
 
     @override

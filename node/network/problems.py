@@ -34,7 +34,7 @@ class ObjectProblems:
             self._current[identity] = (about, messages)
         if text and text != before:
             log.warning("%s %s: %s", about.kind, about.key, text)
-            self._warn(about, text)
+            self.warn(about, text)
         elif before and not text and self._events is not None:
             self._events.record(about, RULES_APPLIED, "all of its rules are in force")
 
@@ -47,9 +47,10 @@ class ObjectProblems:
         while True:
             await asyncio.sleep(RULES_REFUSED_INTERVAL)
             for about, messages in self._current.values():
-                self._warn(about, _text(messages))
+                self.warn(about, _text(messages))
 
-    def _warn(self, about: Object, text: str) -> None:
+    def warn(self, about: Object, text: str) -> None:
+        """Record one event, which is not repeated."""
         if self._events is not None:
             self._events.record(about, RULES_REFUSED, text, type=WARNING)
 

@@ -60,7 +60,7 @@ class ExpectedFlows:
 
         An endpoint that ends keeps the clients that it has for as long as it serves, as with TCP.
         """
-        if route.protocol != "udp":
+        if not route.carries_udp:
             return
         inside = set() if gone else {*route.internal, *route.terminating}
         outside = set() if gone else {*route.external, *route.endpoints, *route.terminating}
@@ -74,6 +74,8 @@ class ExpectedFlows:
     def is_stale(self, flow: Flow, own: Callable[[Address], bool]) -> bool:
         """Whether the flow leads where it should not any more. `own` tells the addresses of this host."""
         allowed = self.addresses.get(flow.destination)
+        if allowed is None and (on_all_ports := self.addresses.get(Target(flow.destination.address, 0))) is not None:
+            return Target(flow.endpoint.address, 0) not in on_all_ports
         if allowed is None and own(flow.destination.address):
             allowed = self.node_ports.get(flow.destination.port)
         return allowed is not None and flow.endpoint not in allowed

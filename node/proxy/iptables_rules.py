@@ -18,7 +18,7 @@ from ipaddress import IPv4Network
 
 from node.network.ipam import Address, Network
 from node.network.settings import OUTSIDE_MARK
-from node.proxy.model import PortRoute, Target
+from node.proxy.model import ALL_PROTOCOLS, PortRoute, Target
 from node.proxy.rules import NOTHING, Chain, Compiled, Entry, chain_name
 
 NAT, FILTER = "nat", "filter"
@@ -86,7 +86,10 @@ def _balance(route: PortRoute, targets: Sequence[Target]) -> Iterable[str]:
         left = len(targets) - position
         chance = f" -m statistic --mode random --probability {_probability(left)}" if left > 1 else ""
         remember = f" -m recent --set {_affinity_list(route, target)}" if route.affinity else ""
-        yield f"{protocol}{chance}{remember} -j DNAT --to-destination {target}"
+        if route.protocol == ALL_PROTOCOLS:
+            yield f"{chance} -j DNAT --to-destination {target.address}".lstrip()
+        else:
+            yield f"{protocol}{chance}{remember} -j DNAT --to-destination {target}"
 
 
 def _affinity_list(route: PortRoute, target: Target) -> str:
@@ -189,6 +192,8 @@ def _refuse(route: PortRoute, address: Address, verdict: str) -> Entry:
 def _match(route: PortRoute, port: int, extra: str = "") -> str:
     protocol = route.protocol
     comment = f'-m comment --comment "{route.label}"'
+    if protocol == ALL_PROTOCOLS:
+        return comment
     return f"-p {protocol} {extra}{comment} -m {protocol} --dport {port}"
 
 

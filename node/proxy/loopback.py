@@ -1,4 +1,4 @@
-"""Serves pods' host ports on the node's loopback addresses, by relaying. Reads `LocalPods`.
+"""Serves ports of pods or of Services on the node's loopback addresses, by relaying. Reads a `RelaySource`.
 
 The packet filter could do it only with `route_localnet`, which opens what listens on loopback to the neighbours, and
 not at all for IPv6. A socket also cannot take a port that a program of the host listens on. The pod sees the node as
@@ -11,22 +11,16 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Collection
-from dataclasses import dataclass
-from ipaddress import IPv4Address
+from collections.abc import Collection, Sequence
 
-from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from kybern.tasks import spawn
-from node.network.ipam import parse_any
-from node.network.local_pods import LocalPods, PlacedPod
 from node.network.problems import ObjectProblems
-from node.proxy.host_ports import declared_ports
+from node.proxy.loopback_relays import MAX_PORTS_PER_OBJECT, Relay, RelaySource
 
 log = logging.getLogger(__name__)
 
 # Each takes file descriptors of the agent.
-MAX_PORTS_PER_POD = 32
 MAX_PORTS = 512
 MAX_CONNECTIONS = 1024
 # After a port that something else listens on.
@@ -34,55 +28,26 @@ RETRY_INTERVAL = 30.0
 _CONNECT_TIMEOUT = 10.0
 _UDP_IDLE_TIMEOUT = 30.0
 _CHUNK_BYTES = 64 * 1024
-_LOCALHOST = IPv4Address("127.0.0.1")
-
-
-@dataclass(frozen=True, slots=True)
-class Relay:
-    """A port on a loopback address and where it leads. `explicit`: whether the pod names that address."""
-
-    protocol: str
-    address: tuple[str, int]
-    target: tuple[str, int]
-    explicit: bool
-
-
-def relays_of(placed: PlacedPod, ipv6: Ipv6Ranges | None) -> list[Relay]:
-    """The relays for a pod's host ports, those with a loopback `hostIP` first."""
-    relays = []
-    for port in declared_ports(placed.pod):
-        address = parse_any(port.host_ip or "0.0.0.0")
-        if address is None or not (address.is_loopback or (address.is_unspecified and address.version == 4)):
-            continue
-        if port.protocol not in ("TCP", "UDP") or not all(0 < n < 65536 for n in (port.host_port, port.container_port)):
-            continue
-        own = (ipv6.address(placed.address) if ipv6 and address.version == 6 else None) or placed.address
-        listening = (str(address if address.is_loopback else _LOCALHOST), port.host_port)
-        relays.append(Relay(port.protocol.lower(), listening, (str(own), port.container_port), address.is_loopback))
-    return sorted(dict.fromkeys(relays), key=lambda relay: not relay.explicit)
 
 
 class LoopbackPorts:
-    """Run it in a task. `reserved` holds the protocols and ports that no pod may take."""
+    """Run it in a task. `reserved` holds the protocols and ports that no object may take."""
 
-    def __init__(
-        self, pods: LocalPods, problems: ObjectProblems, reserved: Collection[tuple[str, int]], ipv6: Ipv6Ranges | None
-    ) -> None:
-        self._pods = pods
+    def __init__(self, source: RelaySource, problems: ObjectProblems, reserved: Collection[tuple[str, int]]) -> None:
+        self._source = source
         self._problems = problems
         self._reserved = reserved
-        self._ipv6 = ipv6
+        self._reported: set[Key] = set()
         self._serving: dict[Key, dict[Relay, asyncio.Task[None]]] = {}
         self._changed: set[Key] = set()
         self._incomplete: set[Key] = set()
         self._connections = 0
         self._wake = asyncio.Event()
-        pods.on_change(self._on_pod)
+        source.on_change(self._on_change)
 
     async def run(self) -> None:
         """Serve until cancelled."""
-        await self._pods.synced()
-        self._changed.update(placed.pod.key for placed in self._pods.all())
+        self._changed.update(await self._source.keys())
         try:
             while True:
                 self._wake.clear()
@@ -90,7 +55,8 @@ class LoopbackPorts:
                 # All close first: a port may pass from one pod to another.
                 for key in keys:
                     await self._close(key, keep=self._desired(key))
-                for key in keys:
+                # The oldest object goes first, so that every node gives a port to the same Service.
+                for key in sorted(keys, key=self._seniority):
                     self._open(key)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_INTERVAL if self._incomplete else None):
@@ -99,14 +65,19 @@ class LoopbackPorts:
             for key in list(self._serving):
                 await self._close(key, keep=())
 
-    def _on_pod(self, key: Key) -> None:
-        if key in self._serving or self._desired(key):
+    def _on_change(self, key: Key) -> None:
+        if key in self._serving or key in self._reported or self._desired(key):
             self._changed.add(key)
             self._wake.set()
 
-    def _desired(self, key: Key) -> list[Relay]:
-        placed = self._pods.get(key)
-        return [] if placed is None else relays_of(placed, self._ipv6)[: MAX_PORTS_PER_POD + 1]
+    def _desired(self, key: Key) -> Sequence[Relay]:
+        request = self._source.request(key)
+        return () if request is None else request.relays[: MAX_PORTS_PER_OBJECT + 1]
+
+    def _seniority(self, key: Key) -> tuple[float, Key]:
+        request = self._source.request(key)
+        created = None if request is None else request.about.metadata.creation_timestamp
+        return 0.0 if created is None else created.timestamp(), key
 
     async def _close(self, key: Key, keep: Collection[Relay]) -> None:
         serving = self._serving.get(key, {})
@@ -119,18 +90,23 @@ class LoopbackPorts:
             self._serving.pop(key, None)
 
     def _open(self, key: Key) -> None:
-        placed = self._pods.get(key)
-        if placed is None:
+        request = self._source.request(key)
+        self._reported.discard(key)
+        if request is None:
             return
         problem = ""
         for index, relay in enumerate(self._desired(key)):
             if relay in self._serving.get(key, ()):
                 continue
-            reason = self._start(key, relay) if index < MAX_PORTS_PER_POD else f"a pod may have {MAX_PORTS_PER_POD}"
-            if reason and relay.explicit:
+            if index < MAX_PORTS_PER_OBJECT:
+                reason = relay.refusal or self._start(key, relay)
+            else:
+                reason = f"a {self._source.kind} may have {MAX_PORTS_PER_OBJECT}"
+            if reason and relay.explicit and not problem:
                 host, port = relay.address
-                problem = problem or f"hostPort {port}/{relay.protocol.upper()} is not served on {host}: {reason}"
-        self._problems.report("loopback", placed.pod, problem)
+                problem = f"{self._source.field} {port}/{relay.protocol.upper()} is not served on {host}: {reason}"
+                self._reported.add(key)
+        self._problems.report("loopback", request.about, problem)
 
     def _start(self, key: Key, relay: Relay) -> str:
         """Listen; returns why that is not possible."""

@@ -8,22 +8,26 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import NamedTuple
 from zlib import crc32
 
+from kybern.api.helpers.docker_network import ALL_PORTS, asks_for
 from kybern.api.syntax import ip
 from kybern.api.types import Endpoint, EndpointSlice, Service, ServicePort
-from kybern.api.types.network import EndpointHints, Hint
+from kybern.api.types.network import EndpointConditions, EndpointHints, Hint
 from kybern.api.wellknown import NODE_LOCAL
 from kybern.key import Key
+from kybern.struct import replace as replace_view
 from node.network.ipam import Address, Network, parse_any
 
 # Services with the first label belong to another proxy. kube-proxy also skips those with the second.
 OTHER_PROXY, _HEADLESS = "service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"
 
 PROTOCOLS = ("tcp", "udp", "sctp")
+# The protocol of a route that translates only the address. Its port and those of its targets are 0.
+ALL_PROTOCOLS = "all"
 
 # The most entries (see `entries_of`) that a node makes for one Service.
 MAX_SERVICE_ENTRIES = 50_000
@@ -35,6 +39,7 @@ _MAX_SEARCHED_SLICES = 16
 _UNSAFE, _MAX_COMMENT = re.compile(r"[^-\w./:@]", re.ASCII), 255
 _WITH_NODE_PORTS = ("NodePort", "LoadBalancer")
 _NO_HINTS = EndpointHints()
+_LAST_RESORT = EndpointConditions(ready=False, serving=True, terminating=True)
 
 
 class Target(NamedTuple):
@@ -91,6 +96,11 @@ class PortRoute:
         return bool(self.node_port or self.external_ips or self.ingress_ips)
 
     @property
+    def carries_udp(self) -> bool:
+        """Whether it has UDP flows, which do not end by themselves when an endpoint goes."""
+        return self.protocol in ("udp", ALL_PROTOCOLS)
+
+    @property
     def label(self) -> str:
         """`namespace/name:port`, for comments and logs."""
         return _UNSAFE.sub("_", f"{self.service}:{self.name or self.port}")[:_MAX_COMMENT]
@@ -133,6 +143,8 @@ def resolve(
     cluster_ips = _addresses(spec.cluster_ips or (spec.cluster_ip,), family, problems)
     if not cluster_ips or spec.type == "ExternalName" or _should_skip(service):
         return ()
+    all_ports = _has_all_ports(service, problems)
+    slices = map(_without_terminating, slices) if all_ports else slices
     affinity = _affinity(service)
     outside = _ExternalAddresses.of(service, family, problems)
     # Entries for each port and endpoint.
@@ -183,7 +195,37 @@ def resolve(
         )
     if pool.truncated:
         problems.append(f"this node uses only a part of its endpoints: {excess}")
-    return tuple(routes)
+    return tuple(map(_on_all_ports, routes) if all_ports else routes)
+
+
+def _has_all_ports(service: Service, problems: list[str]) -> bool:
+    if not asks_for(service, ALL_PORTS):
+        return False
+    spec = service.spec
+    # The API requires a port. With a TCP port, the Ingress proxy would use the address, and judge it by that port.
+    placeholder = len(spec.ports) == 1 and spec.ports[0].protocol == "UDP"
+    if placeholder and spec.type == "ClusterIP" and not spec.external_ips and not _affinity(service):
+        return True
+    problems.append(f"{ALL_PORTS} needs the type ClusterIP, one UDP port, and no externalIPs or session affinity")
+    return False
+
+
+def _without_terminating(endpoint_slice: EndpointSlice) -> EndpointSlice:
+    """The slice with its terminating endpoints as a last resort, even if the Service publishes them as ready."""
+    endpoints = (
+        replace_view(e, conditions=_LAST_RESORT) if e.conditions.terminating else e for e in endpoint_slice.endpoints
+    )
+    return replace_view(endpoint_slice, endpoints=tuple(endpoints))
+
+
+def _on_all_ports(route: PortRoute) -> PortRoute:
+    endpoints, local, here, terminating = (
+        tuple(dict.fromkeys(Target(target.address, 0) for target in targets))
+        for targets in (route.endpoints, route.local, route.here, route.terminating)
+    )
+    return replace(
+        route, protocol=ALL_PROTOCOLS, port=0, endpoints=endpoints, local=local, here=here, terminating=terminating
+    )
 
 
 def _should_skip(service: Service) -> bool:

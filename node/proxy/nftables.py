@@ -2,7 +2,8 @@
 
 A packet's way: its address, protocol and port are looked up in `services` (or `node-ports`), which leads to a chain for
 the number of endpoints. That draws a number and looks address, port and number up in `endpoints`. A Service with two
-endpoints is three elements, and no chain. Chains of their own have only Services with an affinity or source ranges.
+endpoints is three elements, and no chain. Only Services with an affinity, with source ranges or on all ports have
+chains of their own.
 
 Everything is in the table `ip kybern`. It cannot accept what another table drops, so a few iptables rules let pod
 traffic past Docker's default drop.
@@ -28,7 +29,7 @@ from node.network.settings import DNS_PORT, OUTSIDE_MARK, NetworkSettings
 from node.proxy.base_rules import ADMITTING_HOOKS, compile_admission
 from node.proxy.interface import RoutingBackend, RoutingError
 from node.proxy.iptables import IptablesCommands, IptablesRouting
-from node.proxy.model import PortRoute, Target
+from node.proxy.model import ALL_PROTOCOLS, PortRoute, Target
 
 SERVICE_TABLE = "kybern"
 
@@ -47,6 +48,7 @@ _BY_PORT = "meta l4proto . th dport"
 _RANDOM = "numgen random mod"
 _SETS = {
     "services": "{ type ipv4_addr . inet_proto . inet_service : verdict; }",
+    "all-ports": "{ type ipv4_addr : verdict; }",
     "node-ports": "{ type inet_proto . inet_service : verdict; }",
     # (The type of a drawn number has no name; any modulus stands for it.)
     "endpoints": f"{{ typeof {_BY_ADDRESS} . {_RANDOM} 2 : ip daddr . th dport; }}",
@@ -79,6 +81,7 @@ def base_rules(settings: NetworkSettings, nodes: Iterable[Address]) -> RulesetFr
             f"ip saddr != {pods} ip daddr {services} {_MARK}",
             *(f"ip daddr {dns} {name} dport {DNS_PORT} dnat to {dns}:{settings.dns_port}" for name in dns_protocols),
             f"{_BY_ADDRESS} vmap @services",
+            "ip daddr vmap @all-ports",
             f"ip daddr {services} return",
             f"ip daddr != 127.0.0.0/8 fib daddr type local {_BY_PORT} vmap @node-ports",
         ),
@@ -132,6 +135,9 @@ def compile_routes(routes: Sequence[PortRoute], settings: NetworkSettings) -> Ru
     output = _Output()
     for route in routes:
         output.elements.update(Element("hairpin", f"{t.address} . {t.address}") for t in route.here)
+        if route.protocol == ALL_PROTOCOLS:
+            _compile_all_ports(route, output)
+            continue
         for address in route.cluster_ips:
             _compile_internal(route, _by_address(route, address), output)
         for address in dict.fromkeys((*route.external_ips, *route.ingress_ips)):
@@ -142,6 +148,16 @@ def compile_routes(routes: Sequence[PortRoute], settings: NetworkSettings) -> Ru
             frontend = _Frontend(key, "node-ports", "refused-ports", "port-endpoints", "port-local-endpoints", _BY_PORT)
             _compile_external(route, frontend, settings, output, limited=False)
     return RulesetFragment(output.sets, output.chains, frozenset(output.elements))
+
+
+def _compile_all_ports(route: PortRoute, output: _Output) -> None:
+    """Without an endpoint there is no element, and the base rules refuse the address."""
+    if not route.internal:
+        return
+    choices = ", ".join(f"{number} : {target.address}" for number, target in enumerate(route.internal))
+    chain = _name("all-ports", choices)
+    output.chains[chain] = (f"dnat to {_RANDOM} {len(route.internal)} map {{ {choices} }}",)
+    output.elements.update(Element("all-ports", str(address), f"goto {chain}") for address in route.cluster_ips)
 
 
 def _by_address(route: PortRoute, address: Address) -> _Frontend:

@@ -229,7 +229,7 @@ class Proxier:
         return {address for address in addresses if address is not None} - self._tunnelled
 
     def _note_udp(self, key: Key, old: tuple[PortRoute, ...], new: tuple[PortRoute, ...]) -> None:
-        changed = {route for route in (*old, *new) if route.protocol == "udp"}
+        changed = {route for route in (*old, *new) if route.carries_udp}
         if changed:
             self._udp.setdefault(key, set()).update(changed)
 

@@ -15,7 +15,7 @@ from kybern.api.types import EndpointSlice, Node
 from kybern.api.types.ingresses import proxy_ports
 from node.network.ipam import Address, Network, parse_any
 from node.network.settings import NetworkSettings
-from node.proxy.model import PortRoute, Target
+from node.proxy.model import ALL_PROTOCOLS, PortRoute, Target
 
 # Its Services may lead to the hosts' daemons, as those for monitoring do.
 _SYSTEM_NAMESPACE = "kube-system"
@@ -147,6 +147,8 @@ def _rejection_reason(address: Address, route: PortRoute, reserved: Reserved) ->
 
 
 def _is_off_limits(target: Target, protocol: str, reserved: Reserved) -> bool:
+    if protocol == ALL_PROTOCOLS and reserved.is_host(target.address):
+        return True
     if any(target.address in network for network in reserved.services):
         return True
     return (protocol, target.port) in reserved.ports and reserved.is_host(target.address)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Protocol
@@ -38,8 +38,13 @@ class GuardedPodNetwork(PodNetwork):
         pods: LocalPods,
         enforcers: Sequence[Enforcer],
         ports_changed: Callable[[], None] = lambda: None,
+        prepare: Callable[[Pod, str, Path], Awaitable[None]] | None = None,
     ) -> None:
-        """`ports_changed` is called after each sandbox that is attached or detached."""
+        """`ports_changed` is called after each sandbox that is attached or detached.
+
+        `prepare` gets each pod with its address and its network namespace, before its containers start.
+        """
+        self._prepare = prepare
         self._ports_changed = ports_changed
         self._wiring = wiring
         self._pods = pods
@@ -55,13 +60,16 @@ class GuardedPodNetwork(PodNetwork):
         return address
 
     @override
-    async def admit(self, pod: Pod, address: str) -> None:
+    async def admit(self, pod: Pod, address: str, namespace: Path | None = None) -> None:
         attached = self._attached.pop(address, None)
         try:
             # A pod that a CNI plugin has wired is that plugin's to limit.
             if attached is not None and not isinstance(self._wiring, CniWiring):
                 await bandwidth.limit(pod.metadata.annotations, *attached)
             self._pods.place(pod, IPv4Address(address))
+            namespace = namespace if attached is None else attached[1]
+            if self._prepare is not None and namespace is not None:
+                await self._prepare(pod, address, namespace)
             await self._wait_for_rules(pod.key)
         except NetworkError:
             # A sandbox that has an address counts as finished, and its containers would start unrestricted.

@@ -21,6 +21,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address, summarize_address_range
 from typing import Generic, TypeVar
 
+from kybern.api.helpers.docker_network import ADMIT_NODES, asks_for
 from kybern.api.selectors import Operator, Selector
 from kybern.api.types.policies import NetworkPolicy
 from kybern.config.rules.dualstack import Ipv6Ranges
@@ -248,7 +249,8 @@ class _Compiler:
         namespace = policy.key.namespace
         for direction, rules in policy.rules.items():
             own = {chain: pod for chain, (its_direction, pod) in chains.items() if its_direction == direction}
-            for rule in rules:
+            admits_nodes = direction == INGRESS and asks_for(policy.policy, ADMIT_NODES)
+            for rule in (*rules, self._nodes_rule) if admits_nodes else rules:
                 peers = self._peer_matches(namespace, direction, rule)
                 named = [self._named_egress(namespace, rule)] if direction != INGRESS and rule.named_ports else []
                 for chain, pod in own.items():
@@ -304,6 +306,14 @@ class _Compiler:
                 f"{match} {self._set(_name('pods', namespace, rule.digest), '{ type ipv4_addr; }', members)}"
             )
         return matches
+
+    @cached_property
+    def _nodes_rule(self) -> Rule:
+        """The rule that admits all nodes, by IPv4."""
+        ranges = {4: merged((int(node), int(node)) for node in self._cluster.gateways), 6: []}
+        return Rule(
+            any_peer=False, any_port=True, ranges=ranges, selectors=(), digest="", ports={}, named_ports=frozenset()
+        )
 
     def _with_gateways(self, ranges: Sequence[Interval]) -> Sequence[Interval]:
         """A range that admits a node admits the address that the node has in the pod network."""

@@ -18,7 +18,8 @@ from kybern.api.types.base import Object
 from kybern.key import Key
 from node.network.local_pods import LocalPods, PlacedPod
 from node.network.problems import ObjectProblems
-from node.proxy.loopback import LoopbackPorts, relays_of
+from node.proxy.loopback import LoopbackPorts
+from node.proxy.loopback_relays import PodRelays, relays_of
 from tests.ports import free_port
 from tests.waiting import eventually_async
 
@@ -68,7 +69,7 @@ class Node(LocalPods, ObjectProblems):
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
     pods = Node()
-    task = asyncio.create_task(LoopbackPorts(pods, pods, {("tcp", RESERVED)}, None).run())
+    task = asyncio.create_task(LoopbackPorts(PodRelays(pods, None), pods, {("tcp", RESERVED)}).run())
     yield pods
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):

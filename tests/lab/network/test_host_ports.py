@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
+from kybern.api.helpers.docker_network import DOCKER_DNS, LOCALHOST
 from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, retry
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
@@ -62,3 +64,31 @@ def test_host_ports_lead_to_their_pod(network: Lab) -> None:
     retry(lambda: not n1.ns.run("ss", "-Hltn", "sport = :80"))
     with n1.ns.socket(socket.SOCK_STREAM, ("0.0.0.0", 80)):
         pass
+
+
+def test_a_service_answers_on_localhost_until_pod_security_confines_its_namespace(network: Lab) -> None:
+    _, address = network.pod("local", network.nodes[0])
+    network.put("namespaces", {"metadata": {"name": "default"}})
+    network.put("endpointslices", slice_document([endpoint(address)], ports=[{"port": ECHO_PORT}]))
+    network.put("services", service_document(ports=[{"port": 8123}], annotations={LOCALHOST: "true"}))
+    node = network.nodes[1]
+    retry(lambda: node.ns.ask("127.0.0.1", 8123).startswith("local "))
+    with pytest.raises(ConnectionRefusedError):
+        network.outside.ask(node.address, 8123)
+    labels = {"pod-security.kubernetes.io/enforce": "baseline"}
+    network.put("namespaces", {"metadata": {"name": "default", "labels": labels}})
+    retry(lambda: "Pod Security level allows no ports of the host" in node.log())
+    assert not node.ns.run("ss", "-Hltn", "sport = :8123")
+
+
+def test_dockers_resolver_address_answers_and_leaves_port_53_to_the_pod(network: Lab) -> None:
+    pod, address = network.pod("composed", network.nodes[0])
+    document = pod_document("composed", address, [])
+    document["metadata"]["annotations"] = {DOCKER_DNS: "true"}
+    network.put("services", service_document("db", "10.96.0.21"))
+    network.put("pods", document)
+    network.nodes[0].admit(document, address)
+    network.in_force()
+    with pod.socket(socket.SOCK_DGRAM, ("0.0.0.0", 53)):
+        for transport in ("+notcp", "+tcp"):
+            assert pod.run("dig", "@127.0.0.11", "+short", transport, "db.").split()[-1] == "10.96.0.21"

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from kybern.api.helpers.docker_network import ALL_PORTS
 from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, Namespace, Node, answers, retry
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
@@ -70,6 +71,20 @@ def services(network: Lab) -> Iterator[Services]:
 def reach(client: Namespace, address: str, port: int = 80, *, udp: bool = False) -> str:
     """The answer; the rules are in force by now."""
     return client.ask(address, port, udp=udp)
+
+
+def test_a_service_on_all_ports_follows_its_pods(services: Services, network: Lab) -> None:
+    client = network.pods["client"][0]
+    put = partial(services.put, "web", WEB, protocols=["UDP"], annotations={ALL_PORTS: "true"})
+    for pod in ("a", "c"):
+        put([pod])
+        assert client.ask(WEB, ECHO_PORT).split()[0] == pod
+        assert client.ask(WEB, ECHO_PORT, udp=True, source=4222).split()[0] == pod
+    put(["a", "b", "c"], states={"b": {"ready": True, "terminating": True}})
+    assert {client.ask(WEB, ECHO_PORT).split()[0] for _ in range(40)} == {"a", "c"}
+    put([])
+    with pytest.raises(ConnectionRefusedError):
+        client.ask(WEB, ECHO_PORT)
 
 
 @pytest.mark.parametrize("bridged", ["0", "1"])

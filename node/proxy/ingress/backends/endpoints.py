@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kybern.api.types import EndpointSlice
+from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
+from kybern.api.types import Endpoint, EndpointSlice
 from kybern.key import Key
 from node.network.ipam import parse_any
 from node.proxy.model import Target
@@ -44,11 +45,18 @@ class Pool(NamedTuple):
         for endpoint_slice in tuple(slices(self.service)):
             number = next((p.port for p in endpoint_slice.ports if p.name == self.port), None)
             listed = (
-                e for e in endpoint_slice.endpoints if e.addresses and not (ready and e.conditions.ready is False)
+                e for e in endpoint_slice.endpoints if e.addresses and (not ready or _is_ready(e, endpoint_slice))
             )
             addresses = (parse_any(endpoint.addresses[0]) for endpoint in listed)
             targets.update(Target(a, number) for a in addresses if number and a and a.version == self.version)
         return targets
+
+
+def _is_ready(endpoint: Endpoint, endpoint_slice: EndpointSlice) -> bool:
+    conditions = endpoint.conditions
+    if endpoint_slice.metadata.labels.get(INGRESS_READY_ONLY) == "true":
+        return conditions.serving is not False and not conditions.terminating
+    return conditions.ready is not False
 
 
 @dataclass

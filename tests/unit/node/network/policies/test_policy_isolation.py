@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.api import resources
+from kybern.api.helpers.docker_network import ADMIT_NODES
 from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED
 from kybern.client import kinds
 from kybern.client.events import EventRecorder
@@ -83,6 +84,15 @@ def test_a_range_that_admits_a_node_admits_its_address_in_the_pod_network():
     policy = view("p", {"from": [{"ipBlock": {"cidr": "192.168.7.12/32"}}]})
     share = compile_policies([policy], [DB], replace(CLUSTER, gateways=gateways))
     assert [passes(share, Packet(source, db)) for source in ("10.244.2.1", "10.244.3.1")] == [True, False]
+
+
+def test_a_policy_that_admits_nodes_admits_no_pod_and_no_other_machine():
+    cluster = replace(CLUSTER, gateways={IPv4Address("192.168.7.12"): IPv4Address("10.244.2.1")})
+    policy = view("p")
+    policy.metadata.annotations[ADMIT_NODES] = "true"
+    share = compile_policies([policy], [DB], cluster)
+    sources = ("192.168.7.12", "10.244.2.1", far, "192.168.7.13")
+    assert [passes(share, Packet(source, db)) for source in sources] == [True, True, False, False]
 
 
 class PickyNft(FakeNft):

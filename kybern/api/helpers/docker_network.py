@@ -1,0 +1,41 @@
+"""The annotations and labels with which objects ask the nodes for what a Docker network does. Pure.
+
+`kybern apply --compose` writes them, and so can any tenant. A node that does not know them serves the objects as
+Kubernetes does. docs/reference/compose-networks.md says what each one means.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kybern.api.types.base import Object
+
+# On a Pod: it resolves names as a container does, also at `RESOLVER_ADDRESS`.
+DOCKER_DNS: Final = "kybern.io/docker-dns"
+# On such a Pod: the names that it resolves to its node's address.
+HOST_GATEWAY_NAMES: Final = "kybern.io/host-gateway-names"
+# On a headless Service: the Services whose cluster IPs such Pods get for its name.
+STABLE_ADDRESSES: Final = "kybern.io/stable-addresses"
+# On a Service: its cluster IP leads to its pods with every protocol and on every port.
+ALL_PORTS: Final = "kybern.io/all-ports"
+# On a Service: its ports also answer on 127.0.0.1 of each node.
+LOCALHOST: Final = "kybern.io/localhost"
+# On a NetworkPolicy: it also admits all nodes, and so their Ingress proxies.
+ADMIT_NODES: Final = "kybern.io/admit-nodes"
+# A label of a Service, which its slices inherit: the Ingress proxy disregards `publishNotReadyAddresses`.
+INGRESS_READY_ONLY: Final = "kybern.io/ingress-ready-only"
+
+RESOLVER_ADDRESS: Final = "127.0.0.11"
+MAX_NAMES: Final = 32
+_MAX_NAME_LENGTH = 254
+
+
+def asks_for(source: Object, annotation: str) -> bool:
+    """Whether an object has turned one of the annotations on."""
+    return source.metadata.annotations.get(annotation) == "true"
+
+
+def names_in(source: Object, annotation: str) -> list[str]:
+    """The first `MAX_NAMES` names of an annotation that lists them with commas."""
+    text = source.metadata.annotations.get(annotation, "")[: MAX_NAMES * _MAX_NAME_LENGTH]
+    return [name for name in text.lower().split(",", MAX_NAMES)[:MAX_NAMES] if name]

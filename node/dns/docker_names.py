@@ -1,0 +1,77 @@
+"""The answers that differ for pods that resolve names as Docker's containers do. Reads `LocalPods` and Services.
+
+Such a pod gets a stable address for another service, because nginx and others resolve a name only once. It gets its own
+address for its own service, because Kafka and others listen on the address that their name has. It may also leave out
+the namespace and the domain, because nginx's resolver has no search list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from kybern.api.helpers.docker_network import DOCKER_DNS, HOST_GATEWAY_NAMES, STABLE_ADDRESSES, asks_for, names_in
+from kybern.api.types import Service
+from kybern.key import Key
+from node.dns.records import Answer, Labels, Record, Type, address_record, labels_of
+from node.dns.services import Directory
+from node.network.ipam import Address, parse_any
+from node.network.local_pods import LocalPods, PlacedPod
+from node.network.settings import NetworkSettings
+
+
+class DockerNames:
+    """Knows those pods of this node by their addresses, and answers their questions."""
+
+    def __init__(self, settings: NetworkSettings, directory: Directory, pods: LocalPods) -> None:
+        self._node_address = settings.address
+        self._suffix = ("svc", *labels_of(settings.domain))
+        self._directory = directory
+        self._pods = pods
+        # None after a change, until the next question.
+        self._clients: dict[str, PlacedPod] | None = None
+        pods.on_change(self._on_pod)
+
+    def pod_at(self, client: str) -> PlacedPod | None:
+        """The pod that has this address, if it has asked for Docker's names."""
+        if self._clients is None:
+            self._clients = {str(p.address): p for p in self._pods.all() if asks_for(p.pod, DOCKER_DNS)}
+        return self._clients.get(client)
+
+    def lookup(self, client: str, name: Labels, kind: int) -> Answer | None:
+        """The answer for the client at that address. It is None if the client gets the same answer as everybody."""
+        placed = self.pod_at(client)
+        if placed is None:
+            return None
+        if ".".join(name) in names_in(placed.pod, HOST_GATEWAY_NAMES):
+            return _answer(name, kind, [self._node_address])
+        qualified = name[-len(self._suffix) :] == self._suffix and len(name) > len(self._suffix)
+        *relative, namespace = name[: -len(self._suffix)] if qualified else (*name, placed.pod.namespace)
+        key = Key(namespace, ".".join(relative))
+        service = self._directory.service(key) or self._directory.service_named(key)
+        if service is None:
+            return None
+        if kind in (Type.A, Type.AAAA) and (addresses := list(self._addresses(service, placed))):
+            return _answer(name, kind, addresses)
+        if qualified:
+            return None
+        target = (service.name, namespace, *self._suffix)
+        return Answer(answers=(Record(name, Type.CNAME, target),), alias=target)
+
+    def _addresses(self, service: Service, client: PlacedPod) -> Iterator[Address]:
+        for name in names_in(service, STABLE_ADDRESSES):
+            stable = self._directory.service(Key(service.namespace, name))
+            if stable is None:
+                continue
+            selected = stable.spec.selector and stable.spec.selector.items() <= client.pod.metadata.labels.items()
+            if selected and stable.namespace == client.pod.namespace:
+                yield client.address
+            elif (address := parse_any(stable.spec.cluster_ip)) is not None:
+                yield address
+
+    def _on_pod(self, _: Key) -> None:
+        self._clients = None
+
+
+def _answer(name: Labels, kind: int, addresses: Iterable[Address]) -> Answer:
+    records = (address_record(name, address) for address in dict.fromkeys(addresses))
+    return Answer(answers=tuple(record for record in records if record.type == kind))

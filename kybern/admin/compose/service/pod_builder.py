@@ -32,6 +32,8 @@ class ConvertOptions:
     # The absolute paths of the host that the user wants the services to run without.
     skipped: frozenset[str] = frozenset()
     mounted: Mounted = field(default_factory=Mounted)
+    # By absolute path of the host, what the user wants it to become: `data`, `files` or `NODE:PATH`.
+    chosen: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -201,6 +201,11 @@ def identity_of(cert: x509.Certificate | x509.CertificateSigningRequest) -> Iden
     return Identity(names[0] if names else "", groups)
 
 
+def issued_at(cert: x509.Certificate) -> datetime:
+    """When a certificate was issued, to the second and by its issuer's clock."""
+    return cert.not_valid_before_utc + _CLOCK_SKEW
+
+
 def identity_of_pem(pem: bytes) -> Identity:
     """User and groups that a PEM certificate names.
 

@@ -17,8 +17,10 @@ log = logging.getLogger(__name__)
 MASTERS_FILE = "masters.json"
 # The machine's claim on its Node. Joining removes it, so that a machine that was superseded may register again.
 CLAIM = "claim.json"
+# The revoked certificates, as the API last listed them.
+REVOCATIONS_FILE = "revocations.json"
 # What must not come along when the host joins another cluster, or under another name.
-OF_MEMBERSHIP = (MASTERS_FILE, settings.KEY)
+OF_MEMBERSHIP = (MASTERS_FILE, REVOCATIONS_FILE, settings.KEY)
 
 
 def learned_masters(data_dir: Path) -> list[str]:

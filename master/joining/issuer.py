@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from datetime import datetime
 from pathlib import Path
 
 from kybern import pki
@@ -36,6 +37,11 @@ class BundleIssuer:
     async def node(self, name: str, address: str) -> bytes:
         """The bundle of a node."""
         return await asyncio.to_thread(membership.node_bundle, self._folder, name, address, self._clock.now())
+
+    async def admin(self, now: datetime) -> None:
+        """Replace the administrator's certificate and kubeconfig in this host's files."""
+        async with self._lock:
+            await asyncio.to_thread(membership.issue_admin_kubeconfig, self._folder, now)
 
     async def cluster_file(self) -> ClusterFile:
         """The masters and the API's names, as this host knows them."""

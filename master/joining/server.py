@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from datetime import datetime
 
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
 from kybern.config.models import MasterConfig
+from kybern.errors import UserError
 from kybern.pb.v1 import joining_pb2_grpc
 from kybern.rpc.server import RpcServer
 from master.joining.issuer import BundleIssuer
@@ -45,6 +47,16 @@ class JoinServer:
         """
         if self._issuer is not None:
             await self._issuer.record_virtual_address(address, unless)
+
+    async def issue_admin(self, now: datetime) -> None:
+        """Replace the administrator's certificate and kubeconfig in this host's files.
+
+        Raises:
+            UserError: when this master cannot issue certificates, or cannot write them.
+        """
+        if self._issuer is None:
+            raise UserError("this master issues no certificates", "run `sudo kybern certs renew --authority` on it")
+        await self._issuer.admin(now)
 
     @property
     def services(self) -> list[str]:

@@ -28,6 +28,7 @@ from kybern.pki import Identity
 from kybern.rpc import machine
 from kybern.rpc.credentials import RARE_KEEPALIVE_OPTIONS, peer_identity
 from kybern.rpc.errors import abort
+from kybern.rpc.registration import Admit
 from kybern.rpc.server import RpcServer
 from node.images.service import SERVICE_NAME as BLOBS_SERVICE
 from node.images.service import BlobService
@@ -307,9 +308,10 @@ class NodeAgentServer:
         clock: Clock | None = None,
         name: str = "",
         blobs: BlobService | None = None,
+        guard: Admit | None = None,
     ) -> None:
         services = [SERVICE, machine.SERVICE_NAME, *([BLOBS_SERVICE] if blobs is not None else [])]
-        self._server = RpcServer(address, tls, services, options=RARE_KEEPALIVE_OPTIONS)
+        self._server = RpcServer(address, tls, services, options=RARE_KEEPALIVE_OPTIONS, admit=guard, guard=guard)
         machine.MachineService().serve(self._server)
         if blobs is not None:
             blobs.serve(self._server)

@@ -75,6 +75,12 @@ def mounts_in(mountinfo: bytes) -> Iterator[tuple[str, Path]]:
         yield device.decode(), Path(os.fsdecode(point))
 
 
+def file_systems_in(mountinfo: bytes) -> dict[Path, str]:
+    """The type of the uppermost file system at each mount point of a mountinfo file. Pure."""
+    types = (line.partition(b" - ")[2].partition(b" ")[0] for line in mountinfo.split(b"\n")[:-1])
+    return {point: os.fsdecode(kind) for (_, point), kind in zip(mounts_in(mountinfo), types, strict=True)}
+
+
 def gateways(routes: Path = Path("/proc/self/net/route")) -> list[IPv4Address]:
     """The routers in this host's main IPv4 routing table; none on a system without that file."""
     try:

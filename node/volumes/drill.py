@@ -5,30 +5,68 @@ The original may still use those volumes. Claims need no such check, because the
 
 from __future__ import annotations
 
+import os
+from functools import partial
+from pathlib import Path
+
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills
 from kybern.api.types import Pod
 from kybern.api.types.pods import Volume
 from kybern.config import settings
+from kybern.linux import file_systems_in
+from node.volumes import host_path
 from node.volumes.interface import Sources, VolumeError
+from node.volumes.manager import VolumeManager
 from node.volumes.placement import has_started
 
+_MOUNTINFO = Path("/proc/self/mountinfo")
+_NETWORK_FILE_SYSTEMS = frozenset({
+    "nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "gfs2", "ocfs2",
+    "fuse.ceph-fuse", "fuse.glusterfs", "fuse.juicefs", "fuse.rclone", "fuse.s3fs", "fuse.sshfs",
+})  # fmt: skip
 
-async def admit(pod: Pod, sources: Sources) -> None:
+
+async def admit(pod: Pod, volumes: VolumeManager) -> None:
     """Check that a pod may have its volumes.
 
     Raises:
         VolumeError: when a volume must wait for the end of the drill, or the settings cannot be read.
     """
-    volume = next(filter(_is_shared, pod.spec.volumes), None)
-    if volume is None or has_started(pod):
+    if has_started(pod) or (volume := await _first_shared(pod, volumes)) is None:
         return
     try:
-        is_drill = await _is_drill(sources)
+        is_drill = await _is_drill(volumes.sources)
     except (StatusError, ValueError) as error:
         raise VolumeError(f'volume "{volume.name}" waits until the node can read the settings: {error}') from error
     if is_drill:
         raise VolumeError(f'volume "{volume.name}" waits: {drills.withheld(drills.NO_SHARED_VOLUMES)}')
+
+
+async def _first_shared(pod: Pod, volumes: VolumeManager) -> Volume | None:
+    containers = (*pod.spec.init_containers, *pod.spec.containers)
+    written = {mount.name for container in containers for mount in container.volume_mounts if not mount.read_only}
+    for volume in pod.spec.volumes:
+        if _is_shared(volume):
+            return volume
+        if volume.host_path is not None:
+            path = Path(volume.host_path.path)
+            if await volumes.probe(path, partial(_leads_to_share, path, written=volume.name in written)):
+                return volume
+    return None
+
+
+def _leads_to_share(path: Path, *, written: bool) -> bool:
+    """Whether a host path is on a network file system, or is written and contains such a file system. Blocks.
+
+    Other host paths belong to the drill's own machine. Network plugins need them, and monitoring reads all of `/`.
+    """
+    # This makes an automounter mount the share.
+    host_path.responds(path)
+    real, types = Path(os.path.realpath(path)), file_systems_in(_MOUNTINFO.read_bytes())
+    own = next((point for point in (real, *real.parents) if point in types), None)
+    shares = (point for point, kind in types.items() if kind in _NETWORK_FILE_SYSTEMS)
+    return any(share == own or (written and real in share.parents) for share in shares)
 
 
 def _is_shared(volume: Volume) -> bool:

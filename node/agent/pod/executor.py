@@ -307,7 +307,7 @@ class ActionExecutor:
         self.torn_down = False
         # A static pod is not from the backup, and must start without the API.
         if not is_static(self._pod()):
-            await drill.admit(self._pod(), self._node.volumes.sources)
+            await drill.admit(self._pod(), self._node.volumes)
         self.volumes = await self._node.volumes.set_up(self._pod())
         self._refreshed_at = self._node.clock.monotonic()
 

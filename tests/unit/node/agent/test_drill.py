@@ -9,19 +9,19 @@ from kybern.config import settings
 from kybern.explain.kinds.containers import configuration
 from kybern.findings import Ref
 from node.volumes.manager import VolumeManager
-from tests.unit.node.agent.bench import scenario
+from tests.unit.node.agent.bench import pod, scenario
 
 SHARE = {"nfs": {"server": "127.0.0.1", "path": "/share"}}
 
 
 @pytest.fixture
-def mounted(monkeypatch):
+def mounted(tmp_path, monkeypatch):
     """The names of the pods whose volumes were set up."""
     names = set()
 
     async def set_up(_manager, pod):
         names.add(pod.name)
-        return {}
+        return {"v": tmp_path}
 
     monkeypatch.setattr(VolumeManager, "set_up", set_up)
     monkeypatch.setattr(VolumeManager, "verify", set_up)
@@ -65,5 +65,30 @@ def test_a_share_waits_while_the_node_cannot_tell_whether_it_is_in_a_drill(tmp_p
         node.pod("plain", volumes=[{"name": "v", "emptyDir": {}}])
         await asyncio.sleep(30)
         assert mounted == {"plain"}
+
+    scenario(tmp_path, steps)
+
+
+def test_a_host_path_waits_if_it_leads_to_a_network_file_system(tmp_path, mounted, monkeypatch):
+    mounts = {"/": "ext4", f"{tmp_path}/mnt/nas": "nfs4", f"{tmp_path}/mnt/nas/scratch": "tmpfs"}
+    mountinfo = tmp_path / "mountinfo"
+    mountinfo.write_text("".join(f"1 1 0:1 / {point} rw shared:1 - {kind} x rw\n" for point, kind in mounts.items()))
+    monkeypatch.setattr("node.volumes.drill._MOUNTINFO", mountinfo)
+    (tmp_path / "link").symlink_to("mnt/nas")
+    paths = {"on": "mnt/nas/db", "linked": "link/db", "above": "mnt", "reader": "mnt", "local": "mnt/nas/scratch"}
+
+    async def steps(node):
+        store_settings(node, "drill: true")
+        node.start()
+        for name, path in paths.items():
+            document = pod(name, volumes=[{"name": "v", "hostPath": {"path": str(tmp_path / path)}}])
+            mount = {"name": "v", "mountPath": "/v", "readOnly": name in ("on", "reader")}
+            document["spec"]["containers"][0]["volumeMounts"] = [mount]
+            node.client.put(resources.PODS, document)
+        await asyncio.sleep(30)
+        assert mounted == {"reader", "local"}
+        store_settings(node, "")
+        await asyncio.sleep(90)
+        assert mounted == set(paths)
 
     scenario(tmp_path, steps)

@@ -11,7 +11,7 @@ from kybern.clock import Clock, SystemClock
 from kybern.config.live import LiveSettings
 from master.admission import heartbeats, skipped
 from master.admission.attributes import AdmissionRequest
-from master.admission.plugins.backup_annotations import LastBackupRestriction, OverwriteRevision
+from master.admission.plugins.backup_annotations import BackupRequestRevisions, LastBackupRestriction, OverwriteRevision
 from master.admission.plugins.certificates import CertificateAdmission
 from master.admission.plugins.cluster_settings import ClusterSettings
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
@@ -132,6 +132,7 @@ def default_chain(
             TenantEvents(authorizer),
             LastBackupRestriction(authorizer),
             OverwriteRevision(lookup),
+            BackupRequestRevisions(lookup),
         ],
         [
             RbacEscalationCheck(authorizer),

@@ -1,7 +1,9 @@
-"""Keeps the annotations of claims true on which backups and restores rely. Writes two of these annotations."""
+"""Keeps true what backups and restores rely on. Writes two annotations of claims, and keys of `backup-state`."""
 
 from __future__ import annotations
 
+from kybern.api import resources
+from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.backups.volume_backups import LAST_BACKUP
 from kybern.api.helpers.backups.volume_transfers import REQUEST, REQUEST_REVISION, request_of
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
@@ -52,6 +54,29 @@ class OverwriteRevision:
         else:
             revision = str(await self._lookup.revision())
         _annotate(request.document, REQUEST_REVISION, revision)
+
+
+class BackupRequestRevisions:
+    """As `OverwriteRevision`, for each request in the ConfigMap `backup-state`."""
+
+    def __init__(self, lookup: Lookup) -> None:
+        self._lookup = lookup
+
+    async def admit(self, request: AdmissionRequest) -> None:
+        """Set, keep or remove each request's revision, whatever the user has sent for it."""
+        if request.name != backup_state.NAME or request.namespace != "kube-system":
+            return
+        if request.resource != resources.CONFIG_MAPS or request.document is None or not request.document.get("data"):
+            return
+        stored, sent = (request.old or {}).get("data") or {}, request.document["data"]
+        data = {key: text for key, text in sent.items() if not key.startswith(backup_state.REVISION)}
+        for key in (key for key in sent if key.startswith(backup_state.REQUEST)):
+            revision_key = backup_state.REVISION + key.removeprefix(backup_state.REQUEST)
+            if sent[key] != stored.get(key):
+                data[revision_key] = str(await self._lookup.revision())
+            elif revision_key in stored:
+                data[revision_key] = stored[revision_key]
+        request.document["data"] = data
 
 
 def _annotations(claim: Document | None) -> dict[str, str]:

@@ -17,7 +17,6 @@ from kybern.api.helpers.backups.volume_transfers import (
     Result,
 )
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
-from kybern.api.syntax.counts import parse_count
 from kybern.api.types import decode
 from kybern.backups.errors import BackupError
 from kybern.client.events import WARNING
@@ -25,6 +24,7 @@ from kybern.document import Document
 from kybern.key import Key
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless
+from master.controllers.backups.epochs import has_epoch_changed
 from master.controllers.backups.switching import unless_gone
 from master.controllers.backups.transfer import Asked, Outcome, Transfers
 from master.controllers.util.volumes import Item
@@ -32,8 +32,6 @@ from master.controllers.util.volumes import Item
 # Seconds that a command has to write the requests of a group, and to read the result before its claim is deleted.
 _GROUP_TIMEOUT, _RESULT_TIMEOUT = 20.0, 20.0
 _POLL_INTERVAL = 0.1
-# A new epoch of the store skips a revision for each microsecond since the last epoch began.
-_MIN_EPOCH_JUMP = 1_000_000
 
 
 def _request_of(claim: Item) -> Request | None:
@@ -195,10 +193,7 @@ class Requests:
     async def _overwrites_from_earlier_epoch(self, asked: Asked) -> bool:
         """Whether the store's revision has jumped since a request with `overwrite` was made."""
         noted = (claim.metadata.annotations.get(REQUEST_REVISION) for claim, request in asked if request.overwrite)
-        if not (revisions := [parse_count(text) for text in noted if text]):
-            return False
-        listed = await self._controller.client.list(PERSISTENT_VOLUME_CLAIMS, asked[0][0].namespace)
-        return any(abs(listed.revision - revision) >= _MIN_EPOCH_JUMP for revision in revisions)
+        return await has_epoch_changed(self._controller.client, noted)
 
     async def _annotate(self, claim: Item, values: Document, version: str = "") -> None:
         meta = {"uid": claim.uid, "annotations": values} | ({"resourceVersion": version} if version else {})

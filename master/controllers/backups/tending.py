@@ -26,6 +26,7 @@ from kybern.config.models import VolumeBackup
 from kybern.key import Key
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless
+from master.controllers.backups.epochs import has_epoch_changed
 from master.controllers.backups.repository import OwnDestination
 
 Chore = Literal["rekey", "tidy", "check", "repair"]
@@ -239,7 +240,7 @@ class Tending:
     async def answer(self, key: str, request: Request) -> None:
         """Do what a request asks for, and put the result in its place."""
         try:
-            message = await unless(self._state, lambda: REQUEST + key not in self._data, self._perform(request))
+            message = await unless(self._state, lambda: REQUEST + key not in self._data, self._perform(key, request))
         except BackupError as error:
             result = Result(self._controller.clock.now(), str(error), failed=True)
         else:
@@ -249,7 +250,13 @@ class Tending:
         await self._destinations.note({REQUEST + key: None, RESULT + key: encode(result)})
         self._answered.add(key)
 
-    async def _perform(self, request: Request) -> str:
+    async def _perform(self, key: str, request: Request) -> str:
+        revision = self._data.get(backup_state.REVISION + key)
+        if request.is_destructive and await has_epoch_changed(self._controller.client, [revision]):
+            raise BackupError(
+                "the store was restored, or its only machine has booted, since this was asked for. "
+                "Repeat the command if it is still wanted"
+            )
         if request.action != "remove" and request.action != "take-over":  # noqa: PLR1714 - this form narrows the type
             return await self._do(request.repository, request.action)
         destination = await self._destinations.open()

@@ -15,6 +15,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.types.pods import MIRROR
 from kybern.api.wellknown import ANNOTATION_TENANT_EVENT
+from master.apiserver.local_client import LocalClient
 from master.auth.users import CONTROLLERS, SCHEDULER
 from master.interface import Target, User
 from tests.integration.apiserver.api import Api, node, pod
@@ -86,3 +87,19 @@ async def test_a_request_to_overwrite_keeps_the_revision_at_which_it_was_made(ap
         assert int(revision) >= before
         assert (await annotate_claim(api, {"other": name, REQUEST_REVISION: None}))[REQUEST_REVISION] == revision
     assert await annotate_claim(api, {REQUEST: None}) == {"other": "second"}
+
+
+async def test_a_request_about_backups_keeps_the_revision_at_which_it_was_made(api: Api) -> None:
+    client = LocalClient(api.handlers, api.user)
+
+    async def note(data: dict[str, str | None]) -> Any:
+        return json.loads(await client.patch(resources.CONFIG_MAPS, "backup-state", {"data": data}, "kube-system"))[
+            "data"
+        ]
+
+    await api.bootstrap()
+    await client.create(resources.CONFIG_MAPS, {"metadata": {"name": "backup-state"}}, "kube-system")
+    first = (await note({"request.a": "{}"}))["revision.a"]
+    data = await note({"request.b": "{}", "revision.a": "0"})
+    assert int(data["revision.b"]) > int(data["revision.a"]) == int(first)
+    assert set(await note({"request.a": None})) == {"request.b", "revision.b"}

@@ -28,6 +28,8 @@ USED = "used"
 STATUS = "status"
 # Before the name of a repository, or the id of a request.
 REPOSITORY, REQUEST, RESULT = "repository.", "request.", "result."
+# Before the id of a request: the store's revision when the request was made. The API server writes it.
+REVISION = "revision."
 
 _Time = Annotated[datetime, msgspec.Meta(tz=True)]
 
@@ -80,6 +82,11 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     repository: str
     # Remove: the full ids.
     backups: tuple[str, ...] = ()
+
+    @property
+    def is_destructive(self) -> bool:
+        """Whether it deletes data, or stops another cluster's backups."""
+        return self.action not in ("check", "rekey")
 
 
 class Result(Record, frozen=True):

@@ -308,3 +308,23 @@ def test_hung_backups_delay_those_behind_them_but_never_close_the_node():
         "next": 2 + SLICE,
         "last": 2 + 3 * SLICE,
     }
+
+
+@with_database
+async def test_a_destructive_request_from_an_earlier_epoch_is_not_carried_out(rig):
+    await rig.run("backup")
+    (backup,) = listing(rig).backups
+
+    async def note_revision():
+        data = {"revision.1": str(rig.client.revision)}
+        await rig.client.patch(resources.CONFIG_MAPS, backup_state.NAME, {"data": data}, SYSTEM)
+
+    await note_revision()
+    rig.client.revision += 10**9
+    for request in (("remove", NAMESPACE, (backup.id,)), ("repair", NAMESPACE), ("take-over", "_owner")):
+        assert "the store was restored" in (await ask(rig, *request)).message
+    assert not (await ask(rig, "check", NAMESPACE)).failed
+    assert listing(rig).backups == [backup]
+    await note_revision()
+    await ask(rig, "remove", NAMESPACE, (backup.id,))
+    assert not listing(rig).backups

@@ -22,7 +22,7 @@ from master.alerts.election import Access, Report
 from master.alerts.ledger import LOCK_TTL, Ledger
 from master.alerts.local_copy import LocalCopy, Saved
 from master.alerts.model import Alert, key_of
-from master.alerts.reasons import planned_nodes
+from master.alerts.relations import planned_nodes
 from master.alerts.setup import Setup
 from master.alerts.transport import Send
 

@@ -11,7 +11,7 @@ from kybern.findings import Finding, Ref, Severity
 from kybern.formatting import count
 from kybern.struct import Frozen
 from master.alerts.model import Alert, Phase, one_line
-from master.alerts.reasons import likeness
+from master.alerts.relations import likeness
 
 # Titles become mail headers, and some services do not escape them.
 _NOT_IN_TITLE = re.compile(r"[^A-Za-z0-9 ./:_-]")

@@ -16,7 +16,7 @@ from master.alerts.ledger import Ledger
 from master.alerts.messages import probe_message
 from master.alerts.model import Phase, key_of
 from master.alerts.parts import MasterParts, is_on
-from master.alerts.reasons import NEVER_SENT
+from master.alerts.relations import NEVER_SENT
 from master.alerts.setup import HEARTBEAT
 from master.alerts.wiring import cached_setup
 

@@ -21,7 +21,16 @@ from kybern.findings import CLUSTER, MASTER, Finding, Ref, Severity
 from kybern.struct import replace
 from master.alerts import budget
 from master.alerts.model import Alert, Phase, age, key_of, outgoing
-from master.alerts.reasons import HOST_KINDS, LASTING, NEVER_SENT, NO_QUORUM, SILENT, has_worsened, is_excused, likeness
+from master.alerts.relations import (
+    HOST_KINDS,
+    LASTING,
+    NEVER_SENT,
+    NO_QUORUM,
+    SILENT,
+    has_worsened,
+    is_excused,
+    likeness,
+)
 
 _MAX_INTERVAL = 10.0
 # An alert that begins this often within the window flaps, and is over only after a long quiet.

@@ -12,7 +12,7 @@ from kybern.config import settings
 from kybern.config.models import Alerts, Cluster
 from kybern.findings import Finding, Next, Ref
 from master.alerts.parts import is_on
-from master.alerts.reasons import planned_nodes
+from master.alerts.relations import planned_nodes
 from master.alerts.setup import MAX_RECEIVERS, setup_of
 
 ON = Cluster(alerts=Alerts("alerts"))

@@ -1,7 +1,7 @@
 """Writes docs/reference from the configuration models and the command-line parsers: `python -m docs.generate`.
 
 A setting's description is the comment directly above its field, and a command's is its help text. Also writes the
-list of the code for older versions, and the help pages.
+list of the code for older versions, the findings' reasons and the help pages.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from msgspec import inspect as types
 import master.main
 import node.main
 import store.main
-from docs import legacy
+from docs import findings, legacy
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.cli.help import pages as help_pages
 from kybern.cli.help import rendering
@@ -69,6 +69,7 @@ def pages() -> dict[Path, str]:
         REFERENCE / "configuration.md": configuration_page(),
         REFERENCE / "commands.md": commands_page(),
         REFERENCE.with_name("design") / "legacy.md": legacy_page(),
+        REFERENCE / "findings.md": f"{_NOTICE}\n\n{findings.page()}",
         help_pages.FILE: help_file(),
     }
 

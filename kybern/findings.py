@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import StrEnum
 
+from kybern import reasons
+from kybern.reasons import FindingReason
 from kybern.struct import Frozen, replace
 
 # Serves a `HealthReport`.
@@ -66,7 +68,7 @@ class Finding(_Record):
     """Something that is wrong. Its reason and object identify it; the cause may be reworded while it lasts."""
 
     # One word for programs, such as ImageMissing. It does not change between releases.
-    reason: str
+    reason: FindingReason
     # One plain sentence.
     cause: str
     next: Next
@@ -100,7 +102,7 @@ _URGENCY = {Severity.CRITICAL: 0, Severity.UNKNOWN: 1, Severity.WARNING: 2}
 
 def not_checked(about: Ref, cause: str, step: Next) -> Finding:
     """Stands for the findings that a check could not make."""
-    return Finding("NotChecked", cause, step, about, severity=Severity.UNKNOWN)
+    return Finding(reasons.NOT_CHECKED, cause, step, about, severity=Severity.UNKNOWN)
 
 
 def merged(findings: Iterable[Finding]) -> list[Finding]:

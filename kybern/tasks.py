@@ -13,6 +13,7 @@ import random
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
+from kybern import reasons
 from kybern.backoff import Backoff
 from kybern.findings import Finding, Next
 from kybern.problems import problems
@@ -77,7 +78,7 @@ def _crashing(name: str, error: BaseException) -> Finding:
     # The text of other errors may quote an object's data.
     why = str(error) if isinstance(error, OSError) else type(error).__name__
     step = Next("On that machine, read the daemon's log", "sudo journalctl -u 'kybern-*' -n 100")
-    return Finding("PartCrashing", f"A part of the daemon ({name}) keeps crashing: {why}.", step)
+    return Finding(reasons.PART_CRASHING, f"A part of the daemon ({name}) keeps crashing: {why}.", step)
 
 
 def _report(expected: tuple[type[Exception], ...], task: asyncio.Task[Any]) -> None:

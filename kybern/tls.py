@@ -15,6 +15,7 @@ from typing import Generic, TypeVar
 
 from cryptography import x509
 
+from kybern import reasons
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
@@ -30,7 +31,6 @@ T = TypeVar("T")
 _EXPIRY_WARNING_PERIOD = timedelta(days=30)
 _EXPIRY_WARNING_INTERVAL = timedelta(days=1)
 
-_NOT_LOADED = "CertificateNotLoaded"
 # The files are looked at only when a connection is made.
 _NOT_LOADED_TTL = 600.0
 
@@ -86,7 +86,7 @@ class CertificateReloader(Generic[T]):
                 self._loaded_stamp = self._warned_stamp = now
         if self._refused and now == self._loaded_stamp:
             self._refused = False
-            self._problems.resolve(_NOT_LOADED)
+            self._problems.resolve(reasons.CERTIFICATE_NOT_LOADED)
         self._warn_of_expiry()
         return self._value
 
@@ -94,7 +94,7 @@ class CertificateReloader(Generic[T]):
         self._refused = True
         cause = f"A daemon cannot use its changed certificate files, and goes on with the previous ones: {error}."
         step = Next("On that machine, put the right files back, or renew them", "sudo kybern certs renew")
-        finding = Finding(_NOT_LOADED, cause, step, severity=Severity.WARNING)
+        finding = Finding(reasons.CERTIFICATE_NOT_LOADED, cause, step, severity=Severity.WARNING)
         self._problems.report(finding, ttl=_NOT_LOADED_TTL)
 
     def _reload(self) -> T:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import datetime
 
+from kybern import reasons
 from kybern.api.types.base import View
 from kybern.explain import control_plane
 from kybern.explain.control_plane import ControlPlane
@@ -30,8 +31,8 @@ def components(plane: ControlPlane, now: datetime) -> list[Component]:
     parts: Sequence[tuple[str, str, Callable[[Finding], bool]]] = (
         ("Certificates", _certificates(plane, now), lambda f: f.reason.startswith("Certificate")),
         ("Store backups", _backups(plane, now), lambda f: f.reason.startswith("StoreBackup")),
-        ("Store", _store(plane), lambda f: f.reason.startswith("Store") or f.reason == "NoQuorum"),
-        ("Masters", _masters(plane), lambda f: f.reason.startswith("Master") or f.reason == "NoLeader"),
+        ("Store", _store(plane), lambda f: f.reason.startswith("Store") or f.reason == reasons.NO_QUORUM),
+        ("Masters", _masters(plane), lambda f: f.reason.startswith("Master") or f.reason == reasons.NO_LEADER),
     )
     lines = []
     for name, summary, belongs in parts:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import grpc
 
-from kybern import pki
+from kybern import pki, reasons
 from kybern.config.models import Tls
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.problems import problems
@@ -32,7 +32,7 @@ def guard_for(own: Tls) -> Admit | None:
         name = caller.name.rpartition(":")[2]
         cause = f"The machine {name} at {peer_address(context)} is turned away: {_REMEDY}."
         step = Next("If the original is gone, join the machine again with a token and --force", "kybern token create")
-        finding = Finding("OriginalMachine", cause, step, Ref("Machine", name), severity=Severity.WARNING)
+        finding = Finding(reasons.ORIGINAL_MACHINE, cause, step, Ref("Machine", name), severity=Severity.WARNING)
         problems().report(finding, ttl=_SHOWN_SECONDS)
         # As from a master that is down: the caller tries its other masters, and leaves its pods alone.
         await context.abort(grpc.StatusCode.UNAVAILABLE, f"{name} is not a machine of this cluster: {_REMEDY}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kybern.findings import Finding, Next, Ref, Severity
+from kybern.reasons import FindingReason
 
 
 def on_node(text: str, command: str) -> Next:
@@ -22,6 +23,6 @@ def restart_agent(first: str = "") -> Next:
     return on_node(f"{text}; its pods keep running", "sudo systemctl restart kybern-node")
 
 
-def warning(reason: str, cause: str, step: Next, about: Ref | None = None) -> Finding:
+def warning(reason: FindingReason, cause: str, step: Next, about: Ref | None = None) -> Finding:
     """A finding about something that works, but will break or does less than was asked for."""
     return Finding(reason, cause, step, about, severity=Severity.WARNING)

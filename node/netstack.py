@@ -13,6 +13,7 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
+from kybern import reasons
 from kybern.api.helpers.machines import API_SERVICE, master_addresses
 from kybern.client import kinds
 from kybern.client.events import EventRecorder
@@ -26,6 +27,7 @@ from kybern.daemon import StartupError, require_root
 from kybern.findings import Finding, Next
 from kybern.formatting import sentence, several
 from kybern.key import Key
+from kybern.reasons import FindingReason
 from kybern.tasks import supervise
 from node.dns.docker_names import DockerNames
 from node.dns.overrides import OverridingResolver
@@ -249,28 +251,28 @@ class NetworkStack:
         """Which rules and routes are not as they should be; empty when all are."""
         return "; ".join(problem[:_MAX_PROBLEM_LENGTH] for _, problem, _ in self._faults())
 
-    def _faults(self) -> list[tuple[str, str, Next]]:
+    def _faults(self) -> list[tuple[FindingReason, str, Next]]:
         """Reason, problem and next step for each part that is not as it should be."""
         rules = see_log("make sure that iptables and nft work, and that the kernel has their modules")
         listeners = on_node("stop the program that has the port", f"sudo ss -tulpn 'sport = {self.settings.dns_port}'")
         remedy = "install wireguard-tools; if another program has the UDP port, stop it or set wireguard_port"
         tunnels = on_node(remedy, "sudo ss -ulpn")
         faults = [
-            ("ServiceRulesStale", "; ".join(p.loop.problem for p in self.proxiers if p.loop.problem), rules),
-            ("PerimeterRulesStale", self.perimeter.loop.problem, rules),
-            ("PolicyRulesStale", self.policies.loop.problem, rules),
-            ("RoutesStale", self._reconciler.problem, see_log()),
-            ("TunnelFailed", self._network.tunnel_problem, tunnels),
-            ("ClusterDnsDown", self._dns.problem, listeners),
+            (reasons.SERVICE_RULES_STALE, "; ".join(p.loop.problem for p in self.proxiers if p.loop.problem), rules),
+            (reasons.PERIMETER_RULES_STALE, self.perimeter.loop.problem, rules),
+            (reasons.POLICY_RULES_STALE, self.policies.loop.problem, rules),
+            (reasons.ROUTES_STALE, self._reconciler.problem, see_log()),
+            (reasons.TUNNEL_FAILED, self._network.tunnel_problem, tunnels),
+            (reasons.CLUSTER_DNS_DOWN, self._dns.problem, listeners),
         ]
         if self._sources is not None:
-            faults.append(("SourcesUnchecked", self._sources.loop.problem or self._sources.unsupported, rules))
+            faults.append((reasons.SOURCES_UNCHECKED, self._sources.loop.problem or self._sources.unsupported, rules))
         if unreachable := self.unreachable:
             problem = f"no route leads to the pods of {len(unreachable)} node(s), such as {unreachable[0]}"
             step = on_node(
                 "add a route to their addresses; behind a router, pod_transport must not be direct", "ip route"
             )
-            faults.append(("RouteMissing", problem, step))
+            faults.append((reasons.ROUTE_MISSING, problem, step))
         return [fault for fault in faults if fault[1]]
 
     async def findings(self) -> list[Finding]:
@@ -280,10 +282,10 @@ class NetworkStack:
             for reason, problem, step in self._faults()
         ]
         # Such a node works as it did, with one guard less.
-        found = [warning(f.reason, f.cause, f.next) if f.reason == "SourcesUnchecked" else f for f in found]
+        found = [warning(f.reason, f.cause, f.next) if f.reason == reasons.SOURCES_UNCHECKED else f for f in found]
         if problem := self.address_problem:
             cause = f"Other hosts cannot reach the node: {problem}."
-            found.append(Finding("NodeAddressGone", cause, on_node("see its addresses", "ip address")))
+            found.append(Finding(reasons.NODE_ADDRESS_GONE, cause, on_node("see its addresses", "ip address")))
         if exposed := self.paths.exposed():
             cause = (
                 f"The node's pods talk to those of {several(exposed)} in clear text, over public addresses. "
@@ -294,19 +296,19 @@ class NetworkStack:
             )
             if not self.paths.own.has_wireguard:
                 step = on_node("install WireGuard's tools", "sudo apt-get install wireguard-tools")
-            found.append(warning("PodTrafficUnencrypted", cause, step))
+            found.append(warning(reasons.POD_TRAFFIC_UNENCRYPTED, cause, step))
         if problem := self._reconciler.range_problem:
             step = Next("See the node's range and events", f"kubectl describe node {self.settings.node}")
-            found.append(Finding("PodRangeMissing", f"The node cannot give pods addresses: {problem}.", step))
+            found.append(Finding(reasons.POD_RANGE_MISSING, f"The node cannot give pods addresses: {problem}.", step))
         if problem := self._announcer.problem:
             cause = f"The node cannot answer for the addresses of its load balancers: {problem}."
-            found.append(Finding("LoadBalancerAddressNotHeld", cause, see_log()))
+            found.append(Finding(reasons.LOAD_BALANCER_ADDRESS_NOT_HELD, cause, see_log()))
         if (limit := sysctl.exhausted_conntrack()) is not None:
             cause = (
                 f"The node's table of {limit:,} tracked connections is nearly full. A full one drops new connections."
             )
             step = on_node("enlarge it", f"sudo sysctl net.netfilter.nf_conntrack_max={2 * limit}")
-            found.append(warning("ConntrackFilling", cause, step))
+            found.append(warning(reasons.CONNTRACK_FILLING, cause, step))
         return found
 
     async def silent_name_servers(self) -> list[Finding]:
@@ -315,12 +317,14 @@ class NetworkStack:
         if problem := await self._forwarder.problem(()):
             cause = f"The node's pods cannot resolve names outside the cluster: {problem}."
             step = on_node("check its name servers, or set upstream_dns in node.yaml", "cat /etc/resolv.conf")
-            found.append(warning("UpstreamDnsDown", cause, step))
+            found.append(warning(reasons.UPSTREAM_DNS_DOWN, cause, step))
         stubs = {name: stub for name, stub in self._resolver.stubs.items() if isinstance(stub, Forwarder)}
         answers = await asyncio.gather(*(stub.problem(name) for name, stub in stubs.items()))
         if silent := [f"{'.'.join(name)} ({problem})" for name, problem in zip(stubs, answers, strict=True) if problem]:
             step = Next("Check those servers, or correct dns.stub_domains", "kybern config get dns")
-            found.append(warning("StubDnsDown", f"The node's pods cannot resolve names in {several(silent)}.", step))
+            found.append(
+                warning(reasons.STUB_DNS_DOWN, f"The node's pods cannot resolve names in {several(silent)}.", step)
+            )
         return found
 
     @property

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kybern import reasons
 from kybern.api.errors import StatusError
 from kybern.findings import Finding, Next, Ref
 from kybern.problems import problems
@@ -24,4 +25,6 @@ def brief(error: BaseException | str) -> str:
 def report_crash(name: str, error: Exception, pause: float) -> None:
     """The scheduler or a controller has crashed again, and restarts after `pause` seconds."""
     cause = f"The {name} keeps crashing, so its work is not done: {brief(error)}."
-    problems().report(Finding("ControllerCrashing", cause, READ_LOG, Ref("Controller", name)), ttl=pause + _RECOVERY)
+    problems().report(
+        Finding(reasons.CONTROLLER_CRASHING, cause, READ_LOG, Ref("Controller", name)), ttl=pause + _RECOVERY
+    )

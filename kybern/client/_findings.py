@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
+from kybern import reasons
 from kybern.api.errors import Reason, StatusError
 from kybern.api.reporting import READ_LOG, brief
 from kybern.api.resources import Resource
@@ -11,7 +12,7 @@ from kybern.findings import Finding, Next, Ref, Severity
 from kybern.key import Key
 from kybern.problems import problems
 
-RECONCILE_FAILS = "ReconcileFails"
+RECONCILE_FAILS = reasons.RECONCILE_FAILS
 # Seconds of nothing but failures.
 _PATIENCE = 20.0
 # An informer tries again well within this many seconds.
@@ -76,7 +77,7 @@ def report_stale_cache(resource: Resource, error: Exception) -> None:
         return
     cause = f"A daemon cannot read the {resource.qualified}, so their changes have no effect: {brief(error)}."
     step = Next("See whether they can be listed", f"kubectl get {resource.qualified} --all-namespaces")
-    finding = Finding("CannotWatch", cause, step, Ref("Resource", resource.qualified))
+    finding = Finding(reasons.CANNOT_WATCH, cause, step, Ref("Resource", resource.qualified))
     problems().report(finding, after=_PATIENCE, ttl=_RETRY_TTL)
 
 
@@ -85,4 +86,4 @@ def report_missed_change(resource: Resource, key: Key, error: Exception) -> None
     cause = f"A daemon has missed a change of {resource.kind} {key} because of {brief(error)}."
     step = Next("Read the daemons' logs, and report the error", "sudo journalctl -u 'kybern-*' -n 200")
     about = Ref("Resource", resource.qualified, key.namespace)
-    problems().report(Finding("ChangeMissed", cause, step, about, severity=Severity.WARNING), ttl=_MISSED_TTL)
+    problems().report(Finding(reasons.CHANGE_MISSED, cause, step, about, severity=Severity.WARNING), ttl=_MISSED_TTL)

@@ -19,6 +19,7 @@ from typing import Any, ClassVar, TypeVar
 
 from typing_extensions import override
 
+from kybern import reasons
 from kybern.api import offload
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types.base import Object
@@ -278,7 +279,7 @@ class Controller(ABC):
                 owner = item.controller
                 if item.namespace == key.namespace and key.name in (item.name, owner and owner.name):
                     text = f"{key} is not reconciled, because this object cannot be decoded; the log names the field"
-                    self.events.record(item, "FailedDecode", text, type=WARNING)
+                    self.events.record(item, reasons.FAILED_DECODE, text, type=WARNING)
                     return True
         return False
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from kybern import atomic_file
+from kybern import atomic_file, reasons
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import ConfigMap
@@ -74,7 +74,7 @@ class SettingsFollower:
     async def _follow(self, text: str | None) -> None:
         if text is None or (text != self._text and not self._apply(text)):
             return
-        problems().resolve("SettingsUnusable")
+        problems().resolve(reasons.SETTINGS_UNUSABLE)
         if text == self._text:
             return
         self._text = text
@@ -91,7 +91,7 @@ class SettingsFollower:
             log.warning("the stored cluster settings cannot be used on this host: %s", error)
             cause = f"This host keeps its last good settings, because it cannot use the stored ones: {error}."
             step = Next("Correct them", f"kubectl -n {settings.NAMESPACE} edit configmap {settings.NAME}")
-            problems().report(Finding("SettingsUnusable", cause, step, severity=Severity.WARNING))
+            problems().report(Finding(reasons.SETTINGS_UNUSABLE, cause, step, severity=Severity.WARNING))
             return False
         current = self._live.current
         pending = [name for name in self._pinned if getattr(cluster, name) != getattr(current, name)]
@@ -99,9 +99,9 @@ class SettingsFollower:
             log.warning("these settings take effect when this daemon is restarted: %s", ", ".join(pending))
             cause = f"The new value of {', '.join(pending)} is not in force until the node's agent is restarted."
             step = Next("On the node, restart the agent; its pods keep running", "sudo systemctl restart kybern-node")
-            problems().report(Finding("SettingsPending", cause, step, severity=Severity.WARNING))
+            problems().report(Finding(reasons.SETTINGS_PENDING, cause, step, severity=Severity.WARNING))
         else:
-            problems().resolve("SettingsPending")
+            problems().resolve(reasons.SETTINGS_PENDING)
         self._live.set(replace(cluster, **{name: getattr(current, name) for name in pending}))
         return True
 

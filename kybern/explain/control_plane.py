@@ -19,6 +19,32 @@ from kybern.config import settings
 from kybern.document import Document
 from kybern.findings import CLUSTER, MASTER, STORE, STORE_MEMBER, Finding, Next, Ref, Severity, merged, not_checked
 from kybern.formatting import ago, count, several, size
+from kybern.reasons import (
+    CERTIFICATE_EXPIRED,
+    CERTIFICATE_EXPIRING,
+    CERTIFICATE_NOT_YET_VALID,
+    CLOCK_SKEW,
+    MASTER_DOWN,
+    MASTER_NOT_READY,
+    NO_LEADER,
+    NO_QUORUM,
+    NO_SPARE_MASTER,
+    OPEN_NETWORK,
+    SETTINGS_DIFFER,
+    STORE_ALARM,
+    STORE_BACKUP_FAILING,
+    STORE_BACKUP_OLD,
+    STORE_DATA_GONE,
+    STORE_DISK_FAILING,
+    STORE_DISK_FILLING,
+    STORE_DISK_FULL,
+    STORE_FILLING,
+    STORE_FULL,
+    STORE_LEARNER,
+    STORE_MEMBER_CUT_OFF,
+    STORE_MEMBER_DOWN,
+    VERSION_SKEW,
+)
 from kybern.struct import replace
 
 # Renewal begins when a third of a certificate's lifetime is left, and is tried daily.
@@ -122,7 +148,7 @@ def no_quorum(members: Mapping[str, StoreStatus | None]) -> Finding:
     )
     step = Next(f"Start the machine {silent[0]}, or run there", "sudo systemctl start kybern-store") if silent else None
     affected = tuple(Ref(STORE_MEMBER, name) for name in (*silent, *troubled))
-    return Finding("NoQuorum", cause, step or _MEMBERS, STORE, affected=affected)
+    return Finding(NO_QUORUM, cause, step or _MEMBERS, STORE, affected=affected)
 
 
 def _absent(plane: ControlPlane, *, has_leader: bool) -> Iterator[Finding]:
@@ -137,31 +163,29 @@ def _absent(plane: ControlPlane, *, has_leader: bool) -> Iterator[Finding]:
         if name in down and plane.members.get(name, True) is None:
             cause = f"Master {name} and its member of the store do not answer: the machine is off or cut off.{last}"
             step = Next("Start the machine, or run on it", "sudo systemctl start kybern-store kybern-master")
-            yield Finding("MasterDown", cause, step, about, affected=(Ref(STORE_MEMBER, name),))
+            yield Finding(MASTER_DOWN, cause, step, about, affected=(Ref(STORE_MEMBER, name),))
         elif name in down:
             step = Next(f"Start it on {name}; its log says why it stopped", "sudo systemctl start kybern-master")
-            yield Finding(
-                "MasterDown", f"Master {name} does not answer: its daemon has stopped, or hangs.", step, about
-            )
+            yield Finding(MASTER_DOWN, f"Master {name} does not answer: its daemon has stopped, or hangs.", step, about)
         elif report is None:
             cause = f"Master {name} is alive, but does not answer the other masters on its gRPC port."
             yield not_checked(about, cause, Next(f"Check the firewall of {name}", "sudo nft list ruleset"))
         elif not report.ready:
             cause = f"Master {name} runs, but refuses requests: it is starting, or does not reach the store."
             step = Next(f"Check that {name} reaches the store's port; its log says more", "journalctl -u kybern-master")
-            yield Finding("MasterNotReady", cause, step, about)
+            yield Finding(MASTER_NOT_READY, cause, step, about)
     # Without any answer, the fault lies with the one who asks.
     for name, status in plane.members.items() if plane.answering else ():
         about = Ref(STORE_MEMBER, name)
         if status is None and name not in down:
             step = Next(f"Start it on {name}; its log says why it stopped", "sudo systemctl start kybern-store")
-            yield Finding("StoreMemberDown", f"The store's member {name} does not answer.{last}", step, about)
+            yield Finding(STORE_MEMBER_DOWN, f"The store's member {name} does not answer.{last}", step, about)
         elif status is not None and has_leader and not status.leader and not _disk_fault(status):
             cause = f"The store's member {name} runs, but does not reach the leader on the members' port.{last}"
-            yield Finding("StoreMemberCutOff", cause, _MEMBERS, about)
+            yield Finding(STORE_MEMBER_CUT_OFF, cause, _MEMBERS, about)
     if plane.leader == "":
         cause = "No master leads the controllers, so no pod is created, scheduled or replaced."
-        yield Finding("NoLeader", cause, Next("Read a master's log", "journalctl -u kybern-master"), CLUSTER)
+        yield Finding(NO_LEADER, cause, Next("Read a master's log", "journalctl -u kybern-master"), CLUSTER)
 
 
 def _spare(plane: ControlPlane) -> Iterator[Finding]:
@@ -169,11 +193,11 @@ def _spare(plane: ControlPlane) -> Iterator[Finding]:
     if len(plane.members) == 2:
         cause = "The cluster has two masters and needs both: it stops if either fails."
         step = Next("Add a third; this prints the command for it", "sudo kybern token create --master")
-        yield Finding("NoSpareMaster", cause, step, CLUSTER, severity=_WARNING)
+        yield Finding(NO_SPARE_MASTER, cause, step, CLUSTER, severity=_WARNING)
     for number, name in plane.learners.items():
         cause = f"{name} has begun to join the store and has no vote. Until it has, no other master can join."
         step = Next("Unless it is joining now, remove it", f"sudo kybern store member remove {number}")
-        yield Finding("StoreLearner", cause, step, Ref(STORE_MEMBER, name), severity=_WARNING)
+        yield Finding(STORE_LEARNER, cause, step, Ref(STORE_MEMBER, name), severity=_WARNING)
 
 
 def _disk_fault(status: StoreStatus) -> bool:
@@ -184,7 +208,7 @@ def _disk(name: str, status: StoreStatus, *, alone: bool) -> Iterator[Finding]:
     about, folder = Ref(STORE_MEMBER, name), status.data_dir or "its data_dir"
     room = Next(f"Make room on {name}; the member goes on by itself", f"df -h {status.data_dir}".strip())
     if status.disk_errno in (errno.ENOSPC, errno.EDQUOT):
-        yield Finding("StoreDiskFull", f"The disk of the store's member {name} is full ({folder}).", room, about)
+        yield Finding(STORE_DISK_FULL, f"The disk of the store's member {name} is full ({folder}).", room, about)
     elif status.disk_errno == errno.ENOENT:
         cause = f"The data of the store's member {name} is gone from {folder}: it is deleted, or its disk is detached."
         rejoin = "sudo systemctl stop kybern-store && sudo kybern store join && sudo systemctl start kybern-store"
@@ -192,15 +216,15 @@ def _disk(name: str, status: StoreStatus, *, alone: bool) -> Iterator[Finding]:
         if alone:
             text = "The only copy is in its memory. Do not stop it before you have saved that, to restore it"
             step = Next(text, "sudo kybern store snapshot save FILE")
-        yield Finding("StoreDataGone", cause, step, about)
+        yield Finding(STORE_DATA_GONE, cause, step, about)
     elif _disk_fault(status):
         why = os.strerror(status.disk_errno).lower() if status.disk_errno else status.trouble
         cause = f"The store's member {name} cannot write to its disk ({folder}): {why}."
-        yield Finding("StoreDiskFailing", cause, Next(f"See what the kernel of {name} says", "sudo dmesg"), about)
+        yield Finding(STORE_DISK_FAILING, cause, Next(f"See what the kernel of {name} says", "sudo dmesg"), about)
     elif status.disk_free_bytes < min(status.disk_bytes * _FREE_FRACTION, _FREE_BYTES):
         free = f"{size(status.disk_free_bytes)} of {size(status.disk_bytes)}"
         cause = f"The disk of the store's member {name} is filling up: {free} are free ({folder})."
-        yield Finding("StoreDiskFilling", cause, replace(room, text=f"Make room on {name}"), about, severity=_WARNING)
+        yield Finding(STORE_DISK_FILLING, cause, replace(room, text=f"Make room on {name}"), about, severity=_WARNING)
 
 
 def _space(members: Mapping[str, StoreStatus]) -> Iterator[Finding]:
@@ -211,12 +235,12 @@ def _space(members: Mapping[str, StoreStatus]) -> Iterator[Finding]:
     step = Next("Delete objects that are not needed, or raise quota_bytes in each store.yaml", _MEMBERS.command)
     if "NOSPACE" in alarms:
         cause = f"The store has reached its quota (alarm NOSPACE), so new objects are refused{used}."
-        yield Finding("StoreFull", cause, step, STORE)
+        yield Finding(STORE_FULL, cause, step, STORE)
     elif fullest is not None and fullest.used_bytes > _QUOTA_WARNING * fullest.quota_bytes:
         cause = f"The store is nearing its quota, at which new objects are refused{used}."
-        yield Finding("StoreFilling", cause, step, STORE, severity=_WARNING)
+        yield Finding(STORE_FILLING, cause, step, STORE, severity=_WARNING)
     if others := sorted(alarms - {"NOSPACE"}):
-        yield Finding("StoreAlarm", f"The store's alarm {several(others)} is on.", _MEMBERS, STORE)
+        yield Finding(STORE_ALARM, f"The store's alarm {several(others)} is on.", _MEMBERS, STORE)
 
 
 def newest_backup(members: Iterable[StoreStatus]) -> datetime | None:
@@ -235,12 +259,12 @@ def _store_backups(members: Mapping[str, StoreStatus], now: datetime) -> Iterato
         cause = f"The store's scheduled backup fails on {several(failing)}{f': {why}' if why else ''}. {age}."
         affected = tuple(Ref(STORE_MEMBER, name) for name in failing)
         step = Next(f"Check backup_directory in the store.yaml of {failing[0]}; its log says more", log)
-        yield Finding("StoreBackupFailing", cause, step, STORE, severity=_WARNING, affected=affected)
+        yield Finding(STORE_BACKUP_FAILING, cause, step, STORE, severity=_WARNING, affected=affected)
     elif newest is not None:
         interval = timedelta(seconds=min(status.backup_interval for status in scheduled.values()))
         if now - newest > max(_MAX_MISSED_BACKUPS * interval, timedelta(minutes=1)):
             cause = f"The store's backups are overdue: one is due every {ago(now - interval, now)}. {age}."
-            yield Finding("StoreBackupOld", cause, Next("Read a member's log", log), STORE, severity=_WARNING)
+            yield Finding(STORE_BACKUP_OLD, cause, Next("Read a member's log", log), STORE, severity=_WARNING)
 
 
 def certificates_of(plane: ControlPlane) -> list[tuple[str, Certificate]]:
@@ -267,13 +291,13 @@ def _certificates(plane: ControlPlane, now: datetime) -> Iterator[Finding]:
             # If it is the asking master's, the others refuse its questions.
             silent = tuple(Ref(MASTER, other) for other in sorted(plane.registered) if not plane.masters.get(other))
             cause = f"{name} expired on {end:%Y-%m-%d %H:%M} UTC."
-            yield Finding("CertificateExpired", cause, step, about, affected=silent)
+            yield Finding(CERTIFICATE_EXPIRED, cause, step, about, affected=silent)
         elif start > now:
             cause = f"{name} is valid only from {start:%Y-%m-%d %H:%M} UTC on: a clock is wrong, or was."
-            yield Finding("CertificateNotYetValid", cause, step, about)
+            yield Finding(CERTIFICATE_NOT_YET_VALID, cause, step, about)
         elif end - now < max(notice, timedelta(days=14)):
             cause = f"{name} expires in {ago(now, end)}, on {end:%Y-%m-%d}."
-            yield Finding("CertificateExpiring", cause, step, about, severity=_WARNING)
+            yield Finding(CERTIFICATE_EXPIRING, cause, step, about, severity=_WARNING)
 
 
 def _clocks(plane: ControlPlane) -> Iterator[Finding]:
@@ -288,7 +312,7 @@ def _clocks(plane: ControlPlane) -> Iterator[Finding]:
             cause = f"The clock of master {name} is {skew:.0f} s {side} that of {right}."
             step = Next(f"On {name}, let the clock follow a time server", "sudo timedatectl set-ntp true")
             severity = Severity.CRITICAL if skew > _SKEW_CRITICAL else _WARNING
-            yield Finding("ClockSkew", cause, step, Ref(MASTER, name), severity=severity)
+            yield Finding(CLOCK_SKEW, cause, step, Ref(MASTER, name), severity=severity)
 
 
 def _open(plane: ControlPlane) -> Iterator[Finding]:
@@ -297,7 +321,7 @@ def _open(plane: ControlPlane) -> Iterator[Finding]:
         cause = "Any machine that can route to a node reaches pods and cluster IPs."
         text = "Close this, with the networks that need access after the sign"
         step = Next(text, "kybern config set trusted_networks=")
-        yield Finding("OpenNetwork", cause, step, CLUSTER, severity=_WARNING)
+        yield Finding(OPEN_NETWORK, cause, step, CLUSTER, severity=_WARNING)
 
 
 def settings_differ(about: Ref, names: Sequence[str]) -> list[Finding]:
@@ -307,7 +331,7 @@ def settings_differ(about: Ref, names: Sequence[str]) -> list[Finding]:
     kind = about.kind.lower()
     cause = f"{about.kind} {about.name} differs from the cluster in {', '.join(names)}."
     text = f"Restart it; if that does not help, correct its {kind}.yaml or use `kybern config set`"
-    return [Finding("SettingsDiffer", cause, Next(text, f"sudo systemctl restart kybern-{kind}"), about, (), _WARNING)]
+    return [Finding(SETTINGS_DIFFER, cause, Next(text, f"sudo systemctl restart kybern-{kind}"), about, (), _WARNING)]
 
 
 def version_skew(versions: Iterable[str]) -> list[Finding]:
@@ -318,7 +342,7 @@ def version_skew(versions: Iterable[str]) -> list[Finding]:
     each = ", ".join(f"{number} on {version}" for version, number in counts.most_common())
     cause = f"An upgrade has not reached every machine: the daemons run different versions ({each})."
     step = Next("Finish it, on a master", "sudo kybern upgrade SOURCE")
-    return [Finding("VersionSkew", cause, step, CLUSTER, severity=_WARNING)]
+    return [Finding(VERSION_SKEW, cause, step, CLUSTER, severity=_WARNING)]
 
 
 def leading_member(plane: ControlPlane) -> tuple[str, StoreStatus] | None:

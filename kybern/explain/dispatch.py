@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from kybern import reasons
 from kybern.api import errors
 from kybern.api.kinds.admissionregistration import (
     MUTATING_BINDINGS,
@@ -21,7 +22,7 @@ from kybern.api.types import Node, Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.kinds import extensions, replication
+from kybern.explain.kinds import extensions
 from kybern.explain.kinds.finalizers import explain_blocked, explain_terminating
 from kybern.explain.kinds.generic import explain_any, explain_autoscaler, explain_budget, explain_namespace
 from kybern.explain.kinds.ignored import not_carried_out
@@ -76,9 +77,6 @@ _BY_KIND: Mapping[str, _Explainer] = {
 _ANY = _Explainer(AnyObject, explain_any)
 # Kinds whose explainers handle deletion themselves.
 _KNOW_DELETION = frozenset({"pods", "namespaces", "customresourcedefinitions.apiextensions.k8s.io"})
-# Faults of the cluster that let no controller do its work, and the findings that follow from that.
-HOLD_UP_ALL = frozenset({"StoreFull", "NoLeader"})
-HELD_UP = frozenset({"ApiFails", "ControllerSilent", "Overdue", "ScheduleMissed"})
 _WORDS = {
     State.FINE: "is healthy",
     State.WAITING: "is in progress",
@@ -133,8 +131,10 @@ def with_events(world: ClusterState, subject: Object, verdict: Diagnosis) -> Dia
 def concerns(finding: Finding, explanation: Explanation) -> bool:
     """Whether a daemon's finding is about an explained object, or about something that it depends on."""
     own = explanation.finding
-    held_up = explanation.state is State.WAITING or (own is not None and own.reason in HELD_UP)
-    if held_up and finding.reason in HOLD_UP_ALL:
+    held_up = explanation.state is State.WAITING or (
+        own is not None and own.reason in reasons.SYMPTOM_OF_STOPPED_CONTROLLERS
+    )
+    if held_up and finding.reason in reasons.STOPS_CONTROLLERS:
         return True
     concerned = {*explanation.depends_on, *(link.object for link in explanation.chain)}
     return finding.object in concerned or not concerned.isdisjoint(finding.affected)
@@ -147,12 +147,12 @@ def with_reported(explanation: Explanation, found: Sequence[Finding]) -> Explana
     own = (explanation.finding, *explanation.others) if explanation.finding is not None else ()
     # A daemon's finding about an object says more than the condition in which it has put the same fault.
     reported = {finding.object for finding in found if finding.severity is Severity.CRITICAL}
-    own = tuple(f for f in own if f.reason != "ConditionFails" or f.object not in reported)
+    own = tuple(f for f in own if f.reason != reasons.CONDITION_FAILS or f.object not in reported)
     known = {finding.key for finding in own}
     verdict = also(Diagnosis(explanation.state, chain, own), [f for f in found if f.key not in known])
     # A pod without its volume is pending or on a lost node, but neither room nor fencing would help it.
     verdict = replace(
-        verdict, findings=tuple(sorted(verdict.findings, key=lambda f: f.reason not in replication.UNUSABLE))
+        verdict, findings=tuple(sorted(verdict.findings, key=lambda f: f.reason not in reasons.BLOCKS_MOUNT))
     )
     if verdict.state is State.FINE and any(finding.severity is Severity.UNKNOWN for finding in found):
         verdict = replace(verdict, state=State.UNKNOWN)

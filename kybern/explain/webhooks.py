@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from kybern import reasons
 from kybern.findings import WEBHOOK, Finding, Next, Ref, Severity
 from kybern.formatting import kubectl
 
-SKIPPED, FAILS, CONVERSION_FAILS = "AdmissionSkipped", "WebhookFails", "ConversionFails"
+SKIPPED, FAILS, CONVERSION_FAILS = reasons.ADMISSION_SKIPPED, reasons.WEBHOOK_FAILS, reasons.CONVERSION_FAILS
 
 
 def skipped(owner: Ref, what: str, why: str) -> Finding:

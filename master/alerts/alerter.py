@@ -9,6 +9,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 
+from kybern import reasons
 from kybern.api.types import Node
 from kybern.client.store import StoreClient
 from kybern.clock import Clock
@@ -196,7 +197,7 @@ class Alerter:
             log.exception("the checks have failed")
         cause = f"The checks of the cluster fail or hang on master {self._world.name}."
         step = Next("Read the log on that master", "sudo journalctl -u kybern-master")
-        return [Finding("ChecksFail", cause, step, CLUSTER, severity=Severity.UNKNOWN)]
+        return [Finding(reasons.CHECKS_FAIL, cause, step, CLUSTER, severity=Severity.UNKNOWN)]
 
     def _report_problems(self) -> None:
         setup = self._setup
@@ -204,8 +205,13 @@ class Alerter:
         cause = f"Master {self._world.name} cannot deliver alerts to {', '.join(sorted(failing))}."
         step = Next(f"Repair the receiver or its URL in Secret {setup.settings.secret}, then try", "kybern alert test")
         severity = Severity.WARNING if self._can_deliver() else Severity.CRITICAL
-        delivery = Finding("AlertDeliveryFails", cause, step, setup.secret, severity=severity) if failing else None
-        for reason, finding in (("AlertDeliveryFails", delivery), ("AlertSecretInvalid", setup.problem)):
+        delivery = (
+            Finding(reasons.ALERT_DELIVERY_FAILS, cause, step, setup.secret, severity=severity) if failing else None
+        )
+        for reason, finding in (
+            (reasons.ALERT_DELIVERY_FAILS, delivery),
+            (reasons.ALERT_SECRET_INVALID, setup.problem),
+        ):
             if finding is None:
                 problems().resolve(reason, setup.secret)
             else:
@@ -226,10 +232,10 @@ class Alerter:
             if problem := await self._world.ping(setup.heartbeat):
                 cause = f"Master {self._world.name} cannot send the heartbeat to its monitor: {problem}."
                 step = Next("Repair the monitor or the key `heartbeat` of the Secret, then try", "kybern alert test")
-                finding = Finding("HeartbeatFails", cause, step, setup.secret, severity=Severity.WARNING)
+                finding = Finding(reasons.HEARTBEAT_FAILS, cause, step, setup.secret, severity=Severity.WARNING)
                 problems().report(finding, ttl=HEARTBEAT_INTERVAL)
             else:
-                problems().resolve("HeartbeatFails", setup.secret)
+                problems().resolve(reasons.HEARTBEAT_FAILS, setup.secret)
                 # Half a round early, so that a late timer does not add a whole one.
                 next_at = now + HEARTBEAT_INTERVAL - rules.interval(setup.settings) / 2
 

@@ -12,9 +12,10 @@ from datetime import datetime
 from kybern.config.rules.alerts import namespace_of
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
 from kybern.formatting import count, several
+from kybern.reasons import ALERTS_HELD_BACK
 from master.alerts.model import Alert, Phase, age
 
-HELD_BACK = "AlertsHeldBack"
+HELD_BACK = ALERTS_HELD_BACK
 WINDOW = 600.0
 # For each group: new alerts within the window, and alerts that fire at one time.
 MAX_NEW, MAX_OPEN = 10, 30

@@ -6,6 +6,7 @@ import asyncio
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import errors
 from kybern.api.helpers.alerts import AlertList, ListedAlert, Probe
 from kybern.clock import SystemClock
@@ -16,7 +17,6 @@ from master.alerts.ledger import Ledger
 from master.alerts.messages import probe_message
 from master.alerts.model import Phase, key_of
 from master.alerts.parts import MasterParts, is_on
-from master.alerts.relations import NEVER_SENT
 from master.alerts.setup import HEARTBEAT
 from master.alerts.wiring import cached_setup
 
@@ -43,7 +43,7 @@ async def listing(parts: MasterParts) -> bytes:
     rows = [
         ListedAlert(finding, "Silenced" if is_silenced(finding, cluster.alerts, now) else "Pending")
         for finding in await parts.checks.findings()
-        if key_of(finding) not in is_open and finding.reason not in NEVER_SENT
+        if key_of(finding) not in is_open and finding.reason not in reasons.NEVER_ALERTS
     ]
     for alert in alerts:
         silenced = alert.key in is_open and is_silenced(alert.finding, cluster.alerts, now)

@@ -4,41 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
 
+from kybern import reasons
 from kybern.api import wellknown
 from kybern.api.types import Node
 from kybern.findings import MASTER, STORE_MEMBER, Finding, Ref, Severity
 
-NO_QUORUM = "NoQuorum"
 # One machine may be all three, under one name.
 HOST_KINDS = ("Node", MASTER, STORE_MEMBER)
-# While one of these lasts, its object cannot say what else is wrong with it.
-SILENT = frozenset({"NodeLost", "MasterDown", "StoreMemberDown"})
-# A drill sends nothing, so that finding is left over from one that has ended. The other is a restore that goes well.
-NEVER_SENT = frozenset({"Drill", "ImagesRestoring"})
 # States that an upgrade, a change of settings or a join passes through, and the seconds until it is stuck.
-LASTING = {"VersionSkew": 3600.0, "SettingsDiffer": 1800.0, "StoreLearner": 600.0}
+LASTING = {reasons.VERSION_SKEW: 3600.0, reasons.SETTINGS_DIFFER: 1800.0, reasons.STORE_LEARNER: 600.0}
 # What a warning turns into when it comes true.
 _SUCCESSORS = {
-    "CertificateExpiring": ("CertificateExpired", "CertificateUnusable"),
-    "StoreFilling": ("StoreFull",),
-    "StoreDiskFilling": ("StoreDiskFull",),
-    "DiskFilling": ("DiskNotWritable",),
-    "VolumeFilling": ("VolumeFailing",),
-    "BackupOverdue": ("BackupFailed",),
+    reasons.CERTIFICATE_EXPIRING: (reasons.CERTIFICATE_EXPIRED, reasons.CERTIFICATE_UNUSABLE),
+    reasons.STORE_FILLING: (reasons.STORE_FULL,),
+    reasons.STORE_DISK_FILLING: (reasons.STORE_DISK_FULL,),
+    reasons.DISK_FILLING: (reasons.DISK_NOT_WRITABLE,),
+    reasons.VOLUME_FILLING: (reasons.VOLUME_FAILING,),
+    reasons.BACKUP_OVERDUE: (reasons.BACKUP_FAILED,),
 }
 # It stands for whatever a CronJob's deleted Jobs have failed of.
-_RUN_FAILED = "RunFailed"
-# What the absence of any machine may cause, although the finding cannot say of which.
-_OF_ANY_ABSENCE = frozenset(
-    {
-        "AdmissionSkipped",
-        "WebhookFails",
-        "ConversionFails",
-        "ExtensionUnavailable",
-        "ImageCopyMissing",
-        "ImageLayersMissing",
-    }
-)
+_RUN_FAILED = reasons.RUN_FAILED
 
 
 def has_worsened(finding: Finding, current: Iterable[Finding]) -> bool:
@@ -55,12 +40,12 @@ def likeness(finding: Finding) -> tuple[str, str, Severity] | None:
 
 def is_excused(finding: Finding, away: Set[str]) -> bool:
     """Whether a finding may be due to machines that are away on purpose."""
-    return bool(away) and (finding.reason in _OF_ANY_ABSENCE or not away.isdisjoint(_hosts_of(finding)))
+    return bool(away) and (finding.reason in reasons.EXCUSED_BY_MAINTENANCE or not away.isdisjoint(_hosts_of(finding)))
 
 
 def _hosts_of(finding: Finding) -> set[str]:
     """The machines that a finding is about. Without a quorum, nothing is excused."""
-    if finding.reason == NO_QUORUM:
+    if finding.reason == reasons.NO_QUORUM:
         return set()
     return {ref.name for ref in (finding.object, *finding.affected) if ref is not None and ref.kind in HOST_KINDS}
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
+from kybern import reasons
 from kybern.config.models import Alerts
 from kybern.config.rules.alerts import is_silenced, namespace_of
 from kybern.findings import CLUSTER, MASTER, Finding, Ref, Severity
@@ -24,9 +25,6 @@ from master.alerts.model import Alert, Phase, age, key_of, outgoing
 from master.alerts.relations import (
     HOST_KINDS,
     LASTING,
-    NEVER_SENT,
-    NO_QUORUM,
-    SILENT,
     has_worsened,
     is_excused,
     likeness,
@@ -90,7 +88,7 @@ def interval(settings: Alerts) -> float:
 def is_blind(seen: Round) -> bool:
     """Whether the checks could not look at the cluster as a whole."""
     return not seen.current or any(
-        finding.reason == NO_QUORUM or (finding.severity is Severity.UNKNOWN and finding.object == CLUSTER)
+        finding.reason == reasons.NO_QUORUM or (finding.severity is Severity.UNKNOWN and finding.object == CLUSTER)
         for finding in seen.findings
     )
 
@@ -155,9 +153,9 @@ def _ripe(waiting: Sequence[tuple[Finding, float]], settings: Alerts) -> list[Fi
 
 def _causes(findings: Sequence[Finding]) -> list[Finding]:
     """Without what is never sent, and what cannot be checked because of another finding."""
-    findings = [finding for finding in findings if finding.reason not in NEVER_SENT]
+    findings = [finding for finding in findings if finding.reason not in reasons.NEVER_ALERTS]
     critical = [finding for finding in findings if finding.severity is Severity.CRITICAL]
-    no_quorum = any(finding.reason == NO_QUORUM for finding in critical)
+    no_quorum = any(finding.reason == reasons.NO_QUORUM for finding in critical)
     explained = {about for finding in critical for about in (finding.object, *finding.affected) if about is not None}
     return [f for f in findings if f.severity is not Severity.UNKNOWN or not (no_quorum or f.object in explained)]
 
@@ -166,9 +164,11 @@ def _hidden(findings: Iterable[Finding]) -> set[Ref]:
     """The objects whose own trouble would not show now, so that its absence proves nothing."""
     hidden = set[Ref]()
     for finding in findings:
-        if finding.severity is not Severity.WARNING or finding.reason in SILENT:
+        if finding.severity is not Severity.WARNING or finding.reason in reasons.HIDES_OTHER_FAULTS:
             hidden.update(finding.affected)
-        if finding.object is not None and (finding.severity is Severity.UNKNOWN or finding.reason in SILENT):
+        if finding.object is not None and (
+            finding.severity is Severity.UNKNOWN or finding.reason in reasons.HIDES_OTHER_FAULTS
+        ):
             hidden.add(finding.object)
         # It may be the one that knows about the cluster's backups, for example.
         if finding.severity is Severity.UNKNOWN and finding.object is not None and finding.object.kind == MASTER:

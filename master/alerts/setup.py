@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 
+from kybern import reasons
 from kybern.api.types import Secret
 from kybern.config.models import Alerts, Cluster
 from kybern.findings import Finding, Next, Ref, Severity
@@ -44,7 +45,9 @@ def setup_of(cluster: Cluster, secret: Secret | None) -> Setup:
     if secret is None:
         cause = f"No alerts are sent: there is no Secret {name} in {NAMESPACE}."
         step = Next("Create it", f"kubectl -n {NAMESPACE} create secret generic {name} --from-literal=NAME=URL")
-        return Setup(cluster.name, cluster.alerts, {}, problem=Finding("AlertSecretInvalid", cause, step, about))
+        return Setup(
+            cluster.name, cluster.alerts, {}, problem=Finding(reasons.ALERT_SECRET_INVALID, cause, step, about)
+        )
     values = {key: base64.b64decode(value) for key, value in sorted(secret.data.items())}
     too_long = [key for key, value in values.items() if len(value) > _MAX_URL_BYTES]
     urls = {key: value.decode(errors="replace").strip() for key, value in values.items() if key not in too_long}
@@ -60,5 +63,5 @@ def setup_of(cluster: Cluster, secret: Secret | None) -> Setup:
         return Setup(cluster.name, cluster.alerts, receivers, heartbeat)
     step = Next("Correct it", f"kubectl -n {NAMESPACE} edit secret {name}")
     severity = Severity.WARNING if receivers else Severity.CRITICAL
-    problem = Finding("AlertSecretInvalid", cause, step, about, severity=severity)
+    problem = Finding(reasons.ALERT_SECRET_INVALID, cause, step, about, severity=severity)
     return Setup(cluster.name, cluster.alerts, receivers, heartbeat, problem)

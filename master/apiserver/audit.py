@@ -22,6 +22,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import decoding
 from kybern.api.errors import StatusError
 from kybern.api.reporting import brief
@@ -48,7 +49,6 @@ _MAX_USER_AGENT_LENGTH = 1024
 MAX_BACKLOG_BYTES = 64 << 20
 # About the memory of an event, without its URL, bodies and annotations.
 _EVENT_BYTES = 2048
-_FAILING = "AuditLogFailing"
 _DROPPED_TTL = 120.0
 _TRUNCATED = "audit.k8s.io/truncated"
 
@@ -231,7 +231,7 @@ class AuditLog:
             )
             cause = f"The audit log {self._path} is written too slowly, so events are dropped."
             step = Next("Log less in the audit policy, or use a faster disk", "sudoedit /etc/kybern/master.yaml")
-            self._problems.report(Finding("AuditEventsDropped", cause, step), ttl=_DROPPED_TTL)
+            self._problems.report(Finding(reasons.AUDIT_EVENTS_DROPPED, cause, step), ttl=_DROPPED_TTL)
             return
         event = event_of(info, exchange, self.clock.now())
         event["level"] = rule.level
@@ -263,9 +263,9 @@ class AuditLog:
                 log.log(self._log_limit.level("failed"), "an audit event cannot be written: %r", error)
                 cause = f"The audit log {self._path} cannot be written, so requests go unrecorded: {brief(error)}."
                 step = Next("Check its disk on that master", f"df -h {self._path.parent}")
-                self._problems.report(Finding(_FAILING, cause, step))
+                self._problems.report(Finding(reasons.AUDIT_LOG_FAILING, cause, step))
             else:
-                self._problems.resolve(_FAILING)
+                self._problems.resolve(reasons.AUDIT_LOG_FAILING)
             self._written_bytes += pending.size
 
 

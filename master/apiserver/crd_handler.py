@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from kybern import reasons
 from kybern.api import errors
 from kybern.api.custom.resources import Converter, CustomResources, resources_of
 from kybern.api.errors import StatusError
@@ -28,8 +29,6 @@ from master.storage.entry import Entry
 from master.webhooks import FailingCalls
 
 log = logging.getLogger(__name__)
-
-_NOT_SERVED = "DefinitionNotServed"
 
 
 class CrdHandler:
@@ -145,7 +144,7 @@ class CrdHandler:
         entry = self._cacher.of(CUSTOM_RESOURCE_DEFINITIONS).get("", name)
         self._broken.discard(name)
         about = Ref(CUSTOM_RESOURCE_DEFINITIONS.kind, name)
-        problems().resolve(_NOT_SERVED, about)
+        problems().resolve(reasons.DEFINITION_NOT_SERVED, about)
         try:
             if entry is not None:
                 await self._serve(entry)
@@ -156,7 +155,7 @@ class CrdHandler:
         except Exception as error:
             log.exception("cannot serve the definition %s", name)
             cause = f"The definition {name} is stored, but not served because of {brief(error)}."
-            problems().report(Finding(_NOT_SERVED, cause, READ_LOG, about))
+            problems().report(Finding(reasons.DEFINITION_NOT_SERVED, cause, READ_LOG, about))
             self._broken.add(name)
         if self._pending[name] == changes:
             del self._pending[name]

@@ -15,6 +15,7 @@ from typing import Any
 import aiohttp
 import jwt
 
+from kybern import reasons
 from kybern.api import cel
 from kybern.api.cel import Budget, BudgetError, EvaluationError, Program
 from kybern.api.reporting import brief
@@ -31,7 +32,7 @@ log = logging.getLogger(__name__)
 
 _ALGORITHMS = [f"{family}{bits}" for family in ("RS", "ES", "PS") for bits in (256, 384, 512)]
 # Seconds for the discovery document and the keys together, and how long a token with a known key waits for them.
-_UNREACHABLE = "IssuerUnreachable"
+_UNREACHABLE = reasons.ISSUER_UNREACHABLE
 _FETCH_TIMEOUT, _REFRESH_WAIT = 10.0, 0.5
 _MAX_RESPONSE_BYTES = 1 << 20
 # The maximum age of cached keys, and the minimum interval between fetches for an unknown key.

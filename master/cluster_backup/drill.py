@@ -9,6 +9,7 @@ import logging
 
 from msgspec.structs import replace
 
+from kybern import reasons
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills, recovery
 from kybern.api.helpers.backups.recovery import RECLAIM_POLICY, RECOVERY, Recovery
@@ -77,7 +78,7 @@ class Drill:
                 cause = f"The original's setting {name} does not fit this cluster: {error.message}."
                 log.warning("%s", cause)
                 step = Next("Give it another value", f"kybern config set {name}=VALUE")
-                finding = Finding("SettingNotRestored", cause, step, CLUSTER, severity=Severity.WARNING)
+                finding = Finding(reasons.SETTING_NOT_RESTORED, cause, step, CLUSTER, severity=Severity.WARNING)
                 problems().report(finding, ttl=_SHOWN_SECONDS)
 
     async def _store(self, defaults: Document) -> None:

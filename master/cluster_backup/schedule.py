@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 
 from msgspec.structs import replace
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.helpers import schedules
 from kybern.api.helpers.backups import backup_state, recovery, volume_backups
@@ -32,7 +33,7 @@ _OVERDUE = timedelta(hours=6)
 _POLL_INTERVAL = 10.0
 # Seconds that a master which is not fit for the work leaves it to the others.
 _HEAD_START = 15.0
-FAILED = "ClusterBackupFailed"
+FAILED = reasons.CLUSTER_BACKUP_FAILED
 
 
 def next_backup(status: Status, settings: VolumeBackup, created: datetime, now: datetime) -> datetime | None:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Collection
 from itertools import islice
 
+from kybern import reasons
 from kybern.api import selectors
 from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
 from kybern.api.resources import PODS
@@ -71,4 +72,4 @@ def _finding(budget: AnyObject, pod: Pod) -> Finding:
         f"{budget.found['desiredHealthy']} of {pods} healthy at all times, so pod {pod.name} is never evicted."
     )
     step = Next("Add a replica, uncordon the node, or relax the budget", kubectl(about.namespace, "edit", str(about)))
-    return Finding("BudgetHolds", cause, step, about, severity=Severity.WARNING)
+    return Finding(reasons.BUDGET_HOLDS, cause, step, about, severity=Severity.WARNING)

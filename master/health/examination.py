@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
+from kybern import reasons
 from kybern.api import resources
-from kybern.api.helpers.backups import drills
 from kybern.api.kinds.apps import DAEMON_SETS, STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.resources import PODS, Resource
@@ -24,13 +24,8 @@ from kybern.formatting import command_line, ref
 from kybern.struct import replace
 from master.health.suspects import Suspect, is_settling
 
-# What somebody has asked for, and advice that comes with another finding.
-_INTENDED = frozenset(
-    {"Suspended", "Paused", "SchedulingGated", "NodeCordoned", "RolloutStuck", "Warned", drills.REASON}
-)
-# Kinds and reasons of which nothing that serves depends on.
+# Nothing that serves depends on objects of these kinds.
 _MINOR_KINDS = frozenset({"Service", "HorizontalPodAutoscaler", "Namespace"})
-_MINOR_REASONS = frozenset({"FinalizerHolds", "Evicted", "ControllerSilent"})
 # A finding about one of these, made on the way from another object, is left to their own examination.
 _EXAMINED_KINDS = frozenset({"Pod", "Service", "Node"})
 # These wait for the pods behind a webhook's Service as long as the pods' own findings do.
@@ -97,11 +92,11 @@ def examine(world: ClusterState, subject: Subject) -> Result:
         elif about.kind != "Node" or subject.resource == resources.NODES:
             minor = (
                 about.kind in _MINOR_KINDS
-                or finding.reason in _MINOR_REASONS
+                or finding.reason in reasons.MINOR
                 or (isinstance(found, Pod) and found.finished)
             )
             # Its successor needs its name.
-            blocks = is_pod and where.kind == "StatefulSet" and finding.reason == "FinalizerHolds"
+            blocks = is_pod and where.kind == "StatefulSet" and finding.reason == reasons.FINALIZER_HOLDS
             severity = Severity.WARNING if minor and not blocks else finding.severity
             about = where if about == subject.ref or about.kind == "ReplicaSet" else about
             own.append(replace(finding, object=about, severity=severity, affected=(where,) if about != where else ()))
@@ -122,7 +117,7 @@ def _is_tls(about: Ref, verdict: Diagnosis) -> bool:
 
 
 def _counting(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list[Finding]:
-    findings = [finding for finding in verdict.findings if finding.reason not in _INTENDED]
+    findings = [finding for finding in verdict.findings if finding.reason not in reasons.INTENDED]
     if verdict.state is not State.WAITING:
         return findings
     overdue = subject.suspect.overdue
@@ -132,7 +127,7 @@ def _counting(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list
     if subject.resource != PODS:
         cause = f"{subject.ref.kind} {subject.name} lacks pods, and gets no more: {verdict.says}."
     step = Next("See how far it is", why(subject.ref))
-    return findings or [Finding("Overdue", cause, step, subject.ref, severity=Severity.WARNING)]
+    return findings or [Finding(reasons.OVERDUE, cause, step, subject.ref, severity=Severity.WARNING)]
 
 
 def _holds(world: ClusterState, subject: Subject, finding: Finding) -> bool:
@@ -141,7 +136,10 @@ def _holds(world: ClusterState, subject: Subject, finding: Finding) -> bool:
         pods = (world.get(PODS, Pod, p.name, p.namespace) for p in list(world.dependencies) if p.kind == "Pod")
         return not any(pod is not None and is_settling(pod, world.now) for pod in pods)
     # A Service without pods is fine beside a workload that has none for it at the moment.
-    if subject.resource != resources.SERVICES or finding.reason not in ("SelectorMatchesNone", "NoEndpoints"):
+    if subject.resource != resources.SERVICES or finding.reason not in (
+        reasons.SELECTOR_MATCHES_NONE,
+        reasons.NO_ENDPOINTS,
+    ):
         return True
     service = world.get(resources.SERVICES, Service, subject.name, subject.namespace)
     if service is None or not service.spec.selector:

@@ -6,21 +6,14 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
+from kybern import reasons
 from kybern.api.types import Node
 from kybern.api.types.base import View, decode
-from kybern.explain.dispatch import HELD_UP, HOLD_UP_ALL
 from kybern.explain.kinds.nodes import is_lost, node_health, published
 from kybern.findings import MASTER, Finding, Ref, Severity, merged
 from kybern.struct import replace
 from kybern.version import from_git_version
 
-# Why pods get no node when one is away.
-_FOR_WANT_OF_NODES = frozenset({
-    "NodesNotReady", "NodesCordoned", "VolumeNodeLost", "VolumeElsewhere", "AntiAffinity", "TopologySpread",
-    "PortTaken", "NoRoom", "NodesFull", "Unschedulable", "TaintNotTolerated", "LargerThanAnyNode",
-})  # fmt: skip
-# Those among them that nothing else can cause.
-_ONLY_FOR_WANT_OF_NODES = frozenset({"NodesNotReady", "VolumeNodeLost"})
 # A kubelet's wording.
 _EVICTED_FOR_MEMORY = "low on resource: memory"
 
@@ -96,38 +89,41 @@ def folded(
     """
     causes = _Causes(found)
     _of_nodes(causes, nodes, stranded)
-    for pressure in causes.with_reason({"NodePressure"})[:1]:
-        causes.absorb(pressure, causes.with_reason({"Evicted"}))
-    for eviction in causes.with_reason({"Evicted"}):
+    for pressure in causes.with_reason({reasons.NODE_PRESSURE})[:1]:
+        causes.absorb(pressure, causes.with_reason({reasons.EVICTED}))
+    for eviction in causes.with_reason({reasons.EVICTED}):
         if _EVICTED_FOR_MEMORY in eviction.cause:
             # The kernel and the agent take turns in ending a pod that outgrows its node.
-            causes.rename(eviction, "OutOfMemory")
-    skews = causes.with_reason({"ClockSkew"})
+            causes.rename(eviction, reasons.OUT_OF_MEMORY)
+    skews = causes.with_reason({reasons.CLOCK_SKEW})
     for skew in [finding for finding in skews if _is(finding, MASTER)][:1]:
         causes.absorb(skew, [finding for finding in skews if _is(finding, "Node")])
     by_key = causes.by_key
     lost = {facts.address: Ref("Node", facts.name) for facts in nodes if facts.lost}
     for name, host in hosts.items():
-        machine, node = by_key.get(("MasterDown", Ref(MASTER, name))), by_key.get(("NodeLost", lost.get(host)))
+        machine, node = (
+            by_key.get((reasons.MASTER_DOWN, Ref(MASTER, name))),
+            by_key.get((reasons.NODE_LOST, lost.get(host))),
+        )
         if machine is not None and node is not None:
             causes.absorb(machine, [node])
-    for disk in causes.with_reason({"DiskNotWritable"}):
-        by_key.pop(("LogsNotKept", disk.object), None)
-    for standstill in causes.with_reason(HOLD_UP_ALL)[:1]:
-        causes.absorb(standstill, causes.with_reason(HELD_UP))
-    for finding in causes.with_reason({"SettingsPending"}):
+    for disk in causes.with_reason({reasons.DISK_NOT_WRITABLE}):
+        by_key.pop((reasons.LOGS_NOT_KEPT, disk.object), None)
+    for standstill in causes.with_reason(reasons.STOPS_CONTROLLERS)[:1]:
+        causes.absorb(standstill, causes.with_reason(reasons.SYMPTOM_OF_STOPPED_CONTROLLERS))
+    for finding in causes.with_reason({reasons.SETTINGS_PENDING}):
         # The daemon knows best why its settings differ.
-        by_key.pop(("SettingsDiffer", finding.object), None)
-    explained = {ref for f in by_key.values() if f.reason != "Overdue" for ref in (f.object, *f.affected)}
-    return merged(f for f in by_key.values() if f.reason != "Overdue" or f.object not in explained)
+        by_key.pop((reasons.SETTINGS_DIFFER, finding.object), None)
+    explained = {ref for f in by_key.values() if f.reason != reasons.OVERDUE for ref in (f.object, *f.affected)}
+    return merged(f for f in by_key.values() if f.reason != reasons.OVERDUE or f.object not in explained)
 
 
 class _Causes:
     def __init__(self, found: Iterable[Finding]) -> None:
         self.by_key = {finding.key: finding for finding in merged(found)}
 
-    def with_reason(self, reasons: Container[str]) -> list[Finding]:
-        return [finding for finding in self.by_key.values() if finding.reason in reasons]
+    def with_reason(self, wanted: Container[str]) -> list[Finding]:
+        return [finding for finding in self.by_key.values() if finding.reason in wanted]
 
     def affect(self, cause: Finding, refs: Iterable[Ref | None]) -> None:
         current = self.by_key[cause.key]
@@ -146,15 +142,15 @@ def _of_nodes(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Mapping[str
     down: dict[Ref | None, str] = {Ref("Node", facts.name): facts.name for facts in nodes if not facts.ready}
     why_down: dict[str, Finding] = {}
     for finding in causes.by_key.values():
-        if finding.object in down and (finding.severity is Severity.CRITICAL or finding.reason == "NodeLost"):
+        if finding.object in down and (finding.severity is Severity.CRITICAL or finding.reason == reasons.NODE_LOST):
             why_down.setdefault(down[finding.object], finding)
     for name, cause in why_down.items():
         causes.affect(cause, stranded.get(name, ()))
     if why_down:
-        causes.absorb(next(iter(why_down.values())), causes.with_reason(_ONLY_FOR_WANT_OF_NODES))
+        causes.absorb(next(iter(why_down.values())), causes.with_reason(reasons.SYMPTOM_OF_NODE_DOWN))
     # The others may have been there before, and stay after; alerts wait while such a node is away on purpose.
     away = [Ref("Node", facts.name) for facts in nodes if facts.cordoned or not facts.ready][:3]
-    for finding in causes.with_reason(_FOR_WANT_OF_NODES):
+    for finding in causes.with_reason(reasons.BLOCKS_SCHEDULING):
         causes.affect(finding, away)
 
 

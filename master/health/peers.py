@@ -14,7 +14,7 @@ import grpc.aio
 import msgspec
 from typing_extensions import override
 
-from kybern import pki
+from kybern import pki, reasons
 from kybern.api import errors, resources
 from kybern.api.types import Lease
 from kybern.api.types.base import decode
@@ -143,7 +143,9 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.UNAVAILABLE and await has_expired(host, port, config.client_tls.ca):
                 cause = f"The certificate of master {name} has expired, so masters and nodes refuse it."
-                finding = Finding("CertificateExpired", cause, Next(f"Renew it on {name}", "sudo kybern certs renew"))
+                finding = Finding(
+                    reasons.CERTIFICATE_EXPIRED, cause, Next(f"Renew it on {name}", "sudo kybern certs renew")
+                )
                 return replace(_NO_REPORT, findings=(finding,)), math.nan
             return _NO_REPORT if error.code() is grpc.StatusCode.UNIMPLEMENTED else None, math.nan
         except (StartupError, msgspec.DecodeError):
@@ -169,7 +171,7 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
                 f"Master {self._config.name} cannot read its certificates: {str(error) or 'its disk does not answer'}."
             )
             findings.append(
-                Finding("CertificateUnreadable", cause, Next("Issue them again", "sudo kybern certs renew"))
+                Finding(reasons.CERTIFICATE_UNREADABLE, cause, Next("Issue them again", "sudo kybern certs renew"))
             )
         settings = msgspec.json.decode(msgspec.json.encode(self._server.settings.current))
         ready = self._server.ready()

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from kybern import reasons
 from kybern.api.helpers.backups.recovery import Recovery
 from kybern.findings import Finding, Next, Severity
 from kybern.formatting import sentence
 from kybern.struct import replace
 
-_OF_MISSING_LAYERS = ("ImageLayersMissing", "PushedImageUnavailable")
+_OF_MISSING_LAYERS = (reasons.IMAGE_LAYERS_MISSING, reasons.PUSHED_IMAGE_UNAVAILABLE)
 # A node waits up to five minutes before it tries a failed pull again.
 _PULL_RETRY_TIMEOUT = timedelta(minutes=6)
 
@@ -24,11 +25,13 @@ def corrected(finding: Finding, record: Recovery | None, now: datetime) -> Findi
         is_for_tenants = finding.object is not None and bool(finding.object.namespace)
         error = "their restore has failed" if is_for_tenants else sentence(record.images_message, 400)
         cause = f"The pushed images are not back yet: {error}."
-        truth = Finding("ImagesNotRestored", cause, Next("Fix that; the master keeps trying", "kybern backup list"))
+        truth = Finding(
+            reasons.IMAGES_NOT_RESTORED, cause, Next("Fix that; the master keeps trying", "kybern backup list")
+        )
     elif record.master or just_restored:
         cause = "The pushed images are coming back from the backup, and their pods start up to five minutes after that."
         step = Next("Wait, or see which images are back", "kybern image list")
-        truth = Finding("ImagesRestoring", cause, step, severity=Severity.WARNING)
+        truth = Finding(reasons.IMAGES_RESTORING, cause, step, severity=Severity.WARNING)
     else:
         return finding
     return replace(truth, object=finding.object, affected=finding.affected)

@@ -6,6 +6,7 @@ import logging
 from collections.abc import AsyncIterable, Sequence
 from dataclasses import dataclass
 
+from kybern import reasons
 from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.reporting import brief
@@ -156,19 +157,21 @@ class ImageStore:
 
 def _not_collected(why: str) -> Finding:
     cause = f"Unused layers of pushed images are not removed: {brief(why)}."
-    return Finding("ImagesNotCollected", cause, Next("List them", "kybern image list"), severity=Severity.WARNING)
+    return Finding(
+        reasons.IMAGES_NOT_COLLECTED, cause, Next("List them", "kybern image list"), severity=Severity.WARNING
+    )
 
 
 def _lost(name: str) -> Finding:
     cause = f"No Ready node has all layers of {name}, so it starts only where it has run before."
     step = Next("Bring its nodes back, or push it again", f"kybern image push {references.parse(name).familiar}")
-    return Finding("ImageLayersMissing", cause, step, Ref("PushedImage", name), severity=Severity.WARNING)
+    return Finding(reasons.IMAGE_LAYERS_MISSING, cause, step, Ref("PushedImage", name), severity=Severity.WARNING)
 
 
 def _single(name: str, error: StatusError) -> Finding:
     cause = f"The pushed image {name} has one copy: {brief(error)}."
     step = Next("Make room on another node, or remove images", "kybern image list")
-    return Finding("ImageCopyMissing", cause, step, Ref("PushedImage", name), severity=Severity.WARNING)
+    return Finding(reasons.IMAGE_COPY_MISSING, cause, step, Ref("PushedImage", name), severity=Severity.WARNING)
 
 
 def _copies(survey: Survey, blobs: Sequence[Blob]) -> int:

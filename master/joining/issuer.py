@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
 
-from kybern import pki
+from kybern import pki, reasons
 from kybern.api.reporting import brief
 from kybern.bootstrap import bundles, membership
 from kybern.bootstrap.cluster_file import ClusterFile
@@ -20,7 +20,6 @@ from kybern.problems import problems
 
 log = logging.getLogger(__name__)
 
-_STALE = "MasterListStale"
 
 MASTER_PREFIX = pki.MASTER_USER_PREFIX
 
@@ -69,9 +68,9 @@ class BundleIssuer:
             log.warning("cannot record new masters in %s: %s", self._folder, error)
             cause = f"The list of masters in {self._folder} cannot be kept up to date: {brief(str(error))}."
             step = Next("Check these files on that master", f"sudo ls -l {self._folder}")
-            problems().report(Finding(_STALE, cause, step, severity=Severity.WARNING))
+            problems().report(Finding(reasons.MASTER_LIST_STALE, cause, step, severity=Severity.WARNING))
         else:
-            problems().resolve(_STALE)
+            problems().resolve(reasons.MASTER_LIST_STALE)
 
     async def record_virtual_address(self, address: str, unless: str) -> None:
         """Record the API's virtual address in this host's files, unless they have the one in `unless`."""

@@ -17,6 +17,7 @@ import msgspec
 import numpy as np
 from typing_extensions import override
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.reporting import brief
 from kybern.api.types import Object
@@ -232,6 +233,8 @@ def _report_ignored(extender: SchedulerExtender, part: str, error: ExtenderError
     log.warning("going on without an extender's %s: %s", part, error)
     cause = f"Pods are placed without the {part} of a scheduler extender: {brief(str(error))}."
     step = Next("Repair it, or remove it from `scheduler` on each master", "sudoedit /etc/kybern/master.yaml")
-    finding = Finding("ExtenderIgnored", cause, step, Ref("SchedulerExtender", extender.url), severity=Severity.WARNING)
+    finding = Finding(
+        reasons.EXTENDER_IGNORED, cause, step, Ref("SchedulerExtender", extender.url), severity=Severity.WARNING
+    )
     # Only another pod would show that it works again.
     problems().report(finding, ttl=120.0)

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from itertools import islice
 
+from kybern import reasons
 from kybern.api.errors import StatusError
 from kybern.api.reporting import brief
 from kybern.clock import Clock
@@ -129,7 +130,7 @@ class Scraper:
         )
         step = Next("Read the agent's log on that node", "sudo journalctl -u kybern-node -n 100")
         affected = tuple(Ref("Node", name) for name in names)
-        return [Finding("NodeUnreachable", cause, step, severity=Severity.WARNING, affected=affected)]
+        return [Finding(reasons.NODE_UNREACHABLE, cause, step, severity=Severity.WARNING, affected=affected)]
 
     async def _read(self, node: _Node, fetch_stats: FetchStats) -> None:
         try:

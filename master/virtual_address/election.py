@@ -11,6 +11,7 @@ import contextlib
 import logging
 from collections.abc import Callable
 
+from kybern import reasons
 from kybern.api.reporting import brief
 from kybern.bootstrap.health_checks import VIRTUAL_ADDRESS_LEASE
 from kybern.client.interface import Client
@@ -70,7 +71,9 @@ class Election:
             cause = f"This master cannot take the virtual address {self._address}: {brief(problem)}."
             step = Next("Correct that, choose another address, or remove it", "kybern config unset virtual_address")
             # Not resolved by the next check: that passes although another machine has the address.
-            problems().report(Finding("VirtualAddressFailed", cause, step), after=_REFUSED_TIMEOUT, ttl=_PROBLEM_TTL)
+            problems().report(
+                Finding(reasons.VIRTUAL_ADDRESS_FAILED, cause, step), after=_REFUSED_TIMEOUT, ttl=_PROBLEM_TTL
+            )
         if problem and problem != self.problem:
             self._report(problem)
         self.problem = problem

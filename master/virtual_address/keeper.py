@@ -12,7 +12,7 @@ from pathlib import Path
 
 from cryptography import x509
 
-from kybern import command, pki
+from kybern import command, pki, reasons
 from kybern.api.reporting import READ_LOG, brief
 from kybern.api.types import Object
 from kybern.api.types.base import ObjectMeta
@@ -35,7 +35,6 @@ from master.virtual_address.election import LEASE, Election
 log = logging.getLogger(__name__)
 
 _CHECK_INTERVAL = 1.0
-_UNUSABLE = "VirtualAddressUnusable"
 _ANSWER_TIMEOUT = 30.0
 _SUBJECT = Object("coordination.k8s.io/v1", "Lease", ObjectMeta(name=LEASE.name, namespace=LEASE.namespace))
 
@@ -67,7 +66,7 @@ async def _keep(address: str, parts: MasterParts) -> None:
 
     def report(problem: str) -> None:
         log.warning("this master cannot take the virtual address: %s", problem)
-        events.record(_SUBJECT, "VirtualAddressFailed", f"master {name}: {problem}", type=WARNING)
+        events.record(_SUBJECT, reasons.VIRTUAL_ADDRESS_FAILED, f"master {name}: {problem}", type=WARNING)
 
     election = Election(address, name, parts.client, parts.clock, ready=parts.ready, report=report, store=parts.store)
     backoff = Backoff(base=0.5, cap=30.0)
@@ -93,20 +92,20 @@ async def _publish(address: str, parts: MasterParts, election: Election) -> None
         try:
             while not await asyncio.to_thread(answers_as_master, address, port, parts.config.client_tls):
                 if election.problem:
-                    problems().resolve(_UNUSABLE)
+                    problems().resolve(reasons.VIRTUAL_ADDRESS_UNUSABLE)
                     await parts.record("")
                 else:
                     cause = f"No master answers at the virtual address {address}, as seen from this one."
                     step = Next("See which master holds it", f"kubectl -n {LEASE.namespace} get lease {LEASE.name}")
-                    problems().report(Finding(_UNUSABLE, cause, step), after=_ANSWER_TIMEOUT)
+                    problems().report(Finding(reasons.VIRTUAL_ADDRESS_UNUSABLE, cause, step), after=_ANSWER_TIMEOUT)
                 await asyncio.sleep(_CHECK_INTERVAL)
-            problems().resolve(_UNUSABLE)
+            problems().resolve(reasons.VIRTUAL_ADDRESS_UNUSABLE)
             await parts.record(address)
             await _renew_certificate(address, parts.config)
         except (UserError, StartupError, OSError) as error:
             log.warning("the virtual address is not in this master's files yet: %s", error)
             cause = f"This master's files and certificate lack the virtual address {address}: {brief(str(error))}."
-            problems().report(Finding(_UNUSABLE, cause, READ_LOG, severity=Severity.WARNING))
+            problems().report(Finding(reasons.VIRTUAL_ADDRESS_UNUSABLE, cause, READ_LOG, severity=Severity.WARNING))
             await asyncio.sleep(backoff.next())
         else:
             return

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 
+from kybern import reasons
 from kybern.api.reporting import READ_LOG
 from kybern.backoff import Backoff
 from kybern.config.addresses import split
@@ -31,7 +32,6 @@ log = logging.getLogger(__name__)
 # A worker writes one of these to its standard output every second, and at times a line with its findings as JSON.
 STARTING, READY = b"-", b"+"
 FINDINGS_INTERVAL = 10
-_DOWN = "ApiWorkerDown"
 # Seconds that a replacement may take, and within which a second failure counts as repeated.
 _REPLACEMENT_TIMEOUT, _FAILURE_MEMORY = 30.0, 300.0
 # Like the unit's WatchdogSec, with room for a start on a busy machine.
@@ -80,12 +80,15 @@ class WorkerPool:
             log.error("API worker %d %s; another starts in %.1f s", number, outcome, delay)
             if loop.time() - failed_at < _FAILURE_MEMORY:
                 cause = f"API worker {number} keeps ending, which breaks its connections; it {outcome}."
-                problems().report(Finding("ApiWorkerCrashing", cause, READ_LOG), ttl=delay + 2 * _REPLACEMENT_TIMEOUT)
-                problems().resolve(_DOWN)
+                problems().report(
+                    Finding(reasons.API_WORKER_CRASHING, cause, READ_LOG), ttl=delay + 2 * _REPLACEMENT_TIMEOUT
+                )
+                problems().resolve(reasons.API_WORKER_DOWN)
             else:
                 cause = f"API worker {number} {outcome}, and its replacement does not serve yet."
                 problems().report(
-                    Finding(_DOWN, cause, READ_LOG, severity=Severity.WARNING), after=_REPLACEMENT_TIMEOUT
+                    Finding(reasons.API_WORKER_DOWN, cause, READ_LOG, severity=Severity.WARNING),
+                    after=_REPLACEMENT_TIMEOUT,
                 )
             failed_at = loop.time()
             await asyncio.sleep(delay)
@@ -111,7 +114,7 @@ class WorkerPool:
                     self._serving.add(number)
                     if len(self._serving) == self.processes.workers:
                         self.ready.set()
-                        problems().resolve(_DOWN)
+                        problems().resolve(reasons.API_WORKER_DOWN)
             return f"exited with {await worker.wait()}"
         except TimeoutError:
             worker.kill()

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import partial
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.types import Object, Pod, decode
@@ -31,7 +32,7 @@ from node.volumes.interface import Blocking
 
 log = logging.getLogger(__name__)
 
-NOT_KEPT = "LogsNotKept"
+NOT_KEPT = reasons.LOGS_NOT_KEPT
 # Seconds between two rounds, and while the folder fails.
 _INTERVAL, _RETRY_INTERVAL = 60.0, 10.0
 # Seconds over which new pods are gathered, so that those of one namespace share a request.

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
+from kybern import reasons
 from kybern.findings import Finding
 from kybern.formatting import sentence
 from kybern.problems import FindingSet
@@ -106,10 +107,10 @@ class RuntimeHealth:
         findings = []
         if down := self._no_answer or (unread if delay > _READ_WARNING else ""):
             cause = f"The node cannot start or stop pods, because its container runtime fails: {sentence(down)}."
-            findings.append(Finding("RuntimeDown", cause, _SEE_RUNTIME))
+            findings.append(Finding(reasons.RUNTIME_DOWN, cause, _SEE_RUNTIME))
         elif self._no_sandbox:
             cause = f"The node cannot start pods, although its container runtime answers: {self._no_sandbox}."
-            findings.append(Finding("SandboxesFail", cause, _SEE_RUNTIME))
+            findings.append(Finding(reasons.SANDBOXES_FAIL, cause, _SEE_RUNTIME))
         self._findings.replace(findings)
         problem = self._no_answer or (unread if delay > MAX_READ_DELAY else self._no_sandbox)
         if problem != self.problem:

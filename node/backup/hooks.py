@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from kybern import atomic_file
+from kybern import atomic_file, reasons
 from kybern.api.syntax.file_names import FileName, below
 from kybern.backoff import Backoff
 from kybern.backups.errors import BackupError
@@ -39,7 +39,7 @@ _EXEC_DELAY, _EXIT_DELAY = 10.0, 1.0
 _POLL_INTERVAL, _MAX_RETRY_INTERVAL = 0.5, 10.0
 # Well within the time that systemd gives the agent to stop.
 _CLOSE_TIMEOUT = 10.0
-_FAILED, _FAILED_TTL = "PostHookFailed", 3600.0
+_FAILED, _FAILED_TTL = reasons.POST_HOOK_FAILED, 3600.0
 _ERRORS = (BackupError, ContainerRuntimeError, OSError)
 
 

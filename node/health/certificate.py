@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from functools import partial
 
-from kybern import pki
+from kybern import pki, reasons
 from kybern.clock import Clock
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
@@ -31,7 +31,7 @@ def _findings(tls: Tls, now: datetime) -> list[Finding]:
         certificate = pki.load_certificates(tls.cert)[0]
     except StartupError as error:
         cause = f"The node's agent will not start again: {sentence(str(error))}."
-        return [Finding("CertificateUnusable", cause, _JOIN_AGAIN)]
+        return [Finding(reasons.CERTIFICATE_UNUSABLE, cause, _JOIN_AGAIN)]
     end = certificate.not_valid_after_utc
     if end - now > min(_WARNING_PERIOD, (end - certificate.not_valid_before_utc) / _WARNING_SHARE):
         return []
@@ -40,4 +40,6 @@ def _findings(tls: Tls, now: datetime) -> list[Finding]:
         "kybern-renew.timer should have renewed it."
     )
     severity = Severity.CRITICAL if end - now < _CRITICAL_PERIOD else Severity.WARNING
-    return [Finding("CertificateExpiring", cause, on_node("renew it", "sudo kybern certs renew"), severity=severity)]
+    return [
+        Finding(reasons.CERTIFICATE_EXPIRING, cause, on_node("renew it", "sudo kybern certs renew"), severity=severity)
+    ]

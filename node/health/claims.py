@@ -10,6 +10,7 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 
+from kybern import reasons
 from kybern.api import quantity
 from kybern.api.errors import StatusError
 from kybern.api.helpers.replication import is_replicated
@@ -71,7 +72,7 @@ class ClaimSizeCheck:
             )
             text = f"Delete files, or enlarge the claim if its class allows that. On node {self._node.config.name}"
             step = Next(text, f"sudo du -h --max-depth=1 {shlex.quote(str(path))}")
-            self._findings[claim] = warning("ClaimFilling", cause, step, claim)
+            self._findings[claim] = warning(reasons.CLAIM_FILLING, cause, step, claim)
         return seconds
 
 

@@ -6,6 +6,7 @@ import shlex
 from functools import partial
 from pathlib import Path
 
+from kybern import reasons
 from kybern.api.helpers.replication import FOLDER_SUFFIX
 from kybern.api.helpers.volume_binding import claim_key
 from kybern.findings import Finding
@@ -37,7 +38,7 @@ class StrayCopyCheck:
         step = on_node(
             "delete them if nobody needs their data, or rename them", f"sudo du -shx {shlex.quote(strays[0])}"
         )
-        return [warning("VolumeCopyLeft", cause, step)]
+        return [warning(reasons.VOLUME_COPY_LEFT, cause, step)]
 
 
 async def write_caches(replicator: Replicator) -> list[Finding]:
@@ -54,7 +55,7 @@ async def write_caches(replicator: Replicator) -> list[Finding]:
         "A safe device says `write through`",
         "grep . /sys/block/drbd*/queue/write_cache",
     )
-    return [warning("VolumeCanHang", cause, step)]
+    return [warning(reasons.VOLUME_CAN_HANG, cause, step)]
 
 
 def _copies_in(root: Path) -> list[Path]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from kybern import reasons
 from kybern.findings import Finding, Next
 from kybern.formatting import several
 from node.findings import warning
@@ -16,4 +17,4 @@ async def look(node: str, counts: Callable[[], Mapping[str, tuple[int, int]]]) -
         return []
     cause = f"The node cannot offer {several(lost)}: their plugin is gone, or calls them unhealthy."
     step = Next("Find the plugin's pod, and read its log", f"kubectl get pods -A --field-selector spec.nodeName={node}")
-    return [warning("DevicesUnhealthy", cause, step)]
+    return [warning(reasons.DEVICES_UNHEALTHY, cause, step)]

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from kybern import reasons
 from kybern.api.errors import StatusError
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
@@ -75,4 +76,4 @@ def _finding(strays: Sequence[Path]) -> Finding:
     )
     text = "delete them if nobody needs their data, or rename them. To get the files back in a new claim"
     command = f"sudo kybern volume import NEW-CLAIM {argument(str(strays[0]))} -n NAMESPACE --kubeconfig KUBECONFIG"
-    return warning("VolumeDirectoryLeft", cause, on_node(text, command))
+    return warning(reasons.VOLUME_DIRECTORY_LEFT, cause, on_node(text, command))

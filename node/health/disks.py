@@ -13,6 +13,7 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
+from kybern import reasons
 from kybern.config.models import CriRuntime
 from kybern.config.rules import thresholds
 from kybern.findings import Finding
@@ -103,7 +104,11 @@ class DiskCheck:
             self._written_at = now
         self._agent.set_disk_state(broken, full=full is not None)
         step = on_node("see what the kernel says; then repair or replace the disk", "sudo dmesg --level=err,warn")
-        return [Finding("DiskNotWritable", f"The node cannot start pods, because {broken}.", step)] if broken else []
+        return (
+            [Finding(reasons.DISK_NOT_WRITABLE, f"The node cannot start pods, because {broken}.", step)]
+            if broken
+            else []
+        )
 
     async def shortages(self) -> list[Finding]:
         """A finding for the disks that were filling up at the last look."""
@@ -119,7 +124,7 @@ class DiskCheck:
         disks = ", and ".join(f"the disk of {folder} {shortage.text}" for folder, shortage in short)
         cause = f"The node is running out of space: {disks}. A node with a full disk evicts pods and takes no new ones."
         step = on_node("delete files or enlarge the disk", worst.command(folder))
-        return [Finding("DiskFilling", cause, step, severity=worst.severity)]
+        return [Finding(reasons.DISK_FILLING, cause, step, severity=worst.severity)]
 
     async def _folders(self) -> list[Path]:
         config = self._node.config

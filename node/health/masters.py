@@ -8,6 +8,7 @@ from typing import Any
 from kybern.client.informer import Informer
 from kybern.findings import Finding
 from kybern.formatting import sentence, several
+from kybern.reasons import CLOCK_SKEW, NODE_NOT_FOLLOWING, OBJECT_UNREADABLE
 from node.connection.failover import Failover
 from node.connection.stream import MasterStream, State
 from node.findings import on_node, restart_agent, warning
@@ -63,7 +64,7 @@ class MasterCheck:
                 f"The node is connected to the master at {stream.master.address}, but does not learn of changes to "
                 f"{what}: {next(iter(reasons.values()))}."
             )
-            yield Finding("NodeNotFollowing", cause, restart_agent())
+            yield Finding(NODE_NOT_FOLLOWING, cause, restart_agent())
 
 
 def _unreadable(informers: Iterable[Informer[Any]]) -> Iterator[Finding]:
@@ -71,7 +72,7 @@ def _unreadable(informers: Iterable[Informer[Any]]) -> Iterator[Finding]:
     if names:
         cause = f"The node ignores the changes to {several(names)}, which its version cannot read."
         step = on_node("find the field in the agent's log", "sudo journalctl -u kybern-node --grep 'cannot decode'")
-        yield warning("ObjectUnreadable", cause, step)
+        yield warning(OBJECT_UNREADABLE, cause, step)
 
 
 def _skew(stream: MasterStream) -> Iterator[Finding]:
@@ -84,4 +85,4 @@ def _skew(stream: MasterStream) -> Iterator[Finding]:
             "may misjudge tokens and certificates, and their times are wrong."
         )
         step = on_node("or on that master if its clock is the wrong one, turn NTP on", "sudo timedatectl set-ntp true")
-        yield warning("ClockSkew", cause, step)
+        yield warning(CLOCK_SKEW, cause, step)

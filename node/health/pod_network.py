@@ -15,6 +15,7 @@ from ipaddress import IPv4Address
 from itertools import islice
 from pathlib import Path
 
+from kybern import reasons
 from kybern.api.types import Node
 from kybern.config.rules.dns import labels_of
 from kybern.config.rules.dualstack import Ipv6Ranges
@@ -80,12 +81,12 @@ def findings_of(
         who = f"Pod {pod} gets" if from_node.dns else "The node and its pods get"
         cause = f"{who} no answer from the cluster DNS at {settings.dns}, which the node's agent serves."
         step = on_node(f"look for a firewall rule that drops port 53 or {settings.dns_port}", _SEE_RULES)
-        yield Finding("ClusterDnsUnreachable", cause, step)
+        yield Finding(reasons.CLUSTER_DNS_UNREACHABLE, cause, step)
     reached = {peer: max(outcome.peers[peer] for outcome in outcomes) for peer in from_node.peers}
     if blocked := [p.name for p, reach in reached.items() if reach < from_node.peers[p]]:
         cause = f"Packets of pod {pod} do not get to {several(blocked)}, but those of the node itself do."
         step = on_node(f"look for a firewall rule that drops forwarded packets of {settings.pods}", _SEE_RULES)
-        yield Finding("PodTrafficBlocked", cause, step)
+        yield Finding(reasons.POD_TRAFFIC_BLOCKED, cause, step)
     for kind in (Reach.NONE, Reach.SMALL):
         lost = [peer for peer, reach in reached.items() if reach is kind and peer.name not in blocked]
         if len(lost) == len(reached) > 1:
@@ -103,8 +104,8 @@ def _between(kind: Reach, blamed: str, others: Sequence[str], to_open: Next) -> 
     if kind is Reach.SMALL:
         cause = f"Large packets get lost between {pods}, so connections hang: the network's MTU is below the hosts'."
         step = Next("On these nodes, lower the MTU of the interface to what the network carries", "ip link")
-        return Finding("LargePacketsLost", cause, step, Ref("Node", blamed))
-    return Finding("PodNetworkBroken", f"No packets get through between {pods}.", to_open, Ref("Node", blamed))
+        return Finding(reasons.LARGE_PACKETS_LOST, cause, step, Ref("Node", blamed))
+    return Finding(reasons.POD_NETWORK_BROKEN, f"No packets get through between {pods}.", to_open, Ref("Node", blamed))
 
 
 def _to_open(settings: NetworkSettings, peers: Sequence[Peer], sealed: Collection[str]) -> Next:

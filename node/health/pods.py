@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from pathlib import Path
 
+from kybern import reasons
 from kybern.api.types import Pod
 from kybern.clock import Clock
 from kybern.findings import Finding, Ref
@@ -38,7 +39,7 @@ async def look(workers: Iterable[PodWorker], clock: Clock) -> list[Finding]:
     if not stuck:
         return []
     cause = f"The node cannot stop or remove parts of pod {several(sorted(stuck))}: {sentence(stuck[min(stuck)])}."
-    return [warning("PodNotRemoved", cause, see_log())]
+    return [warning(reasons.POD_NOT_REMOVED, cause, see_log())]
 
 
 async def omitted(agent: Agent) -> list[Finding]:
@@ -53,7 +54,7 @@ async def paused(agent: Agent) -> list[Finding]:
     pods = (worker.pod for worker in agent.workers if not node.pauses.is_paused(worker.pod.uid))
     return [
         Finding(
-            "ContainerPaused",
+            reasons.CONTAINER_PAUSED,
             f"Container {container.name} was paused by hand on node {node.config.name}, so it does no work.",
             on_node("let it go on", f"sudo docker unpause {container.id[:12]}"),
             Ref("Pod", pod.name, pod.namespace),

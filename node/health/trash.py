@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from kybern import reasons
 from kybern.api.helpers.replication import FILES
 from kybern.findings import Finding
 from kybern.formats.trash import FOLDER, Entry, Removal, entries_in
@@ -65,4 +66,4 @@ def _finding(entries: Sequence[Entry]) -> Finding:
         source, mount = f"/mnt/{FILES}/DIRECTORY", f"sudo mount -o loop {source}/data /mnt && "
     text = "it keeps its room until you delete it. To get the files back in a new claim"
     command = f"{mount}sudo kybern volume import NEW-CLAIM {source} -n NAMESPACE --kubeconfig KUBECONFIG"
-    return warning("VolumeDataSetAside", " ".join(sentences), on_node(text, command))
+    return warning(reasons.VOLUME_DATA_SET_ASIDE, " ".join(sentences), on_node(text, command))

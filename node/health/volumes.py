@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from stat import S_ISDIR
 
+from kybern import reasons
 from kybern.api.helpers.replication import is_replicated
 from kybern.api.types import Pod
 from kybern.api.types.pods import Volume
@@ -63,13 +64,15 @@ class VolumeCheck:
 
     def _failing(self, claim: Ref, what: str) -> Finding:
         step = Next(f"Check its disk or server. On node {self._node}", "sudo dmesg --level=err,warn")
-        return Finding("VolumeFailing", f"The volume of claim {claim.name} on node {self._node} {what}.", step, claim)
+        return Finding(
+            reasons.VOLUME_FAILING, f"The volume of claim {claim.name} on node {self._node} {what}.", step, claim
+        )
 
     def _gone(self, claim: Ref, path: Path) -> Finding:
         cause = f"The folder of claim {claim.name} on node {self._node} is gone, although a pod uses it: {path}."
         text = "Bring it back and restart the pod, or restore a backup"
         step = Next(text, f"kybern volume restore {claim.name} --overwrite -n {claim.namespace}")
-        return Finding("VolumeFailing", cause, step, claim)
+        return Finding(reasons.VOLUME_FAILING, cause, step, claim)
 
     def _filling(self, users: list[tuple[Ref, Path, Space]]) -> Iterator[Finding]:
         """Claims that share a disk are one cause, and none of their owners can tell who fills it."""
@@ -79,10 +82,14 @@ class VolumeCheck:
         text = f"Delete files, or enlarge it. On node {self._node}"
         if len(users) == 1:
             cause = f"The volume of claim {claim.name} {shortage.text}."
-            yield Finding("VolumeFilling", cause, Next(text, shortage.command(path)), claim, severity=shortage.severity)
+            yield Finding(
+                reasons.VOLUME_FILLING, cause, Next(text, shortage.command(path)), claim, severity=shortage.severity
+            )
         else:
             cause = f"The disk that {len(users)} claims share on the node {shortage.text}."
-            yield Finding("VolumeDiskFilling", cause, Next(text, shortage.command(path)), severity=shortage.severity)
+            yield Finding(
+                reasons.VOLUME_DISK_FILLING, cause, Next(text, shortage.command(path)), severity=shortage.severity
+            )
 
 
 def claims_in_use(agent: Agent) -> dict[Ref, tuple[Path, bool]]:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from kybern import reasons
 from kybern.key import Key
 from kybern.problems import problems
 from node.findings import on_node, warning
@@ -119,7 +120,7 @@ class HealthCheckServer:
                 f"healthCheckNodePort {port} cannot be opened: {error.strerror}."
             )
             step = on_node("stop the program that has the port", f"sudo ss -tlpn 'sport = {port}'")
-            problems().report(warning("HealthCheckPortTaken", cause, step), after=_TTL, ttl=_TTL)
+            problems().report(warning(reasons.HEALTH_CHECK_PORT_TAKEN, cause, step), after=_TTL, ttl=_TTL)
             await runner.cleanup()
             return
         check.runner = runner

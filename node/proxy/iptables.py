@@ -13,6 +13,7 @@ from typing import Protocol
 
 from typing_extensions import override
 
+from kybern import reasons
 from kybern.key import Key
 from kybern.problems import problems
 from node.findings import restart_agent, warning
@@ -27,7 +28,6 @@ from node.proxy.rules import PREFIX, Chain, Compiled, Hook, Ruleset
 
 log = logging.getLogger(__name__)
 
-_NO_SCTP = "SctpUnsupported"
 
 Rules = tuple[str, ...]
 
@@ -242,7 +242,7 @@ class IptablesRouting(RoutingBackend):
         if self._sctp_services and self._sctp is False:
             _report_sctp()
         elif self._sctp is False:
-            problems().resolve(_NO_SCTP)
+            problems().resolve(reasons.SCTP_UNSUPPORTED)
         if not self._sctp_services or self._sctp is not None:
             return
         self._sctp = await self._accepts("sctp")
@@ -305,4 +305,4 @@ class IptablesRouting(RoutingBackend):
 
 def _report_sctp() -> None:
     cause = "The node does not route the SCTP ports of Services, because its packet filter does not know SCTP."
-    problems().report(warning(_NO_SCTP, cause, restart_agent("load the kernel's module xt_sctp")))
+    problems().report(warning(reasons.SCTP_UNSUPPORTED, cause, restart_agent("load the kernel's module xt_sctp")))

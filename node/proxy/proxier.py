@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 
+from kybern import reasons
 from kybern.api.helpers.machines import API_SERVICE
 from kybern.api.types.network import Endpoint
 from kybern.api.wellknown import LABEL_ZONE
@@ -245,10 +246,10 @@ class Proxier:
             log.warning("UDP flows to endpoints that are gone cannot be cleared: %s", error)
             cause = f"UDP clients of Services may stay with pods that are gone: their flows cannot be cleared: {error}."
             step = on_node("load the kernel's module for that", "sudo modprobe nf_conntrack_netlink")
-            problems().report(warning("UdpFlowsStale", cause, step), after=RESYNC_INTERVAL + 10)
+            problems().report(warning(reasons.UDP_FLOWS_STALE, cause, step), after=RESYNC_INTERVAL + 10)
             return
         self._udp.clear()
-        problems().resolve("UdpFlowsStale")
+        problems().resolve(reasons.UDP_FLOWS_STALE)
 
     def _expected_flows(self) -> ExpectedFlows:
         expected = ExpectedFlows()

@@ -20,6 +20,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.storage import CSI_NODES
@@ -275,5 +276,5 @@ def error_message(error: Exception) -> str:
 
 
 def _report(cause: str) -> None:
-    finding = warning("PluginNotRegistered", cause, see_log("check the plugin's pod"))
+    finding = warning(reasons.PLUGIN_NOT_REGISTERED, cause, see_log("check the plugin's pod"))
     problems().report(finding, after=1.5 * _RETRY_DELAY, ttl=1.4 * _RETRY_DELAY)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kybern import reasons
 from kybern.api.errors import StatusError
 from kybern.api.types import Pod
 from kybern.findings import Next, Ref
@@ -21,4 +22,6 @@ def report_stale(pod: Pod, what: str, error: Exception) -> None:
     step = Next(
         "Restore what it refers to, or remove it from the pod", kubectl(pod.namespace, "describe", "pod", pod.name)
     )
-    problems().report(warning("VolumeStale", cause, step, Ref("Pod", pod.name, pod.namespace)), after=_AFTER, ttl=_TTL)
+    problems().report(
+        warning(reasons.VOLUME_STALE, cause, step, Ref("Pod", pod.name, pod.namespace)), after=_AFTER, ttl=_TTL
+    )

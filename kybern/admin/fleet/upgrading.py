@@ -7,18 +7,12 @@ import shlex
 import sys
 from collections.abc import Callable, Collection, Sequence
 
+from kybern import reasons
 from kybern.admin.fleet.package import Wheel
 from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell
 from kybern.admin.host.cluster_status import ClusterStatus
 from kybern.errors import UserError
-from kybern.explain.kinds import replication
 from kybern.findings import Severity
-
-# Faults with which a daemon that serves would not come back from a restart.
-_FATAL_AT_RESTART = frozenset({
-    "StoreDiskFull", "StoreDiskFailing", "StoreDataGone", "CertificateExpired", "CertificateNotYetValid",
-    "CertificateUnreadable", "CertificateUnusable", "ObjectsUnreadable",
-})  # fmt: skip
 
 Around = Callable[[str], contextlib.AbstractAsyncContextManager[object]]
 
@@ -29,11 +23,11 @@ def obstacles(status: ClusterStatus, interrupted: Collection[str] = ()) -> list[
     The daemons of machines whose upgrade was `interrupted` may need its end to run again.
     """
     excused = {row.problem for row in status.daemons if row.name in interrupted}
-    fatal = (f for f in status.findings if f.reason in _FATAL_AT_RESTART and f.severity is Severity.CRITICAL)
+    fatal = (f for f in status.findings if f.reason in reasons.BLOCKS_UPGRADE and f.severity is Severity.CRITICAL)
     problems = (problem for problem in status.problems if problem not in excused)
     of_cluster = (f for f in fatal if f.object and not f.object.namespace)
     # Only an agent lets a volume go on after a failure.
-    of_volumes = (f for f in status.findings if f.reason in replication.NOT_WHOLE and not interrupted)
+    of_volumes = (f for f in status.findings if f.reason in reasons.LACKS_COPY and not interrupted)
     return [*problems, *(f.cause.removesuffix(".") for f in (*of_cluster, *of_volumes))]
 
 

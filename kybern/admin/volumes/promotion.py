@@ -6,6 +6,7 @@ from collections.abc import Container
 
 from msgspec.structs import replace
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
@@ -27,7 +28,9 @@ def promoted(record: Replication, claim: Ref, node: str, ready: Container[str]) 
     """
     if node not in (*record.nodes, record.disputed):
         raise UserError(f"--to: the copies of {claim.name} are on {record.primary} and {record.peer}, not on {node}")
-    if not any(f.reason in ("VolumeUnavailable", "VolumeDisputed") for f in findings(record, claim, ready)):
+    if not any(
+        f.reason in (reasons.VOLUME_UNAVAILABLE, reasons.VOLUME_DISPUTED) for f in findings(record, claim, ready)
+    ):
         raise UserError(
             f"{claim.name} has a current copy, and needs no promotion", "to move its pods, drain their node"
         )

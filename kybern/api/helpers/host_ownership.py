@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple
 
+from kybern import reasons
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.key import Key
@@ -65,7 +66,7 @@ class Budget:
         """Whether there is room for so many rules; if not, that is noted on the object."""
         if self._spent[source.key.namespace] + count > MAX_RULES_PER_NAMESPACE:
             limit = f"a namespace may have {MAX_RULES_PER_NAMESPACE} paths, matches, TLS hosts and backends in all"
-            self._problems.add(source, "TooManyRules", f"it is not served: {limit}")
+            self._problems.add(source, reasons.TOO_MANY_RULES, f"it is not served: {limit}")
             return False
         self._spent[source.key.namespace] += count
         return True
@@ -252,7 +253,7 @@ class Ownership:
     def _refusal(self, claim: Claim) -> Problem | None:
         if reserved := self.reserved_for(claim.host):
             if reserved.isdisjoint(claim.owners):
-                return Problem("HostReserved", f"the host {claim.host} is reserved for another namespace")
+                return Problem(reasons.HOST_RESERVED, f"the host {claim.host} is reserved for another namespace")
             return None
         same = self._paths.get(claim.host, {}).items()
         taken = any(paths.foreign(claim, below=claim.stage < stage) for stage, paths in same)
@@ -265,4 +266,6 @@ class Ownership:
             return None
         what = "the default backend" if claim.stage is Stage.DEFAULT_BACKEND else f"the path {claim.path[:80]}"
         where = claim.host or "all hosts"
-        return Problem("RuleConflict", f"{what} of {where} is not served: an older rule of another namespace has it")
+        return Problem(
+            reasons.RULE_CONFLICT, f"{what} of {where} is not served: an older rule of another namespace has it"
+        )

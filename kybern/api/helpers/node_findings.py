@@ -7,13 +7,14 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from kybern import reasons
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.struct import replace
 
 ANNOTATION = "kybern.io/findings"
 # An entry in `Node.status.declaredFeatures`: the agent checks itself, so no annotation means that it has found nothing.
 FEATURE = "Findings"
-UNREADABLE = "ReportUnreadable"
+UNREADABLE = reasons.REPORT_UNREADABLE
 MAX_FINDINGS = 32
 _MAX_TEXT_LENGTH = 600
 

@@ -6,6 +6,7 @@ import re
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import wellknown
 from kybern.api.types.base import Object, View
 from kybern.api.types.cluster import Node
@@ -113,16 +114,27 @@ PROXY_READY = "IngressProxyReady"
 # That condition's message for the moment before the proxy listens.
 STARTING = "HAProxy has not started yet"
 # The reason of the masters' event about an Ingress that no node serves.
-NO_PROXY = "NoProxy"
+NO_PROXY = reasons.NO_PROXY
 # The annotation of a Namespace with the hosts that are reserved for it.
 RESERVED_HOSTS = "kybern.io/reserved-hosts"
 # The reasons of the proxies' events, the gravest first, and the reason of the event that ends them.
-IGNORED = "IgnoredAnnotation"
+IGNORED = reasons.IGNORED_ANNOTATION
 PROBLEM_REASONS = (
-    "ProxyRefused", "TooManyRules", "UnsupportedAnnotation", "AuthenticationUnusable", "HostReserved", "RuleConflict",
-    "InvalidHost", "UnsupportedPath", "UnsupportedBackend", "CertificateConflict", "CertificateUnusable",
-    "CertificateNotIssued", "InvalidAnnotation", IGNORED,
-)  # fmt: skip
+    reasons.PROXY_REFUSED,
+    reasons.TOO_MANY_RULES,
+    reasons.UNSUPPORTED_ANNOTATION,
+    reasons.AUTHENTICATION_UNUSABLE,
+    reasons.HOST_RESERVED,
+    reasons.RULE_CONFLICT,
+    reasons.INVALID_HOST,
+    reasons.UNSUPPORTED_PATH,
+    reasons.UNSUPPORTED_BACKEND,
+    reasons.CERTIFICATE_CONFLICT,
+    reasons.CERTIFICATE_UNUSABLE,
+    reasons.CERTIFICATE_NOT_ISSUED,
+    reasons.INVALID_ANNOTATION,
+    IGNORED,
+)
 SERVED = "Served"
 # Seconds after which a proxy repeats an event that still holds.
 REPORT_INTERVAL = 300.0

@@ -152,7 +152,7 @@ def remove(
 
     def ask(warning: Sequence[str]) -> None:
         typer.echo("\n".join(map(printable, warning)), err=True)
-        _interruptibly(lambda answer: confirm(answer, yes=yes), name)
+        confirm(name, yes=yes)
 
     removal, request = Removal(name, ask, drain), Request(wanted, file, _kubeconfigs(kubeconfig))
     needed = {n: host for n, host in wanted.hosts.items() if (not gone if n == name else host.role != inventory.NODE)}

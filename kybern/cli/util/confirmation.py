@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import signal
 import sys
+from collections.abc import Callable
 from typing import Annotated
 
 import typer
@@ -26,5 +28,16 @@ def confirm(answer: str, *, yes: bool, only_on_terminal: bool = False) -> None:
     if yes or (only_on_terminal and not (sys.stdin.isatty() and sys.stderr.isatty())):
         return
     typer.echo(f"Type {answer} to go on: ", nl=False, err=True)
-    if sys.stdin.readline().strip() != answer:
+    if interruptibly(sys.stdin.readline).strip() != answer:
         raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+
+
+def interruptibly(ask: Callable[[], str]) -> str:
+    """Wait for the user's answer, also within an event loop, whose handler would put Ctrl-C off until then."""
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        return ask()
+    except EOFError:
+        return ""
+    finally:
+        signal.signal(signal.SIGINT, handler)

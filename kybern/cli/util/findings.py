@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from kybern import reasons
 from kybern.admin.host import cluster_status
 from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
 from kybern.api.errors import StatusError
@@ -53,7 +54,7 @@ async def status_of_host(folder: Path) -> ClusterStatus:
     if not complete:
         plane = ControlPlane(_masters(status), await cluster_status.store_members(folder))
         found += [*control_plane.findings(plane, utc_now()), *status.findings]
-    pending = {finding.object for finding in found if finding.reason == "SettingsPending"}
+    pending = {finding.object for finding in found if finding.reason == reasons.SETTINGS_PENDING}
     for row in status.daemons:
         if _ref(row) not in pending:
             found += control_plane.settings_differ(_ref(row), row.differing_settings)
@@ -86,9 +87,11 @@ def _ref(row: DaemonRow) -> Ref:
 
 def _unexplained(status: ClusterStatus, found: Sequence[Finding]) -> Iterator[Finding]:
     """What does not serve from here, although no finding says so."""
-    faults = [finding for finding in found if finding.severity is Severity.CRITICAL or finding.reason == "NodeLost"]
+    faults = [
+        finding for finding in found if finding.severity is Severity.CRITICAL or finding.reason == reasons.NODE_LOST
+    ]
     explained = {ref for finding in faults for ref in (finding.object, *finding.affected)}
-    no_quorum = any(finding.reason == "NoQuorum" for finding in faults)
+    no_quorum = any(finding.reason == reasons.NO_QUORUM for finding in faults)
     for row in status.daemons:
         if row.state == "Serving" or _ref(row) in explained or (no_quorum and row.state == "NotServing"):
             continue
@@ -96,7 +99,7 @@ def _unexplained(status: ClusterStatus, found: Sequence[Finding]) -> Iterator[Fi
         if row.kind == "address":
             step = Next("See why", cluster_status.VIRTUAL_ADDRESS_EVENTS)
         cause = f"Seen from this host, {row.kind} {row.name} at {row.address} does not serve: {row.detail}."
-        yield Finding("DaemonDown", cause, step, _ref(row))
+        yield Finding(reasons.DAEMON_DOWN, cause, step, _ref(row))
 
 
 def report_for(access: Access) -> HealthReport:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from kybern import reasons
 from kybern.explain import messages
 from kybern.explain.owners import edit
 from kybern.findings import WEBHOOK, Finding, Next, Ref
@@ -33,7 +34,7 @@ def _quota(case: _Case) -> Finding:
         f"asked for {case['requested']}, in use {case['used']}, allowed {case['limited']}."
     )
     return Finding(
-        "QuotaExceeded", cause,
+        reasons.QUOTA_EXCEEDED, cause,
         Next("Raise the quota, or delete what is not needed", kubectl(namespace, "edit", f"resourcequota/{name}")),
         Ref("ResourceQuota", name, namespace),
     )  # fmt: skip
@@ -41,12 +42,12 @@ def _quota(case: _Case) -> Finding:
 
 def _unstated(case: _Case) -> Finding:
     cause = f"The quota {case['name']} of namespace {case.where.namespace} requires {case['missing']}."
-    return Finding("QuotaNeedsAmounts", cause, edit(case.where, "Set these resources on each container"))
+    return Finding(reasons.QUOTA_NEEDS_AMOUNTS, cause, edit(case.where, "Set these resources on each container"))
 
 
 def _range(case: _Case) -> Finding:
     cause = f"A LimitRange of namespace {case.where.namespace} forbids it: {case['rule']}."
-    return Finding("LimitRange", cause, edit(case.where, "Ask for an amount within the range"))
+    return Finding(reasons.LIMIT_RANGE, cause, edit(case.where, "Ask for an amount within the range"))
 
 
 def _security(case: _Case) -> Finding:
@@ -56,26 +57,26 @@ def _security(case: _Case) -> Finding:
         f"Namespace {case.where.namespace} enforces the pod security standard {level}, which the pod breaks: {broken}."
     )
     step = edit(case.where, "Set the fields that are named below in the pod template")
-    return Finding("PodSecurity", cause, step, lines=tuple(r.partition(" (")[2].rstrip(")") or r for r in rules))
+    return Finding(reasons.POD_SECURITY, cause, step, lines=tuple(r.partition(" (")[2].rstrip(")") or r for r in rules))
 
 
 def _priority(case: _Case) -> Finding:
     cause = f"There is no PriorityClass {case['name']}."
     line = kubectl("", "create", "priorityclass", argument(case["name"]), "--value=1000")
     about = Ref("PriorityClass", case["name"], case.where.namespace)
-    return Finding("PriorityClassMissing", cause, Next("Create it, or name one that exists", line), about)
+    return Finding(reasons.PRIORITY_CLASS_MISSING, cause, Next("Create it, or name one that exists", line), about)
 
 
 def _account(case: _Case) -> Finding:
     namespace, name = case.where.namespace, case["name"]
     cause = f"There is no ServiceAccount {name} in namespace {namespace}."
     line = kubectl(namespace, "create", "serviceaccount", argument(name))
-    return Finding("ServiceAccountMissing", cause, Next("Create it, or name one that exists", line))
+    return Finding(reasons.SERVICE_ACCOUNT_MISSING, cause, Next("Create it, or name one that exists", line))
 
 
 def _webhook(case: _Case) -> Finding:
     cause = f"The admission webhook {case['name']} refuses it: {sentence(case['why'])}."
-    return Finding("WebhookRefuses", cause, edit(case.where, "Fix what the webhook reports"))
+    return Finding(reasons.WEBHOOK_REFUSES, cause, edit(case.where, "Fix what the webhook reports"))
 
 
 def _silent_webhook(case: _Case) -> Finding:
@@ -83,19 +84,21 @@ def _silent_webhook(case: _Case) -> Finding:
     line = "kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations"
     about = Ref(WEBHOOK, case["name"], case.where.namespace)
     return Finding(
-        "WebhookFails", cause, Next("Repair the webhook's service, or delete its configuration", line), about
+        reasons.WEBHOOK_FAILS, cause, Next("Repair the webhook's service, or delete its configuration", line), about
     )
 
 
 def _policy(case: _Case) -> Finding:
     cause = f"The admission policy {case['name']} refuses it: {sentence(case['why'])}."
-    return Finding("PolicyRefuses", cause, edit(case.where, "Fix what the policy reports"))
+    return Finding(reasons.POLICY_REFUSES, cause, edit(case.where, "Fix what the policy reports"))
 
 
 def _terminating(case: _Case) -> Finding:
     namespace = case.where.namespace
     cause = f"Namespace {namespace} is being deleted, so nothing new is created in it."
-    return Finding("NamespaceTerminating", cause, Next("Use another namespace", f"kybern why namespace/{namespace}"))
+    return Finding(
+        reasons.NAMESPACE_TERMINATING, cause, Next("Use another namespace", f"kybern why namespace/{namespace}")
+    )
 
 
 _CASES: tuple[tuple[str, Callable[[_Case], Finding]], ...] = (
@@ -132,7 +135,7 @@ def refused(message: str, where: Ref) -> Finding:
     reason = messages.substitute(_SUBJECT, "", text).removeprefix("Error creating: ")
     if _INTERNAL_ERROR in reason:
         cause = f"The API fails to create it: {sentence(reason.partition(_INTERNAL_ERROR)[2])}."
-        return Finding("ApiFails", cause, Next("The fault is the cluster's, so look at that", "kybern status"))
+        return Finding(reasons.API_FAILS, cause, Next("The fault is the cluster's, so look at that", "kybern status"))
     return Finding(
-        "Refused", f"The API refuses to create it: {sentence(reason)}.", edit(where, "Fix the reported problem")
+        reasons.REFUSED, f"The API refuses to create it: {sentence(reason)}.", edit(where, "Fix the reported problem")
     )

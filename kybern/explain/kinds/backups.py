@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 
+from kybern import reasons
 from kybern.api import wellknown
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups import backup_state, recovery, volume_backups, volume_transfers
@@ -76,7 +77,7 @@ def lost_with_node(world: ClusterState, claims: Iterable[AnyObject], pod_node: s
             step = "Bring the node back; or, only if the machine is off for good, restore the backup on another node"
             fence = ["--fence", name]
         line = _command(lost[0][0].namespace, "restore", *names, *fence)
-        return Finding("VolumeNodeLost", cause, Next(f"{step}. What was written since is lost", line))
+        return Finding(reasons.VOLUME_NODE_LOST, cause, Next(f"{step}. What was written since is lost", line))
     return None
 
 
@@ -86,7 +87,7 @@ def lost_on_disk(world: ClusterState, claims: Iterable[AnyObject], missing: Find
     if not lost:
         return None
     step = Next("Mount its disk; or restore the backup", _command(lost[0][0].namespace, "restore", lost[0][0].name))
-    return Finding("VolumeRestorable", f"{missing.cause.removesuffix('.')}; {_ages(lost)}.", step)
+    return Finding(reasons.VOLUME_RESTORABLE, f"{missing.cause.removesuffix('.')}; {_ages(lost)}.", step)
 
 
 def in_progress(claim: AnyObject) -> str:
@@ -107,7 +108,7 @@ def deleted_in_use(world: ClusterState, claim: Object) -> Iterator[Finding]:
         cause = f"The claim {claim.name} was deleted, and goes as soon as pod {users[0].name} is replaced."
         text = "If that was a mistake, back the claim up now, and restore it once it is gone"
         step = Next(text, _command(claim.namespace, "backup", claim.name))
-        yield Finding("ClaimDeletedInUse", cause, step, severity=Severity.WARNING)
+        yield Finding(reasons.CLAIM_DELETED_IN_USE, cause, step, severity=Severity.WARNING)
 
 
 def failed_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
@@ -150,7 +151,7 @@ def findings(
     status = backup_state.status_of(state)
     if status is not None and (status.destination, status.schedule) != (settings.destination, settings.schedule):
         status = None
-    if status is not None and status.problem == "Drill":
+    if status is not None and status.problem == reasons.DRILL:
         # A drill has a finding of its own. This status outlasts the drill until the destination is surveyed again.
         return []
     with_data = {volume.name for volume in volumes if _has_data(volume)}
@@ -181,7 +182,7 @@ def _failed(claim: AnyObject, now: datetime) -> Finding | None:
         return None
     cause = f"Its backup failed {ago(last.attempted, now)} ago: {sentence(last.error, 600)}. {_last_good(last, now)}."
     step = Next("Fix that, and try again", _command(claim.namespace, "backup", claim.name))
-    return Finding("BackupFailed", cause, step, ref(claim, "PersistentVolumeClaim"))
+    return Finding(reasons.BACKUP_FAILED, cause, step, ref(claim, "PersistentVolumeClaim"))
 
 
 def _overdue(claim: AnyObject, status: Status, now: datetime) -> Finding | None:
@@ -190,7 +191,7 @@ def _overdue(claim: AnyObject, status: Status, now: datetime) -> Finding | None:
     good = _last_good(volume_backups.last_backup(claim.metadata.annotations), now)
     cause = f"Its backup was due {ago(due, now)} ago, and still runs or waits behind other work. {good}."
     step = Next("Look for a slow hook, backup or restore in the namespace", kubectl(claim.namespace, "describe", "pvc"))
-    return Finding("BackupOverdue", cause, step, ref(claim, "PersistentVolumeClaim"), severity=Severity.WARNING)
+    return Finding(reasons.BACKUP_OVERDUE, cause, step, ref(claim, "PersistentVolumeClaim"), severity=Severity.WARNING)
 
 
 def _unusable(status: Status, claims: tuple[Ref, ...]) -> Finding:
@@ -199,12 +200,12 @@ def _unusable(status: Status, claims: tuple[Ref, ...]) -> Finding:
         secret = kubectl("kube-system", "create", "secret", "generic", volume_backups.PASSWORD_SECRET)
         line = f"{secret} --from-file=password=FILE --dry-run=client -o yaml | kubectl apply -f -"
         step = Next("Put the right password into the Secret", line)
-        return Finding("BackupPasswordWrong", cause, step, CLUSTER, affected=claims)
+        return Finding(reasons.BACKUP_PASSWORD_WRONG, cause, step, CLUSTER, affected=claims)
     if status.problem == "NotOwner":
         step = Next("Only if this cluster replaces the other one, make it the owner", "kybern backup take-over")
-        return Finding("BackupNotOwner", cause, step, CLUSTER, affected=claims)
+        return Finding(reasons.BACKUP_NOT_OWNER, cause, step, CLUSTER, affected=claims)
     step = Next("Fix that; the leading master tries again every minute", "kybern backup list")
-    return Finding("BackupDestinationUnusable", cause, step, CLUSTER, affected=claims)
+    return Finding(reasons.BACKUP_DESTINATION_UNUSABLE, cause, step, CLUSTER, affected=claims)
 
 
 def _incomplete(status: Status) -> Iterator[Finding]:
@@ -212,7 +213,7 @@ def _incomplete(status: Status) -> Iterator[Finding]:
     if status.password_exposed:
         cause = f"{lead}: nodes may have seen the password, so it must not protect the CAs."
         step = Next("Change it, and keep a copy of the new one", "kybern backup password --change")
-        yield Finding("BackupPasswordExposed", cause, step, CLUSTER, severity=Severity.WARNING)
+        yield Finding(reasons.BACKUP_PASSWORD_EXPOSED, cause, step, CLUSTER, severity=Severity.WARNING)
     if status.through_nodes:
         cause = (
             f"{lead}: the leading master does not see what nodes have in {status.destination}, or cannot write there."
@@ -221,7 +222,7 @@ def _incomplete(status: Status) -> Iterator[Finding]:
             "Mount it on every master; outside /mnt, /media, /srv and /var/backups, also add it to ReadWritePaths",
             "sudo systemctl edit kybern-master",
         )
-        yield Finding("BackupDestinationNotOnMasters", cause, step, CLUSTER, severity=Severity.WARNING)
+        yield Finding(reasons.BACKUP_DESTINATION_NOT_ON_MASTERS, cause, step, CLUSTER, severity=Severity.WARNING)
 
 
 def _of_damage(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: datetime) -> Iterator[Finding]:
@@ -239,7 +240,7 @@ def _of_damage(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: d
         affected = refs(
             c for c in claims if c.namespace in damaged and volume_backups.LAST_BACKUP in c.metadata.annotations
         )
-        yield Finding("BackupCheckFailed", cause, step, CLUSTER, affected=affected)
+        yield Finding(reasons.BACKUP_CHECK_FAILED, cause, step, CLUSTER, affected=affected)
     if broken := {name: record.broken for name, record in tended.items() if record.broken and not record.damage}:
         ids = several([one for backups in broken.values() for one in backups])
         cause = (
@@ -250,11 +251,11 @@ def _of_damage(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: d
             "Back up anew, which may mend them; `kybern backup check` then names those to remove", "kybern backup run"
         )
         affected = refs(claim for claim in claims if claim.name in broken.get(claim.namespace, {}).values())
-        yield Finding("BackupBroken", cause, step, CLUSTER, affected=affected)
+        yield Finding(reasons.BACKUP_BROKEN, cause, step, CLUSTER, affected=affected)
 
 
 def _of_upkeep(tended: Mapping[str, Tended]) -> Iterator[Finding]:
     if failing := [name for name, record in tended.items() if record.error]:
         cause = f"The backups of {several(failing)} are not looked after: {sentence(tended[failing[0]].error, 400)}."
         step = Next("Fix that; it is tried again every ten minutes", "kybern backup list")
-        yield Finding("BackupUpkeepFailed", cause, step, CLUSTER, severity=Severity.WARNING)
+        yield Finding(reasons.BACKUP_UPKEEP_FAILED, cause, step, CLUSTER, severity=Severity.WARNING)

@@ -9,6 +9,7 @@ from itertools import islice
 import msgspec
 from cryptography import x509
 
+from kybern import reasons
 from kybern.api.resources import SECRETS
 from kybern.api.types import Secret
 from kybern.api.types.gateways import GatewaySpec
@@ -61,7 +62,7 @@ def _mismatch(world: ClusterState, about: Ref, named: Iterable[tuple[str, Sequen
     cause = f"The certificate in Secret {secret} is for {others}, not for {host}, so clients refuse it."
     line = kubectl(about.namespace, "create", "secret", "tls", argument(secret), "--cert=FILE", "--key=FILE")
     step = Next("Correct the host, or replace it", f"{line} --dry-run=client -o yaml | kubectl replace -f -")
-    yield Finding("CertificateUnusable", cause, step, about)
+    yield Finding(reasons.CERTIFICATE_UNUSABLE, cause, step, about)
 
 
 def _names_in(secret: Secret | None) -> set[str] | None:

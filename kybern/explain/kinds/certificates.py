@@ -11,6 +11,7 @@ from itertools import islice
 import msgspec
 from cryptography import x509
 
+from kybern import reasons
 from kybern.api.resources import CONFIG_MAPS, SECRETS
 from kybern.api.types import ConfigMap, Secret, acme
 from kybern.api.types.gateways import GatewaySpec
@@ -114,10 +115,10 @@ def _expiry(secret: Secret, name: str, about: Ref, step: Next, now: datetime, *,
     subject, clients = (name, "clients") if own else (f"{name} has an issuer in its chain that", "some clients")
     if end <= now:
         cause = f"{subject} expired on {end:%Y-%m-%d %H:%M} UTC, so {clients} refuse it."
-        yield Finding("CertificateExpired", cause, step, about)
+        yield Finding(reasons.CERTIFICATE_EXPIRED, cause, step, about)
     elif start > now + timedelta(minutes=5):
         cause = f"{name} is valid only from {start:%Y-%m-%d %H:%M} UTC on, so clients refuse it."
-        yield Finding("CertificateNotYetValid", cause, step, about)
+        yield Finding(reasons.CERTIFICATE_NOT_YET_VALID, cause, step, about)
     elif end - now < (min(_NOTICE, (end - start) * _OVERDUE_FRACTION) if renewed else _NOTICE):
         cause = f"{subject} expires in {ago(now, end)}, on {end:%Y-%m-%d}."
-        yield Finding("CertificateExpiring", cause, step, about, severity=Severity.WARNING)
+        yield Finding(reasons.CERTIFICATE_EXPIRING, cause, step, about, severity=Severity.WARNING)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 
+from kybern import reasons
 from kybern.api import quantity
 from kybern.api.helpers.backups import drills
 from kybern.api.types import Container, ContainerStatus, Event, Pod
@@ -63,7 +64,7 @@ def container_problem(
         # A hook's error has its output.
         message = waiting.message if world.quotes or "Hook" not in waiting.reason else ""
         text = f"Container {spec.name} waits: {waiting.reason} {sentence(message)}".rstrip()
-        return Finding("ContainerWaits", f"{text}.", Next("See the pod's events", _describe(pod)))
+        return Finding(reasons.CONTAINER_WAITS, f"{text}.", Next("See the pod's events", _describe(pod)))
     return None
 
 
@@ -118,7 +119,7 @@ def configuration(message: str, where: Ref) -> Finding:
         cause = f"{kind} {name} has no key {key}."
         line = kubectl(namespace, "edit", f"{kind.lower()}/{argument(name)}")
         step = Next(f"Add the key, or name one that {name} has", line)
-        return Finding("KeyMissing", cause, step, Ref(kind, name, namespace))
+        return Finding(reasons.KEY_MISSING, cause, step, Ref(kind, name, namespace))
     if matched := messages.search(_OBJECT, message):
         kind = "Secret" if matched["kind"].lower() == "secret" else "ConfigMap"
         words = ("secret", "generic") if kind == "Secret" else ("configmap",)
@@ -128,7 +129,7 @@ def configuration(message: str, where: Ref) -> Finding:
             Next("Create it, or fix its name in the pod template", line),
             Ref(kind, matched["name"], namespace),
         )
-        return Finding("SecretMissing" if kind == "Secret" else "ConfigMapMissing", cause, step, about)
+        return Finding(reasons.SECRET_MISSING if kind == "Secret" else reasons.CONFIG_MAP_MISSING, cause, step, about)
     if matched := messages.search(_DRIVER, message):
         return driver_missing(matched["name"], "the pod's node", namespace)
     if drills.withheld(drills.NO_SHARED_VOLUMES) in message:
@@ -136,13 +137,15 @@ def configuration(message: str, where: Ref) -> Finding:
         return Finding(drills.REASON, cause, Next("The pod starts by itself once the drill has ended", "kybern status"))
     if "runAsNonRoot" in message:
         cause = f"The pod may not run as root, and its image does: {sentence(message)}."
-        return Finding("RunsAsRoot", cause, edit(where, "Set securityContext.runAsUser to a non-root user ID"))
+        return Finding(reasons.RUNS_AS_ROOT, cause, edit(where, "Set securityContext.runAsUser to a non-root user ID"))
     if "volume" in message.lower() and "environment variable" not in message:
         return Finding(
-            "VolumeNotMounted", f"A volume cannot be mounted: {sentence(message)}.", edit(where, "Fix the volume")
+            reasons.VOLUME_NOT_MOUNTED,
+            f"A volume cannot be mounted: {sentence(message)}.",
+            edit(where, "Fix the volume"),
         )
     return Finding(
-        "NotConfigured",
+        reasons.NOT_CONFIGURED,
         f"The container cannot be created: {sentence(message)}.",
         edit(where, "Fix the reported problem"),
     )
@@ -153,11 +156,11 @@ def _not_started(spec: Container, message: str, where: Ref) -> Finding:
     name = program["name"] if program else (spec.command or ("its program",))[0]
     step = edit(where, f"Fix the command of container {spec.name}, or use an image that has the program")
     if "no such file" in message or "not found" in message:
-        return Finding("CommandMissing", f"Image {spec.image} has no program {name}.", step)
+        return Finding(reasons.COMMAND_MISSING, f"Image {spec.image} has no program {name}.", step)
     if "permission denied" in message:
-        return Finding("CommandDenied", f"{name} in image {spec.image} is not executable.", step)
+        return Finding(reasons.COMMAND_DENIED, f"{name} in image {spec.image} is not executable.", step)
     step = edit(where, f"Fix what the error names: a mount, a device, the user or the command of container {spec.name}")
-    return Finding("NotStarted", f"Container {spec.name} cannot be started: {sentence(message)}.", step)
+    return Finding(reasons.NOT_STARTED, f"Container {spec.name} cannot be started: {sentence(message)}.", step)
 
 
 # --- when it ends
@@ -175,13 +178,13 @@ def _crash(
         return killed
     if ended.reason in _LOST:
         cause = f"Container {spec.name} went down with its node or its runtime{_after(ended)}."
-        return Finding("Crashes", cause, Next("If it does not come back, see the pod's events", _describe(pod)))
+        return Finding(reasons.CRASHES, cause, Next("If it does not come back, see the pod's events", _describe(pod)))
     lines = world.log(pod.namespace, pod.name, spec.name, previous=status.state.running is not None)
     again = _after(ended)
     if ended.exit_code == 0:
         cause = f"Container {spec.name} exits{again} without an error and keeps being restarted."
         step = edit(where, "Keep its program in the foreground, or use a Job for work that finishes")
-        return Finding("EndsAtOnce", cause, step, lines=lines)
+        return Finding(reasons.ENDS_AT_ONCE, cause, step, lines=lines)
     code = f"exit code {ended.exit_code}"
     if ended.exit_code in _SHELL_CODES:
         code += f": a program that it calls {_SHELL_CODES[ended.exit_code]}"
@@ -190,7 +193,7 @@ def _crash(
     cause = f"Container {spec.name} crashes{again} with {code}.{detail}"
     before = ("--previous",) if status.restart_count else ()
     step = read_log(where, "Read its log and fix the error", pod.name, "-c", spec.name, *before)
-    return Finding("Crashes", cause, step, lines=(*_message(ended, lines), *lines))
+    return Finding(reasons.CRASHES, cause, step, lines=(*_message(ended, lines), *lines))
 
 
 def _after(ended: StateTerminated) -> str:
@@ -209,10 +212,12 @@ def _out_of_memory(spec: Container, where: Ref) -> Finding:
     limit = limit_of(spec, "memory")
     if not limit:
         cause = f"Container {spec.name} was killed because its node ran out of memory."
-        return Finding("OutOfMemory", cause, edit(where, "Set a realistic memory request and a limit"))
+        return Finding(reasons.OUT_OF_MEMORY, cause, edit(where, "Set a realistic memory request and a limit"))
     cause = f"Container {spec.name} uses more memory than its limit of {limit} and was killed."
     amounts = f"--limits=memory={_doubled(limit)}"
-    return Finding("OutOfMemory", cause, set_in(where, "Raise the limit", "resources", "-c", spec.name, amounts))
+    return Finding(
+        reasons.OUT_OF_MEMORY, cause, set_in(where, "Raise the limit", "resources", "-c", spec.name, amounts)
+    )
 
 
 def _doubled(amount: str) -> str:
@@ -239,7 +244,11 @@ def _killed_by_probe(
         cause = f"The {kind} probe ({_asked(world, probe)}) fails, so container {spec.name} is restarted: {why}."
         probe_window = f"{probe.failure_threshold} × {probe.period_seconds} s" if probe is not None else "its time"
         step = f"Fix the probe, or give the program more time than {probe_window}"
-        return Finding("LivenessProbeFails" if kind == "liveness" else "StartupProbeFails", cause, edit(where, step))
+        return Finding(
+            reasons.LIVENESS_PROBE_FAILS if kind == "liveness" else reasons.STARTUP_PROBE_FAILS,
+            cause,
+            edit(where, step),
+        )
     return None
 
 
@@ -270,11 +279,13 @@ def _unready(world: ClusterState, pod: Pod, spec: Container, status: ContainerSt
     if kind == "readiness" and since and started and since > started:
         # The pod has been ready in this run, so the probe is right.
         line = kubectl(pod.namespace, "logs", pod.name, "-c", spec.name, "--tail=50")
-        return Finding("ReadinessProbeFails", cause, Next("It passed earlier; see what the program says", line))
+        return Finding(reasons.READINESS_PROBE_FAILS, cause, Next("It passed earlier; see what the program says", line))
     hint = "Probe something that the program serves"
     if "connection refused" in why.lower():
         hint = "Probe the port that the program listens on"
-    return Finding("StartupProbeFails" if kind == "startup" else "ReadinessProbeFails", cause, edit(where, hint))
+    return Finding(
+        reasons.STARTUP_PROBE_FAILS if kind == "startup" else reasons.READINESS_PROBE_FAILS, cause, edit(where, hint)
+    )
 
 
 def _asked(world: ClusterState, probe: Probe | None) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import selectors
 from kybern.api.kinds.admissionregistration import (
     MUTATING_BINDINGS,
@@ -143,7 +144,7 @@ def explain_definition(world: ClusterState, definition: AnyObject) -> Diagnosis:
     # Without its finalizer, the objects would stay in the store.
     cause = f"The definition {definition.name} was deleted, but some of its objects are not gone."
     step = Next("See which, and ask `kybern why` about one", kubectl("", "get", definition.name, "--all-namespaces"))
-    return broken(about, says, Finding("FinalizerHolds", cause, step))
+    return broken(about, says, Finding(reasons.FINALIZER_HOLDS, cause, step))
 
 
 def _conversion_outage(world: ClusterState, definition: AnyObject) -> _Outage | None:
@@ -195,7 +196,7 @@ def _without_params(world: ClusterState, policy: AnyObject, binding: AnyObject) 
         why = f"no {resource.kind}{place} matches its selector of parameters"
     cause = f"The binding {binding.name} of policy {policy.name} refuses every write that it matches: {why}."
     step = Next("Create the parameters, or delete the binding if it is not needed", _removal(ref(binding)))
-    yield Finding("PolicyParamsMissing", cause, step, ref(binding))
+    yield Finding(reasons.POLICY_PARAMS_MISSING, cause, step, ref(binding))
 
 
 def explain_driver(world: ClusterState, driver: AnyObject) -> Diagnosis:

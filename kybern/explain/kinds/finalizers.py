@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 
+from kybern import reasons
 from kybern.api import wellknown
 from kybern.api.helpers import replication
 from kybern.api.types.base import Object
@@ -61,7 +62,7 @@ def explain_blocked(world: ClusterState, about: Object) -> Diagnosis | None:
         text = "Ask about that object; then delete it, or remove its ownerReference"
         step = Next(text, shlex.join(["kybern", "why", blocker["object"], *place]))
     says = f"was deleted {ago(about.metadata.deletion_timestamp, world.now)} ago and is held"
-    return broken(ref(about), says, Finding("FinalizerHolds", f"{sentence(event.message, 600)}.", step))
+    return broken(ref(about), says, Finding(reasons.FINALIZER_HOLDS, f"{sentence(event.message, 600)}.", step))
 
 
 def _held(named: Ref, finalizers: list[str]) -> Finding:
@@ -70,4 +71,4 @@ def _held(named: Ref, finalizers: list[str]) -> Finding:
     patch = '{"metadata":{"finalizers":null}}'
     line = kubectl(named.namespace, "patch", str(named), "--type=merge", "-p", patch)
     step = "Check that controller; remove the finalizer only if it is gone for good"
-    return Finding("FinalizerHolds", cause, Next(step, line))
+    return Finding(reasons.FINALIZER_HOLDS, cause, Next(step, line))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kybern import reasons
 from kybern.api.resources import PODS
 from kybern.api.types import Pod
 from kybern.api.types.base import Condition
@@ -48,8 +49,12 @@ def explain_budget(world: ClusterState, budget: AnyObject) -> Diagnosis:
     )
     if owner is not None and owner.kind in ("Deployment", "StatefulSet", "ReplicaSet"):
         line = kubectl(budget.namespace, "scale", str(owner), f"--replicas={expected + 1}")
-        return broken(about, "allows no eviction", Finding("BudgetTooStrict", cause, Next("Add a replica", line)))
-    return broken(about, "allows no eviction", Finding("BudgetTooStrict", cause, Next("Relax the budget", edit)))
+        return broken(
+            about, "allows no eviction", Finding(reasons.BUDGET_TOO_STRICT, cause, Next("Add a replica", line))
+        )
+    return broken(
+        about, "allows no eviction", Finding(reasons.BUDGET_TOO_STRICT, cause, Next("Relax the budget", edit))
+    )
 
 
 def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
@@ -60,7 +65,7 @@ def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
     if resource is None or world.missing(resource, name, scaler.namespace):
         cause = f"It targets {kind} {name}, which does not exist."
         step = Next("Fix scaleTargetRef", kubectl(scaler.namespace, "edit", str(about)))
-        return broken(about, "has nothing to scale", Finding("TargetMissing", cause, step))
+        return broken(about, "has nothing to scale", Finding(reasons.TARGET_MISSING, cause, step))
     scaled = world.get(resource, AnyObject, name, scaler.namespace)
     if scaled is not None and (missing_request := _without_request(scaler, scaled)):
         which, amount = missing_request
@@ -69,7 +74,7 @@ def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
             f"and container {which} of {kind} {name} requests none."
         )
         step = set_in(ref(scaled), "Set a request", "resources", "-c", argument(which), f"--requests={amount}=AMOUNT")
-        return broken(about, "cannot compute utilization", Finding("NoRequest", cause, step))
+        return broken(about, "cannot compute utilization", Finding(reasons.NO_REQUEST, cause, step))
     for condition_type in ("AbleToScale", "ScalingActive"):
         condition = scaler.condition(condition_type)
         if condition is not None and condition.reason == "ScalingDisabled":
@@ -78,18 +83,18 @@ def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
             if condition_type == "AbleToScale":
                 cause = f"It cannot scale {kind} {name}: {sentence(condition.message or condition.reason)}."
                 step = Next("Check the autoscaler's target", kubectl(scaler.namespace, "describe", str(about)))
-                finding = by_admission(condition.message, about) or Finding("FailedRescale", cause, step)
+                finding = by_admission(condition.message, about) or Finding(reasons.FAILED_RESCALE, cause, step)
                 return broken(about, "does not scale", finding)
             cause = f"It has no metrics: {sentence(condition.message or condition.reason)}."
             step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
             if group := _ADAPTER_GROUPS.get(condition.reason):
                 text = f"Check that an adapter serves {group}, and that it knows the metric"
                 step = Next(text, "kubectl get apiservices")
-            return broken(about, "does not scale", Finding("NoMetrics", cause, step))
+            return broken(about, "does not scale", Finding(reasons.NO_METRICS, cause, step))
     if not scaler.conditions:
         cause = f"Nothing has acted on it: no metrics for {kind} {name} have reached an autoscaler."
         step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
-        return broken(about, "does not scale", Finding("NoMetrics", cause, step))
+        return broken(about, "does not scale", Finding(reasons.NO_METRICS, cause, step))
     current, max_replicas = scaler.found.get("currentReplicas", 0), scaler.wanted.get("maxReplicas", 0)
     at_most = ", which is its maximum" if current == max_replicas else ""
     return fine(about, f"keeps {kind} {name} at {current} replicas{at_most}")
@@ -118,11 +123,11 @@ def explain_namespace(world: ClusterState, namespace: AnyObject) -> Diagnosis:
         if condition.true and condition.type in ("NamespaceFinalizersRemaining", "NamespaceContentRemaining"):
             cause = f"It cannot be deleted until it is empty: {sentence(condition.message)}."
             step = Next("Ask why one of those objects is not gone", f"kybern why KIND/NAME -n {namespace.name}")
-            return broken(about, "is blocked by remaining objects", Finding("NamespaceNotEmpty", cause, step))
+            return broken(about, "is blocked by remaining objects", Finding(reasons.NAMESPACE_NOT_EMPTY, cause, step))
         if condition.true and condition.type.endswith("Failure"):
             cause = f"Its contents cannot be deleted: {sentence(condition.message)}."
             step = _unblocking(world, condition.message)
-            return broken(about, "cannot be emptied", Finding("NamespaceStuck", cause, step))
+            return broken(about, "cannot be emptied", Finding(reasons.NAMESPACE_STUCK, cause, step))
     return waiting(about, "is being emptied")
 
 
@@ -151,7 +156,7 @@ def explain_any(world: ClusterState, about: AnyObject) -> Diagnosis:
     step = Next("See its details", kubectl(about.namespace, "describe", str(named)))
     if bad is not None:
         text = f"It reports: {_said(bad)}."
-        return broken(named, f"{bad.type} is {bad.status}", Finding("ConditionFails", text, step))
+        return broken(named, f"{bad.type} is {bad.status}", Finding(reasons.CONDITION_FAILS, text, step))
     if (late := unattended(about, named)) is not None and "observedGeneration" in about.found:
         return late
     if good is not None and good.true:
@@ -160,7 +165,7 @@ def explain_any(world: ClusterState, about: AnyObject) -> Diagnosis:
     warning = next(warnings_about(world, about, of_tenants=True), None)
     if warning is not None:
         cause = f"Its latest event: {warning.reason}: {sentence(warning.message)}."
-        finding = Finding("Warned", cause, step, named, severity=Severity.WARNING)
+        finding = Finding(reasons.WARNED, cause, step, named, severity=Severity.WARNING)
         return Diagnosis(State.WAITING, waiting(named, "has a warning").chain, (finding,))
     return fine(named, "exists and reports no problems")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from kybern import reasons
 from kybern.api.helpers.backups.volume_transfers import LEFTOVER_EVENT, TRANSFER
 from kybern.api.types import Event
 from kybern.api.types.base import Object
@@ -11,23 +12,24 @@ from kybern.explain.cluster_state import ClusterState
 from kybern.explain.kinds.admission import by_admission
 from kybern.findings import Finding, Next, Severity
 from kybern.formatting import kubectl, ref, sentence
+from kybern.reasons import FindingReason
 from kybern.struct import replace
 
 # Seconds for which an event counts: it is repeated with each attempt.
 _LASTS = 600.0
 # The advice by the event's reason, which is also the finding's.
 EVENT_REASONS = {
-    "FileSystemResizeFailed": "Check the volume's driver",
-    "VolumeFailedDelete": "Remove what keeps the volume from being deleted",
+    reasons.FILE_SYSTEM_RESIZE_FAILED: "Check the volume's driver",
+    reasons.VOLUME_FAILED_DELETE: "Remove what keeps the volume from being deleted",
     LEFTOVER_EVENT: "Check its node; the removal is tried again",
-    "InvalidBackupRequest": "Correct or remove the annotation",
-    "UnknownTimeZone": "Install tzdata on the masters",
-    "FailedRescale": "Check the autoscaler's target",
-    "FailedCount": "Check the API that serves the counted objects",
-    "FailedDecode": "Correct the field",
-    "FailedMigration": "Correct or delete the object that cannot be rewritten",
-    "OwnerRefInvalidNamespace": "Correct its ownerReferences",
-    "PowerOffFailed": "Correct the power-off hook in master.yaml",
+    reasons.INVALID_BACKUP_REQUEST: "Correct or remove the annotation",
+    reasons.UNKNOWN_TIME_ZONE: "Install tzdata on the masters",
+    reasons.FAILED_RESCALE: "Check the autoscaler's target",
+    reasons.FAILED_COUNT: "Check the API that serves the counted objects",
+    reasons.FAILED_DECODE: "Correct the field",
+    reasons.FAILED_MIGRATION: "Correct or delete the object that cannot be rewritten",
+    reasons.OWNER_REF_INVALID_NAMESPACE: "Correct its ownerReferences",
+    reasons.POWER_OFF_FAILED: "Correct the power-off hook in master.yaml",
 }
 
 
@@ -46,7 +48,8 @@ def not_carried_out(world: ClusterState, subject: Object) -> Iterator[Finding]:
             continue
         seen.add(event.reason)
         if abs((world.now - world.time_of(event)).total_seconds()) < _LASTS:
-            step = Next(EVENT_REASONS[event.reason], kubectl(about.namespace, "describe", str(about)))
+            reason = FindingReason(event.reason)
+            step = Next(EVENT_REASONS[reason], kubectl(about.namespace, "describe", str(about)))
             cause = f"{about.kind} {about.name}: {sentence(event.message)}."
-            finding = by_admission(event.message, about) or Finding(event.reason, cause, step)
+            finding = by_admission(event.message, about) or Finding(reason, cause, step)
             yield replace(finding, object=finding.object or about, severity=Severity.WARNING)

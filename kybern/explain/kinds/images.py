@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
+from kybern import reasons
 from kybern.api.helpers import pull_faults
 from kybern.api.helpers.pull_faults import PullFault
 from kybern.api.types import Container, Event
@@ -22,21 +23,23 @@ def image_problem(spec: Container, reason: str, message: str, where: Ref, events
     image = spec.image
     change = set_in(where, "Use an image that exists", "image", f"{spec.name}=IMAGE:TAG")
     if reason == "InvalidImageName":
-        return Finding("ImageNameInvalid", f"{image!r} is not a valid image name.", change)
+        return Finding(reasons.IMAGE_NAME_INVALID, f"{image!r} is not a valid image name.", change)
     if reason == "ErrImageNeverPull":
         cause = f"Image {image} is not on the node, and imagePullPolicy Never forbids pulling it."
-        return Finding("ImageNotOnNode", cause, edit(where, "Set imagePullPolicy to IfNotPresent"))
+        return Finding(reasons.IMAGE_NOT_ON_NODE, cause, edit(where, "Set imagePullPolicy to IfNotPresent"))
     said = message.rpartition("ErrImagePull: ")[2] or message
     fault, why = _reported(events, message) or legacy.pull_fault(reason, said), sentence(said)
     if fault.reason == "Missing":
-        return Finding("ImageMissing", f"Image {image} does not exist in its registry: {why}.{_or_push(image)}", change)
+        return Finding(
+            reasons.IMAGE_MISSING, f"Image {image} does not exist in its registry: {why}.{_or_push(image)}", change
+        )
     if fault.reason == "PlatformMissing":
         step = Next("Use an image that is built for the node's platform", change.command)
-        return Finding("ImagePlatformMissing", f"Image {image} cannot run on the node: {why}.", step)
+        return Finding(reasons.IMAGE_PLATFORM_MISSING, f"Image {image} cannot run on the node: {why}.", step)
     for explain in (_of_pushed, _of_registry, _of_login):
         if finding := explain(fault, image, why, where.namespace):
             return finding
-    return Finding("ImageNotPulled", f"Image {image} cannot be pulled: {why}.", _by_hand(image))
+    return Finding(reasons.IMAGE_NOT_PULLED, f"Image {image} cannot be pulled: {why}.", _by_hand(image))
 
 
 def _reported(events: Sequence[Event], message: str) -> PullFault | None:
@@ -53,13 +56,15 @@ def _of_pushed(fault: PullFault, image: str, why: str, namespace: str) -> Findin
     push, about = command_line("kybern", "image", "push", argument(image)), Ref(IMAGE, image, namespace)
     if fault.reason == "NotResolved":
         step = Next("Look at the masters", "kybern status")
-        return Finding("ImageNotResolved", f"Image {image} waits: {why}.", step, Ref(REGISTRY, "cluster", namespace))
+        return Finding(
+            reasons.IMAGE_NOT_RESOLVED, f"Image {image} waits: {why}.", step, Ref(REGISTRY, "cluster", namespace)
+        )
     if fault.reason == "PushedPlatformMissing":
         step = Next("Build it for this node's platform, and push it again", push)
-        return Finding("ImagePlatformMissing", f"Image {image} cannot run on the node: {why}.", step, about)
+        return Finding(reasons.IMAGE_PLATFORM_MISSING, f"Image {image} cannot run on the node: {why}.", step, about)
     if fault.reason == "PushedUnavailable":
         step = Next("Bring back the nodes that store it, or push it again", push)
-        return Finding("PushedImageUnavailable", f"Image {image} cannot be fetched: {why}.", step, about)
+        return Finding(reasons.PUSHED_IMAGE_UNAVAILABLE, f"Image {image} cannot be fetched: {why}.", step, about)
     return None
 
 
@@ -69,27 +74,33 @@ def _of_registry(fault: PullFault, image: str, why: str, namespace: str) -> Find
     match fault.reason:
         case "SettingWrong":
             step = Next("Create the Secret, or correct its name in the setting", "kybern config get registries")
-            return Finding("RegistrySettingWrong", f"Image {image} cannot be pulled: {why}.", step, about)
+            return Finding(reasons.REGISTRY_SETTING_WRONG, f"Image {image} cannot be pulled: {why}.", step, about)
         case "CertificateInvalid":
             cause = f"The certificate of the registry {host} is not valid for its name or for this time: {why}."
             step = Next("Renew it, or set the node's clock. To try again on the node", _by_hand(image).command)
-            return Finding("RegistryCertificateInvalid", cause, step, about)
+            return Finding(reasons.REGISTRY_CERTIFICATE_INVALID, cause, step, about)
         case "CAUntrusted":
             cause = f"The node does not trust the CA of the registry {host}, so no login was sent: {why}."
             secret = kubectl("kube-system", "create", "secret", "generic", "NAME", "--from-file=ca.crt=FILE")
             line = f"{secret} && {_configure(host, 'ca_secret=NAME')}"
-            return Finding("RegistryCAUntrusted", cause, Next("Give the cluster the CA that signed it", line), about)
+            return Finding(
+                reasons.REGISTRY_CA_UNTRUSTED, cause, Next("Give the cluster the CA that signed it", line), about
+            )
         case "WithoutTLS":
             step = Next(
                 "Give it a certificate, or allow plain HTTP", _configure(host, f"mirrors=http://{argument(host)}")
             )
-            return Finding("RegistryWithoutTLS", f"The registry {host} answers without TLS: {why}.", step, about)
+            return Finding(
+                reasons.REGISTRY_WITHOUT_TLS, f"The registry {host} answers without TLS: {why}.", step, about
+            )
         case "RateLimited":
             step = Next("Wait, or give the cluster a login or a mirror for it", _configure(host, "mirrors=URL"))
-            return Finding("RegistryRateLimited", f"The registry {host} allows no more pulls: {why}.", step, about)
+            return Finding(
+                reasons.REGISTRY_RATE_LIMITED, f"The registry {host} allows no more pulls: {why}.", step, about
+            )
         case "Unreachable":
             cause = f"The registry of image {image} is down, or cannot be reached from the node: {why}."
-            return Finding("RegistryUnreachable", cause + _or_push(image), _by_hand(image), about)
+            return Finding(reasons.REGISTRY_UNREACHABLE, cause + _or_push(image), _by_hand(image), about)
     return None
 
 
@@ -105,25 +116,27 @@ def _of_login(fault: PullFault, image: str, why: str, namespace: str) -> Finding
         case "SecretMissing":
             cause = f"{needs} does not exist in namespace {home}."
             return Finding(
-                "SecretMissing", cause, Next("Create it, or fix its name in imagePullSecrets", create), about
+                reasons.SECRET_MISSING, cause, Next("Create it, or fix its name in imagePullSecrets", create), about
             )
         case "SecretUnreadable":
-            return Finding("PullSecretUnusable", f"{needs} has the wrong type or cannot be read.", correct, about)
+            return Finding(
+                reasons.PULL_SECRET_UNUSABLE, f"{needs} has the wrong type or cannot be read.", correct, about
+            )
         case "SecretUnrelated":
             cause = f"{needs} has none for {host}; or there is no such image."
             if fault.of_cluster:
-                return Finding("ImageDenied", cause, correct, about)
+                return Finding(reasons.IMAGE_DENIED, cause, correct, about)
             step = Next("Create a Secret with a login for it, and name that in imagePullSecrets", another)
-            return Finding("ImageDenied", cause + _or_push(image), step)
+            return Finding(reasons.IMAGE_DENIED, cause + _or_push(image), step)
         case "Denied" if fault.secret:
             cause = f"The registry refuses the login for image {image}: it is wrong, or gives no access: {why}."
             return Finding(
-                "RegistryLoginRefused", cause, correct, about if fault.of_cluster or name != "NAME" else None
+                reasons.REGISTRY_LOGIN_REFUSED, cause, correct, about if fault.of_cluster or name != "NAME" else None
             )
         case "Denied":
             cause = f"The registry does not let the cluster read image {image}, or there is no such image: {why}."
             step = Next("Create a Secret with credentials and add it to imagePullSecrets", another)
-            return Finding("ImageDenied", cause + _or_push(image), step)
+            return Finding(reasons.IMAGE_DENIED, cause + _or_push(image), step)
     return None
 
 

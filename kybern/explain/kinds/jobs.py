@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from kybern import reasons
 from kybern.api.helpers.backups import drills
 from kybern.api.helpers.schedules import FAILED_RUN, check, due
 from kybern.api.kinds.batch import JOBS
@@ -15,17 +16,18 @@ from kybern.explain.model import Diagnosis, State, broken, fine, waiting
 from kybern.explain.owners import home
 from kybern.findings import Finding, Next, Severity
 from kybern.formatting import ago, command_line, count, kubectl, ref, sentence
+from kybern.reasons import FindingReason
 from kybern.struct import replace
 
 _MISSED_AFTER = timedelta(seconds=50)
 # Skipping a run or two is what Forbid is for.
 _BLOCKED_AFTER = timedelta(minutes=30)
 _FAILURES = {
-    "BackoffLimitExceeded": "its pods failed more often than its backoffLimit of {backoffLimit} allows",
-    "DeadlineExceeded": "it ran longer than its activeDeadlineSeconds of {activeDeadlineSeconds} s",
-    "PodFailurePolicy": "its podFailurePolicy ends it after such a failure",
-    "FailedIndexes": "some of its indexes failed for good",
-    "MaxFailedIndexesExceeded": "more indexes failed than its maxFailedIndexes of {maxFailedIndexes}",
+    reasons.JOB_BACKOFF_LIMIT_EXCEEDED: "its pods failed more often than its backoffLimit of {backoffLimit} allows",
+    reasons.JOB_DEADLINE_EXCEEDED: "it ran longer than its activeDeadlineSeconds of {activeDeadlineSeconds} s",
+    reasons.JOB_POD_FAILURE_POLICY: "its podFailurePolicy ends it after such a failure",
+    reasons.JOB_FAILED_INDEXES: "some of its indexes failed for good",
+    reasons.JOB_MAX_FAILED_INDEXES_EXCEEDED: "more indexes failed than its maxFailedIndexes of {maxFailedIndexes}",
 }
 
 
@@ -36,9 +38,10 @@ def explain_job(world: ClusterState, job: AnyObject) -> Diagnosis:
     if failed is not None and failed.true:
         pods = pods_of(world, job)
         below = explain_pods(world, pods)
-        why = _FAILURES.get(failed.reason, sentence(failed.message or failed.reason)).format_map(_Known(spec))
+        reason = FindingReason(f"Job{failed.reason}")
+        why = _FAILURES.get(reason, sentence(failed.message or failed.reason)).format_map(_Known(spec))
         step = Next("Fix its pods' errors, then recreate the Job", kubectl(job.namespace, "delete", str(about)))
-        own = Finding(f"Job{failed.reason}", f"Job {job.name} has failed: {why}.", step, about)
+        own = Finding(reason, f"Job {job.name} has failed: {why}.", step, about)
         # A deadline, and failures under restartPolicy OnFailure, make the controller delete them.
         if not pods and (lines := world.kept_log(job)):
             command = command_line("kybern", "logs", str(about), "-n", job.namespace, "--since", "3d")
@@ -54,7 +57,7 @@ def explain_job(world: ClusterState, job: AnyObject) -> Diagnosis:
         patch = '{"spec":{"suspend":false}}'
         step = Next("Resume it", kubectl(job.namespace, "patch", str(about), "-p", patch))
         return broken(
-            about, "is suspended", Finding("Suspended", f"Job {job.name} is suspended, so it has no pods.", step)
+            about, "is suspended", Finding(reasons.SUSPENDED, f"Job {job.name} is suspended, so it has no pods.", step)
         )
     refusal = next((e for e in world.events(job) if e.reason in ("FailedCreate", "SuccessfulCreate")), None)
     if refusal is not None and refusal.reason == "FailedCreate":
@@ -82,13 +85,13 @@ def explain_cron_job(world: ClusterState, cron: AnyObject) -> Diagnosis:
         return broken(
             about,
             "is suspended",
-            Finding("Suspended", f"CronJob {cron.name} is suspended, so it starts no Jobs.", step),
+            Finding(reasons.SUSPENDED, f"CronJob {cron.name} is suspended, so it starts no Jobs.", step),
         )
     schedule, zone = str(spec.get("schedule", "")), spec.get("timeZone")
     if wrong := check(schedule):
         step = Next("Fix the schedule", kubectl(cron.namespace, "edit", str(about)))
         cause = f"Its schedule {schedule!r} cannot be read: {wrong}."
-        return broken(about, "has an invalid schedule", Finding("ScheduleWrong", cause, step))
+        return broken(about, "has an invalid schedule", Finding(reasons.SCHEDULE_WRONG, cause, step))
     if drills.ANNOTATION in cron.metadata.annotations:
         step = Next("Only if the original cluster is gone for good, end the drill", drills.TAKE_OVER)
         cause = "This cluster is a drill: it was restored from a backup, and runs no CronJob."
@@ -110,7 +113,7 @@ def explain_cron_job(world: ClusterState, cron: AnyObject) -> Diagnosis:
             "Read the logs and fix the error",
             command_line("kybern", "logs", str(about), "-n", cron.namespace, "--since", "3d"),
         )
-        return broken(about, "its last run has failed", Finding("RunFailed", cause, step, about))
+        return broken(about, "its last run has failed", Finding(reasons.RUN_FAILED, cause, step, about))
     if (missed := missed_run(cron, world.now)) is not None:
         return broken(about, "has not started its last run", missed, *([below] if below is not None else []))
     if below is not None and spec.get("concurrencyPolicy") == "Forbid" and below.state is State.WAITING:
@@ -142,4 +145,4 @@ def missed_run(cron: AnyObject, now: datetime) -> Finding | None:
         step = Next("Find the active Job, and delete it if it hangs", kubectl(cron.namespace, "get", "jobs"))
     else:
         step = Next("See its events", kubectl(cron.namespace, "describe", "cronjob", cron.name))
-    return Finding("ScheduleMissed", f"{cause}.", step, ref(cron), severity=Severity.WARNING)
+    return Finding(reasons.SCHEDULE_MISSED, f"{cause}.", step, ref(cron), severity=Severity.WARNING)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kybern import reasons
 from kybern.api.types import Event
 from kybern.api.types.base import Object
 from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED, RULES_REFUSED_INTERVAL
@@ -36,5 +37,5 @@ def _refused(world: ClusterState, subject: Object, kind: str) -> Finding | None:
     for node, event in sorted(latest.items()):
         if event.reason == RULES_REFUSED and (world.now - world.time_of(event)).total_seconds() < _MAX_AGE:
             step = Next(f"Change the {kind}", kubectl(subject.namespace, "edit", f"{kind.lower()}/{subject.name}"))
-            return Finding(RULES_REFUSED, f"Node {node} reports: {sentence(event.message)}.", step)
+            return Finding(reasons.NETWORK_RULES_REFUSED, f"Node {node} reports: {sentence(event.message)}.", step)
     return None

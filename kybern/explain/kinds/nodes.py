@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from kybern import reasons
 from kybern.api import selectors
 from kybern.api.helpers import node_findings, reboots
 from kybern.api.helpers.node_claims import Twin, claim_of, twin_of
@@ -36,8 +37,8 @@ def node_health(node: Node, now: datetime) -> Diagnosis:
     own = [finding for finding in published(node) if finding.object == about]
     says, general = _state(node, now)
     # The agent's own findings name the cause of a condition.
-    pressed = general is not None and general.reason == "NodePressure"
-    explained = any(f.reason == "DiskFilling" if pressed else f.severity is Severity.CRITICAL for f in own)
+    pressed = general is not None and general.reason == reasons.NODE_PRESSURE
+    explained = any(f.reason == reasons.DISK_FILLING if pressed else f.severity is Severity.CRITICAL for f in own)
     if general is None:
         verdict = _proxy_and_network(node, fine(about, says))
     else:
@@ -65,11 +66,11 @@ def _proxy_and_network(node: Node, verdict: Diagnosis) -> Diagnosis:
     degraded = next((c for c in node.status.conditions if c.type == NETWORK_DEGRADED and c.true), None)
     # An agent that publishes findings has one for each part of its network.
     if degraded is not None and node_findings.FEATURE not in node.status.declared_features:
-        finding = Finding(NETWORK_DEGRADED, f"Node {node.name} reports: {sentence(degraded.message)}.", step)
+        finding = Finding(reasons.NETWORK_DEGRADED, f"Node {node.name} reports: {sentence(degraded.message)}.", step)
         verdict = broken(ref(node, "Node"), "runs pods, but its network is degraded", finding)
     if problem := proxy_problem(node):
         cause = f"The Ingress proxy of node {node.name} does not listen: {sentence(problem)}."
-        verdict = also(verdict, [Finding("IngressProxyDown", cause, step, severity=Severity.WARNING)])
+        verdict = also(verdict, [Finding(reasons.INGRESS_PROXY_DOWN, cause, step, severity=Severity.WARNING)])
     return verdict
 
 
@@ -81,13 +82,13 @@ def _twin(node: Node, twin: Twin) -> Finding:
         step = Next(
             f"If it is not meant to replace the first, run on {twin.address}", "sudo systemctl stop kybern-node"
         )
-        return Finding("NodeContested", cause, step)
+        return Finding(reasons.NODE_CONTESTED, cause, step)
     cause = f"{both}: it is refused, and runs no pods."
     text = (
         f"Switch the second machine off, or join it with another name; to make it node {node.name}, switch the first "
         "one off and join it with this name. For the command that joins it"
     )
-    return Finding("DuplicateNode", cause, Next(text, "sudo kybern token create"))
+    return Finding(reasons.DUPLICATE_NODE, cause, Next(text, "sudo kybern token create"))
 
 
 def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
@@ -96,7 +97,7 @@ def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
     if ready is None:
         cause = f"Node {node.name} has never reported ready."
         step = Next("On that machine, check that the agent is running", "systemctl status kybern-node")
-        return "has not reported yet", Finding("NodeNeverReady", cause, step)
+        return "has not reported yet", Finding(reasons.NODE_NEVER_READY, cause, step)
     lasts = ago(ready.last_transition_time, now)
     if ready.status == "Unknown":
         cause = (
@@ -106,18 +107,18 @@ def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
         step = Next("Check that the machine is reachable, then run on it", "systemctl status kybern-node")
         # Whoever cordons a node expects it to go away.
         severity = Severity.WARNING if node.spec.unschedulable else Severity.CRITICAL
-        return "is lost", Finding("NodeLost", cause, step, severity=severity)
+        return "is lost", Finding(reasons.NODE_LOST, cause, step, severity=severity)
     if not ready.true:
         cause = f"Node {node.name} reports that it cannot run pods: {sentence(ready.message or ready.reason)}."
         step = Next("On that machine, fix the reported problem", "systemctl status kybern-node docker containerd")
-        return f"has not been ready for {lasts}", Finding("NodeNotReady", cause, step)
+        return f"has not been ready for {lasts}", Finding(reasons.NODE_NOT_READY, cause, step)
     pressed = [c for c in node.status.conditions if c.type in _PRESSURES and c.true]
     if pressed:
         what = several([_PRESSURES[c.type] for c in pressed])
         message = sentence(pressed[0].message)
         cause = f"Node {node.name} is running out of {what}, so it takes no new pods and evicts some: {message}."
         step = Next("See what uses it, and free or add some", f"kubectl describe node {node.name}")
-        return f"is running out of {what}", Finding("NodePressure", cause, step)
+        return f"is running out of {what}", Finding(reasons.NODE_PRESSURE, cause, step)
     return "is ready", None
 
 
@@ -137,7 +138,7 @@ def _cordoned(world: ClusterState, node: Node) -> Diagnosis:
     if reboots.CHANGES in node.metadata.annotations:
         cause = f"Node {node.name} is being rebooted, and takes no new pods until it is back."
         step = Next("See how far it is", "kybern cluster reboot --watch")
-    return broken(about, "is cordoned", Finding("NodeCordoned", cause, step))
+    return broken(about, "is cordoned", Finding(reasons.NODE_CORDONED, cause, step))
 
 
 def stays_in_drain(pod: Pod) -> bool:
@@ -162,5 +163,5 @@ def _budget(world: ClusterState, pod: Pod) -> Finding | None:
             f"Pod {pod.name} cannot be evicted: the disruption budget {budget.name} currently allows no disruptions."
         )
         step = Next("See why it allows none", command_line("kybern", "why", f"pdb/{budget.name}", "-n", pod.namespace))
-        return Finding("BudgetHolds", cause, step, ref(budget))
+        return Finding(reasons.BUDGET_HOLDS, cause, step, ref(budget))
     return None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 
+from kybern import reasons
 from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, UNREACHABLE, WAITING_EVENT
 from kybern.api.printers.pods import summarize
 from kybern.api.resources import NODES
@@ -20,6 +21,7 @@ from kybern.explain.model import Diagnosis, State, broken, fine, waiting
 from kybern.explain.owners import edit, home, read_log
 from kybern.findings import SCHEDULER, Finding, Next, Ref
 from kybern.formatting import ago, count, kubectl, ref, sentence, several
+from kybern.reasons import FindingReason
 
 _DEFAULT_SCHEDULER = "default-scheduler"
 # A pod that its node has not picked up after this time is not just slow.
@@ -57,7 +59,7 @@ def _explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
     if not pod.finished and world.missing(NODES, pod.spec.node_name):
         cause = f"There is no node {pod.spec.node_name}: it was removed, or nodeName is mistyped."
         step = Next("Set nodeName to one of these nodes, or leave it out", "kubectl get nodes")
-        return broken(about, "is assigned to a node that does not exist", Finding("NodeMissing", cause, step))
+        return broken(about, "is assigned to a node that does not exist", Finding(reasons.NODE_MISSING, cause, step))
     findings = tuple(
         f for spec, status in _containers(pod) if (f := container_problem(world, pod, spec, status, where))
     )
@@ -116,7 +118,7 @@ def _terminating(world: ClusterState, pod: Pod) -> Diagnosis:
             f"It was deleted, but its node {node.name} does not answer, so it may still be running; "
             "its name stays taken until it is known to have stopped."
         )
-        return broken(about, "is being deleted on a node that is gone", Finding("NodeLost", cause, _fence(node)))
+        return broken(about, "is being deleted on a node that is gone", Finding(reasons.NODE_LOST, cause, _fence(node)))
     return explain_terminating(world, pod)
 
 
@@ -133,14 +135,14 @@ def _waits_for_node(world: ClusterState, pod: Pod, node: Node) -> Iterator[Findi
     mark = pod.condition(FAILOVER_CONDITION)
     if mark is not None and mark.true:
         step = Next("Check the node; a replacement that does not start says why", f"kybern why node/{node.name}")
-        yield Finding("NodeLost", f"{lost} It stays at least until a replacement is ready.", step)
+        yield Finding(reasons.NODE_LOST, f"{lost} It stays at least until a replacement is ready.", step)
         return
     event = next((e for e in world.events(pod) if e.reason == WAITING_EVENT), None)
     waits = f"It {event.message[:1].lower()}{event.message[1:]}" if event else "It stays as long as its tolerations say"
     stateful = pod.controller is not None and pod.controller.kind == "StatefulSet"
     after = " Its successor starts only when the node is back or fenced." if stateful else ""
     if pod.controller is None or pod.controller.kind not in ("DaemonSet", "Node"):
-        yield Finding("NodeLost", f"{lost} {waits}.{after}", _fence(node))
+        yield Finding(reasons.NODE_LOST, f"{lost} {waits}.{after}", _fence(node))
 
 
 def _unscheduled(world: ClusterState, pod: Pod, about: Ref, where: Ref) -> Diagnosis:
@@ -149,7 +151,7 @@ def _unscheduled(world: ClusterState, pod: Pod, about: Ref, where: Ref) -> Diagn
         patch = '{"spec":{"schedulingGates":null}}'
         line = kubectl(pod.namespace, "patch", "pod", pod.name, "-p", patch)
         step = Next("Let whoever set the gate remove it, or do it by hand", line)
-        return broken(about, "waits at a scheduling gate", Finding("SchedulingGated", cause, step))
+        return broken(about, "waits at a scheduling gate", Finding(reasons.SCHEDULING_GATED, cause, step))
     claims = [v for c in claims_of(world, pod) if (v := explain_binding(world, c)).state is not State.FINE]
     if bad := [v for v in claims if v.state is State.BROKEN]:
         return broken(about, "has no node, because its volume is not available", *bad)
@@ -165,7 +167,7 @@ def _unscheduled(world: ClusterState, pod: Pod, about: Ref, where: Ref) -> Diagn
         cause = f"It waits for the scheduler {pod.spec.scheduler_name}, which has not looked at it."
         step = edit(where, "Start that scheduler, or take schedulerName out of the pod template")
         scheduler = Ref(SCHEDULER, pod.spec.scheduler_name, pod.namespace)
-        return broken(about, "has no node", Finding("SchedulerMissing", cause, step, scheduler))
+        return broken(about, "has no node", Finding(reasons.SCHEDULER_MISSING, cause, step, scheduler))
     return waiting(about, f"has been waiting for a node for {ago(pod.metadata.creation_timestamp, world.now)}")
 
 
@@ -176,27 +178,27 @@ def _failed(pod: Pod, about: Ref, where: Ref, findings: tuple[Finding, ...]) -> 
         # A pod that exceeds a limit of its own is no victim of a disruption.
         if not _holds(pod, "DisruptionTarget"):
             step = edit(where, "Raise the limit that it has exceeded, or let it write less")
-        return broken(about, "was evicted", Finding("Evicted", f"Its node evicted it: {message}.", step))
+        return broken(about, "was evicted", Finding(reasons.EVICTED, f"Its node evicted it: {message}.", step))
     if pod.status.message.startswith("Pod was rejected: "):
         cause = f"Node {pod.spec.node_name} rejected it: {message.partition(': ')[2]}."
         step = edit(where, "Change what the pod asks for, or leave out nodeName so that the scheduler picks a node")
-        return broken(about, "was rejected by its node", Finding(reason, cause, step))
+        return broken(about, "was rejected by its node", Finding(FindingReason(reason), cause, step))
     if reason == "DeadlineExceeded":
         cause = f"It ran longer than its activeDeadlineSeconds of {pod.spec.active_deadline_seconds} s allow."
         return broken(
-            about, "was ended", Finding("DeadlineExceeded", cause, edit(where, "Raise activeDeadlineSeconds"))
+            about, "was ended", Finding(reasons.DEADLINE_EXCEEDED, cause, edit(where, "Raise activeDeadlineSeconds"))
         )
     disruption = pod.condition("DisruptionTarget")
     if disruption is not None and disruption.true:
         # Its containers were stopped, whatever their exit codes.
         cause = f"It was stopped from outside: {message or sentence(disruption.message or disruption.reason)}."
         step = Next("See its events; only a controller replaces it", kubectl(pod.namespace, "describe", str(about)))
-        return broken(about, "was stopped", Finding("PodFailed", cause, step))
+        return broken(about, "was stopped", Finding(reasons.POD_FAILED, cause, step))
     if findings:
         return broken(about, "has failed", *findings)
     text = f"It has failed: {reason or 'its status does not say why'} {message}".rstrip()
     step = read_log(where, "See its log", pod.name, "--all-containers")
-    return broken(about, "has failed", Finding("PodFailed", f"{text}.", step))
+    return broken(about, "has failed", Finding(reasons.POD_FAILED, f"{text}.", step))
 
 
 def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diagnosis:
@@ -206,7 +208,7 @@ def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diag
     if unmet and ready is not None and ready.true:
         cause = f"Its containers are ready, but the readiness gate {several(unmet)} is not: a controller has to set it."
         step = Next("Check the controller that sets it", kubectl(pod.namespace, "get", "pod", pod.name, "-o", "yaml"))
-        return broken(about, "waits at a readiness gate", Finding("ReadinessGate", cause, step))
+        return broken(about, "waits at a readiness gate", Finding(reasons.READINESS_GATE, cause, step))
     events = world.events(pod)
     started = pod.status.start_time or pod.metadata.creation_timestamp
     lasts = ago(started, world.now)
@@ -219,7 +221,7 @@ def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diag
     if not pod.status.container_statuses and started is not None and world.now - started > _UNTOUCHED:
         cause = f"The agent of node {pod.spec.node_name} has not picked it up after {lasts}."
         step = Next("Check the agent", f"kybern why node/{pod.spec.node_name}")
-        return broken(about, "is scheduled but not started", Finding("NodeSilent", cause, step))
+        return broken(about, "is scheduled but not started", Finding(reasons.NODE_SILENT, cause, step))
     pulling = next((e for e in events if e.reason in ("Pulling", "Pulled")), None)
     if pulling is not None and pulling.reason == "Pulling":
         return waiting(about, f"has been pulling an image ({sentence(pulling.message, 120)}) for {lasts}")
@@ -229,7 +231,7 @@ def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diag
     if attach is not None and attach.reason == "FailedAttachVolume":
         cause = f"A volume cannot be attached to node {pod.spec.node_name}: {sentence(attach.message)}."
         step = Next("See what holds the volume", "kubectl get volumeattachments")
-        return broken(about, f"has been unable to start for {lasts}", Finding("VolumeNotAttached", cause, step))
+        return broken(about, f"has been unable to start for {lasts}", Finding(reasons.VOLUME_NOT_ATTACHED, cause, step))
     return waiting(about, f"has been starting for {lasts}")
 
 

@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Container, Iterator
 from pathlib import PurePosixPath
 
+from kybern import reasons
 from kybern.api.helpers.replication import (
     DEVICE_HANGS,
     DISK_HANGS,
@@ -23,10 +24,6 @@ from kybern.api.helpers.replication import (
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.formatting import kubectl, sentence, size
 
-# No pod can start with the volume.
-UNUSABLE = frozenset({"VolumeUnavailable", "VolumeNotCreated"})
-# While one of these lasts, no machine may be taken down.
-NOT_WHOLE = frozenset({"VolumeDegraded", "VolumeUnavailable", "VolumeDisputed"})
 _SPARE = "It takes a node that is ready, not cordoned, among the class's allowedTopologies, and has DRBD"
 
 
@@ -36,7 +33,7 @@ def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator
     for node in (node for node, fault in record.faults.items() if fault.of_disk and node in ready):
         cause = f"The disk of {PurePosixPath(record.folder).parent} on node {node} has failed, or does not answer."
         step = Next("Repair or replace it. On the node, see what the kernel says", "sudo dmesg --level=err,warn")
-        yield Finding("VolumeDiskFailing", cause, step, Ref("Node", node), severity=Severity.WARNING)
+        yield Finding(reasons.VOLUME_DISK_FAILING, cause, step, Ref("Node", node), severity=Severity.WARNING)
     if not record.primary:
         return
     if finding := _unusable(record, claim, ready) or _degraded(record, claim, ready):
@@ -47,14 +44,14 @@ def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator
     if record.hindrance and record.whole:
         cause = f"The volume of {claim.name} cannot fail over from node {record.primary}: {record.hindrance}."
         step = Next(f'Change that, or give its pods the annotation {FAILOVER}: "false"')
-        yield Finding("VolumeCannotFailOver", cause, step, claim, severity=Severity.WARNING)
+        yield Finding(reasons.VOLUME_CANNOT_FAIL_OVER, cause, step, claim, severity=Severity.WARNING)
     if record.differed:
         cause = (
             f"The last comparison of the copies of {claim.name} found {record.differed >> 10} KiB that differed. "
             "The primary's blocks have replaced the others."
         )
         step = Next("Check the application's data, and the disks and memory of the nodes that had the copies")
-        yield Finding("VolumeCopiesDiffered", cause, step, claim, severity=Severity.WARNING)
+        yield Finding(reasons.VOLUME_COPIES_DIFFERED, cause, step, claim, severity=Severity.WARNING)
 
 
 def _left(record: Replication, claim: Ref, ready: Container[str]) -> Iterator[Finding]:
@@ -62,21 +59,23 @@ def _left(record: Replication, claim: Ref, ready: Container[str]) -> Iterator[Fi
         if node in ready and record.is_broken(node) and not record.holds_retired:
             fault = record.faults[node]
             cause = f"Node {node} cannot remove its old copy of {claim.name}: {sentence(fault.message, 500)}."
-            yield Finding("VolumeCopyLeft", cause, _repair(record, node), claim, severity=Severity.WARNING)
+            yield Finding(reasons.VOLUME_COPY_LEFT, cause, _repair(record, node), claim, severity=Severity.WARNING)
         elif node not in ready and not record.primary:
             cause = f"A copy of {claim.name} waits to be removed from node {node}, which is not ready."
             step = Next("Bring the node back; or, only if it is gone for good", kubectl("", "delete", "node", node))
-            yield Finding("VolumeCopyLeft", cause, step, claim, severity=Severity.WARNING)
+            yield Finding(reasons.VOLUME_COPY_LEFT, cause, step, claim, severity=Severity.WARNING)
 
 
 def _step_failed(record: Replication, claim: Ref, node: str) -> Finding:
     fault = record.faults[node]
     if not fault.no_room:
         cause = f"Node {node} says of the volume of {claim.name}: {sentence(fault.message, 500)}."
-        return Finding("VolumeStepFailed", cause, _look(node), claim)
+        return Finding(reasons.VOLUME_STEP_FAILED, cause, _look(node), claim)
     cause = f"Node {node} cannot grow the volume of {claim.name}: {sentence(fault.message, 500)}."
     text = f"Make room there, or lower the claim's request to anything above {size(record.grown)}"
-    return Finding("VolumeStepFailed", cause, Next(text, kubectl(claim.namespace, "edit", "pvc", claim.name)), claim)
+    return Finding(
+        reasons.VOLUME_STEP_FAILED, cause, Next(text, kubectl(claim.namespace, "edit", "pvc", claim.name)), claim
+    )
 
 
 def can_be_promoted(record: Replication, node: str) -> bool:
@@ -146,12 +145,12 @@ def _unusable(record: Replication, claim: Ref, ready: Container[str]) -> Finding
             f"Node {record.disputed} was its last primary. Until you choose a copy, it freezes if one is lost."
         )
         step = Next("Go on with the copy of that node", _promote(claim, record.disputed))
-        return Finding("VolumeDisputed", cause, step, claim)
+        return Finding(reasons.VOLUME_DISPUTED, cause, step, claim)
     of_primary, of_peer = _trouble(record, primary, ready), _trouble(record, peer, ready) if peer else ""
     if record.blank or not (of_primary or _is_cut_off(record, primary)) or (record.whole and not of_peer):
         return None
     why, step = _choice(record, claim, ready) if of_primary or of_peer else _no_connection(record)
-    return Finding("VolumeUnavailable", f"The volume of {claim.name} has no usable copy: {why}.", step, claim)
+    return Finding(reasons.VOLUME_UNAVAILABLE, f"The volume of {claim.name} has no usable copy: {why}.", step, claim)
 
 
 def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str, Next]:
@@ -201,9 +200,9 @@ def _degraded(record: Replication, claim: Ref, ready: Container[str]) -> Finding
     if record.blank:
         if record.minor < 0 and record.peer:
             why, step = f"the cluster has {MAX_VOLUMES} replicated volumes, which is the limit", Next("Delete one")
-        return Finding("VolumeNotCreated", f"The volume of {claim.name} cannot be made: {why}.", step, claim)
+        return Finding(reasons.VOLUME_NOT_CREATED, f"The volume of {claim.name} cannot be made: {why}.", step, claim)
     stopped = " It takes no writes meanwhile, because its class has minCopies 2." * (record.policy.min_copies > 1)
     severity = Severity.CRITICAL if stopped or failing or cut_off or not record.peer else Severity.WARNING
     cause = f"The volume of {claim.name} has only one current copy: {why}.{stopped}"
     cause += f" It grows to {size(record.size)} once it has two." * (record.size > record.grown > 0)
-    return Finding("VolumeDegraded", cause, step, claim, severity=severity)
+    return Finding(reasons.VOLUME_DEGRADED, cause, step, claim, severity=severity)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from kybern import reasons
 from kybern.api.types import Event
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import NO_PROXY, PROBLEM_REASONS, REPORT_INTERVAL, SERVED, SERVING, Ingress
@@ -13,6 +14,7 @@ from kybern.explain.kinds.generic import explain_any
 from kybern.explain.model import Diagnosis, also, broken
 from kybern.findings import Finding, Next
 from kybern.formatting import kubectl, ref, sentence
+from kybern.reasons import FindingReason
 
 
 def proxy_finding(world: ClusterState, about: Object, kind: str) -> Finding | None:
@@ -22,7 +24,7 @@ def proxy_finding(world: ClusterState, about: Object, kind: str) -> Finding | No
     if last is None or last.reason == SERVED or _is_stale(world, last):
         return None
     step = Next(f"Change the {kind}, or what it refers to", kubectl(about.namespace, "edit", str(ref(about, kind))))
-    return Finding(last.reason, f"The proxy reports: {sentence(last.message)}.", step)
+    return Finding(FindingReason(last.reason), f"The proxy reports: {sentence(last.message)}.", step)
 
 
 def no_proxy_finding(world: ClusterState, ingress: Ingress) -> Finding | None:
@@ -56,7 +58,9 @@ def _explain_route(world: ClusterState, about: AnyObject) -> Diagnosis:
                 if condition.status == "False" and condition.type in ("Accepted", "ResolvedRefs"):
                     cause = f"It reports {condition.reason}: {sentence(condition.message or condition.type)}."
                     step = Next("See its details", kubectl(about.namespace, "describe", str(named)))
-                    return broken(named, "is not served as it is written", Finding("ConditionFails", cause, step))
+                    return broken(
+                        named, "is not served as it is written", Finding(reasons.CONDITION_FAILS, cause, step)
+                    )
     if (finding := proxy_finding(world, about, about.kind)) is not None:
         return broken(named, "is not served as it is written", finding)
     return explain_any(world, about)

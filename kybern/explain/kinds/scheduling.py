@@ -20,6 +20,26 @@ from kybern.explain.kinds.volumes import claims_of
 from kybern.explain.owners import edit, set_in
 from kybern.findings import Finding, Next, Ref
 from kybern.formatting import count, labels, sentence, several, size
+from kybern.reasons import (
+    AFFINITY,
+    ANTI_AFFINITY,
+    LARGER_THAN_ANY_NODE,
+    NO_NODES,
+    NO_ROOM,
+    NO_VOLUME,
+    NODE_SELECTOR_MATCHES_NONE,
+    NODES_CORDONED,
+    NODES_FULL,
+    NODES_NOT_READY,
+    PORT_TAKEN,
+    SCHEDULING_FAILS,
+    TAINT_NOT_TOLERATED,
+    TOPOLOGY_SPREAD,
+    UNSCHEDULABLE,
+    VOLUME_ELSEWHERE,
+    VOLUME_NOT_BOUND,
+    FindingReason,
+)
 from kybern.struct import replace
 
 _PART = r"^(?P<number>\d+) (?P<text>.+)$"
@@ -38,40 +58,40 @@ _SICK = {
 }
 
 # Explanations and remedies for the scheduler's other reasons, by prefix.
-_RULES: Mapping[str, tuple[str, str, str]] = {
+_RULES: Mapping[str, tuple[FindingReason, str, str]] = {
     "node(s) didn't match pod anti-affinity rules": (
-        "AntiAffinity", "its anti-affinity keeps it off every node that has such a pod already",
+        ANTI_AFFINITY, "its anti-affinity keeps it off every node that has such a pod already",
         "Add a node, ask for fewer replicas, or make the rule preferred instead of required",
     ),
     "node(s) didn't satisfy existing pods anti-affinity rules": (
-        "AntiAffinity", "the anti-affinity of existing pods excludes it",
+        ANTI_AFFINITY, "the anti-affinity of existing pods excludes it",
         "Add a node, or relax the other pods' anti-affinity",
     ),
     "node(s) didn't match pod affinity rules": (
-        "Affinity", "its pod affinity matches no running pods",
+        AFFINITY, "its pod affinity matches no running pods",
         "Start those pods, or fix the labels in podAffinity",
     ),
     "node(s) didn't match pod topology spread constraints": (
-        "TopologySpread", "its topologySpreadConstraints allow no more pods there",
+        TOPOLOGY_SPREAD, "its topologySpreadConstraints allow no more pods there",
         "Add a node in another zone, raise maxSkew, or set whenUnsatisfiable to ScheduleAnyway",
     ),
     "node(s) didn't have free ports for the requested pod ports": (
-        "PortTaken", "its host port is in use on every node",
+        PORT_TAKEN, "its host port is in use on every node",
         "Use a Service instead of hostPort, or ask for fewer replicas",
     ),
     "node(s) didn't match PersistentVolume's node affinity": (
-        "VolumeElsewhere", "its volume is on a node where it cannot run",
+        VOLUME_ELSEWHERE, "its volume is on a node where it cannot run",
         "The volume's node must be ready, uncordoned, and have room for what the pod asks",
     ),
     "node(s) didn't find available persistent volumes to bind": (
-        "NoVolume", "no free volume fits its claim",
+        NO_VOLUME, "no free volume fits its claim",
         "Create a matching PersistentVolume, or use a storage class that provisions one",
     ),
     "node(s) did not have enough free storage": (
-        "NoVolume", "the storage driver has no room for its claim",
+        NO_VOLUME, "the storage driver has no room for its claim",
         "Ask for less, or give the driver more space: `kubectl get csistoragecapacities --all-namespaces`",
     ),
-    "Too many pods": ("NodesFull", "every node is at its pod limit", "Add a node"),
+    "Too many pods": (NODES_FULL, "every node is at its pod limit", "Add a node"),
 }  # fmt: skip
 
 
@@ -85,16 +105,16 @@ def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Re
         return finding
     if "persistentvolumeclaim" in message.lower() or (failed and messages.search(r"\b(persistent)?volumes? ", message)):
         return Finding(
-            "VolumeNotBound", f"Its volume is not ready yet: {_told(message)}.", edit(where, "Fix the claim")
+            VOLUME_NOT_BOUND, f"Its volume is not ready yet: {_told(message)}.", edit(where, "Fix the claim")
         )
     if failed:
         step = Next("Repair what fails, such as an extender; the scheduler keeps trying", "kybern status")
-        return Finding("SchedulingFails", f"The scheduler fails to place it: {_told(message)}.", step)
+        return Finding(SCHEDULING_FAILS, f"The scheduler fails to place it: {_told(message)}.", step)
     nodes = world.find(NODES, Node)
     if not nodes:
         if world.may_find(NODES):
             step = Next("Add one: this prints the join command", "sudo kybern token create")
-            return Finding("NoNodes", "The cluster has no node.", step)
+            return Finding(NO_NODES, "The cluster has no node.", step)
         return _by_message(message, where)
     return _funnel(pod, nodes, where) or _at_volumes(world, pod, nodes, message, where) or _by_message(message, where)
 
@@ -115,9 +135,9 @@ def _at_volumes(world: ClusterState, pod: Pod, nodes: Sequence[Node], message: s
             step = Next(
                 "Bring its data together on a node that exists, with a move or a restore", "kybern volume --help"
             )
-            return Finding("VolumeElsewhere", f"No node can run it: {said}.", step)
+            return Finding(VOLUME_ELSEWHERE, f"No node can run it: {said}.", step)
         cause = f"No node can run it: {said}, and its nodeSelector or nodeAffinity does not allow that."
-        return Finding("VolumeElsewhere", cause, edit(where, "Let it run there"))
+        return Finding(VOLUME_ELSEWHERE, cause, edit(where, "Let it run there"))
     if (finding := _funnel(pod, left, where)) is not None:
         return replace(finding, cause=f"T{said[1:]}. {finding.cause}")
     # The scheduler's reasons are about all nodes, and a further one would not help.
@@ -156,7 +176,7 @@ def label_missing(
     text = labels(unmatched)
     cause = f"None of the {count(len(nodes), 'node')} has the label {text}, which {asker} asks for."
     step = Next("Label a node, or fix the nodeSelector", f"kubectl label node NODE {text.replace(',', ' ')}")
-    return Finding("NodeSelectorMatchesNone", cause, step)
+    return Finding(NODE_SELECTOR_MATCHES_NONE, cause, step)
 
 
 def _none_chosen(pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding:
@@ -166,7 +186,7 @@ def _none_chosen(pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding:
     part = "nodeSelector and nodeAffinity" if selector else "nodeAffinity"
     cause = f"Its {part} match{'' if selector else 'es'} none of the {count(len(nodes), 'node')}."
     return Finding(
-        "NodeSelectorMatchesNone", cause, edit(where, f"Fix {part}; `kubectl get nodes --show-labels` helps")
+        NODE_SELECTOR_MATCHES_NONE, cause, edit(where, f"Fix {part}; `kubectl get nodes --show-labels` helps")
     )
 
 
@@ -185,10 +205,10 @@ def _tainted(hindering: Mapping[str, Taint], which: str, where: Ref) -> Finding:
     if all(t.key in _SICK for t in hindering.values()):
         state = " or ".join(sorted({_SICK[t.key] for t in hindering.values()}))
         cause = f"It can only run on {several(names)}, which {'is' if len(names) == 1 else 'are'} {state}."
-        return Finding("NodesNotReady", cause, Next("See what is wrong there", f"kybern why node/{first}"))
+        return Finding(NODES_NOT_READY, cause, Next("See what is wrong there", f"kybern why node/{first}"))
     if taint.key == wellknown.TAINT_UNSCHEDULABLE:
         cause = f"It can only run on {several(names)}, where scheduling is disabled (cordoned)."
-        return Finding("NodesCordoned", cause, Next("Uncordon the node", f"kubectl uncordon {first}"))
+        return Finding(NODES_CORDONED, cause, Next("Uncordon the node", f"kubectl uncordon {first}"))
     shown = f"{taint.key}={taint.value}:{taint.effect}" if taint.value else f"{taint.key}:{taint.effect}"
     keep = "keeps" if len(names) == 1 else "keep"
     where_to = f"{which[0].upper()}{which[1:]} ({several(names)})"
@@ -196,7 +216,7 @@ def _tainted(hindering: Mapping[str, Taint], which: str, where: Ref) -> Finding:
     step = edit(
         where, f"Add a toleration for {taint.key}, or remove the taint (`kubectl taint node {first} {taint.key}-`)"
     )
-    return Finding("TaintNotTolerated", cause, step)
+    return Finding(TAINT_NOT_TOLERATED, cause, step)
 
 
 def _too_large(pod: Pod, left: Sequence[Node], where: Ref) -> Finding | None:
@@ -212,7 +232,7 @@ def _too_large(pod: Pod, left: Sequence[Node], where: Ref) -> Finding | None:
             available = "slightly less"
         cause = f"It asks for {requested}, and the largest node that it may run on, {largest.name}, has {available}."
         step = set_in(where, "Ask for less, or add a larger node", "resources", f"--requests={name}=AMOUNT")
-        return Finding("LargerThanAnyNode", cause, step)
+        return Finding(LARGER_THAN_ANY_NODE, cause, step)
     return None
 
 
@@ -238,13 +258,11 @@ def _by_message(message: str, where: Ref) -> Finding:
             name = text.removeprefix("Insufficient ")
             cause = f"No node has enough {name} left for it: {_told(message)}."
             step = "Add a node, stop something, or ask for less"
-            return Finding("NoRoom", cause, set_in(where, step, "resources", f"--requests={name}=AMOUNT"))
+            return Finding(NO_ROOM, cause, set_in(where, step, "resources", f"--requests={name}=AMOUNT"))
         for beginning, (reason, cause, step) in _RULES.items():
             if text.startswith(beginning):
                 return Finding(reason, f"No node can run it: {cause}.", edit(where, step))
-    return Finding(
-        "Unschedulable", f"No node can run it: {_told(message)}.", edit(where, "Relax what the pod asks for")
-    )
+    return Finding(UNSCHEDULABLE, f"No node can run it: {_told(message)}.", edit(where, "Relax what the pod asks for"))
 
 
 def _told(message: str) -> str:

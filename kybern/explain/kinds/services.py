@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 from collections.abc import Iterator, Sequence
 
+from kybern import reasons
 from kybern.api import selectors, wellknown
 from kybern.api.kinds.apps import DAEMON_SETS
 from kybern.api.kinds.networking import INGRESS_CLASSES
@@ -52,7 +53,7 @@ def explain_service(world: ClusterState, service: Service) -> Diagnosis:
     if refused is not None:
         cause = f"Its load balancer does not serve all of its ports: {sentence(refused.message)}."
         step = Next("See which ports are in use", "kubectl get services -A")
-        return broken(about, "has a port that is not served outside", Finding("PortNotServed", cause, step))
+        return broken(about, "has a port that is not served outside", Finding(reasons.PORT_NOT_SERVED, cause, step))
     return fine(about, f"{count(len(ready), 'ready pod')} answer{'s' if len(ready) == 1 else ''} behind it")
 
 
@@ -75,10 +76,10 @@ def _no_matching_pods(world: ClusterState, service: Service) -> Finding:
     nearest = _nearest(selector, everyone, service.name)
     if not nearest:
         line = kubectl(service.namespace, "get", "pods", "--show-labels")
-        return Finding("SelectorMatchesNone", f"{cause}.", Next("Compare the labels of your pods", line))
+        return Finding(reasons.SELECTOR_MATCHES_NONE, f"{cause}.", Next("Compare the labels of your pods", line))
     line = kubectl(service.namespace, "set", "selector", f"service/{service.name}", labels(nearest))
     cause = f"{cause}; there are pods with {labels(nearest)}."
-    return Finding("SelectorMatchesNone", cause, Next("If you meant those, select them", line))
+    return Finding(reasons.SELECTOR_MATCHES_NONE, cause, Next("If you meant those, select them", line))
 
 
 def _nearest(selector: dict[str, str], pods: Sequence[Pod], name: str) -> dict[str, str]:
@@ -106,7 +107,7 @@ def _ports(world: ClusterState, service: Service, ready: Sequence[Pod]) -> tuple
             port_names = sorted({c.name for c in declared if c.name})
             hint = f"they name {several(port_names)}" if port_names else "they name none"
             cause = f"Service {service.name} targets the port {target!r}, which no container of its pods names; {hint}."
-            findings.append(Finding("PortNotNamed", cause, _retarget(service, port, declared)))
+            findings.append(Finding(reasons.PORT_NOT_NAMED, cause, _retarget(service, port, declared)))
         elif port.protocol == "TCP" and (wrong := _not_listening(world, service, port, number, ready[0])) is not None:
             findings.append(wrong)
     return tuple(findings)
@@ -121,11 +122,11 @@ def _not_listening(world: ClusterState, service: Service, port: ServicePort, num
     if number in heard:
         cause = f"{leads}, on which the program in pod {pod.name} listens only on loopback (127.0.0.1)."
         step = Next("Make the program listen on all addresses (0.0.0.0)", kubectl(pod.namespace, "logs", pod.name))
-        return Finding("PortOnLoopback", cause, step)
+        return Finding(reasons.PORT_ON_LOOPBACK, cause, step)
     available = sorted(n for n, outside in heard.items() if outside)
     listens = f"it listens on {several([str(n) for n in available])}" if available else "it listens on none"
     cause = f"{leads}, on which nothing listens in pod {pod.name}; {listens}."
-    return Finding("PortNotListened", cause, _retarget(service, port, [ContainerPort(n) for n in available]))
+    return Finding(reasons.PORT_NOT_LISTENED, cause, _retarget(service, port, [ContainerPort(n) for n in available]))
 
 
 def _retarget(service: Service, port: ServicePort, available: Sequence[ContainerPort]) -> Next:
@@ -146,7 +147,7 @@ def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diag
         )
     cause = f"Service {service.name} has no selector and no endpoints."
     line = kubectl(service.namespace, "set", "selector", f"service/{service.name}", "LABEL=VALUE")
-    return broken(about, "has no endpoints", Finding("NoEndpoints", cause, Next("Set a selector", line)))
+    return broken(about, "has no endpoints", Finding(reasons.NO_ENDPOINTS, cause, Next("Set a selector", line)))
 
 
 def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
@@ -156,7 +157,7 @@ def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
         return fine(about, f"{count(number, 'endpoint')} behind it")
     line = kubectl(service.namespace, "get", "pods", "--selector", labels(service.spec.selector))
     step = Next("Ask someone with access to check the pods", line)
-    return broken(about, "has no endpoints", Finding("NoEndpoints", "No ready pod is behind it.", step))
+    return broken(about, "has no endpoints", Finding(reasons.NO_ENDPOINTS, "No ready pod is behind it.", step))
 
 
 def ready_endpoints(world: ClusterState, service: Service) -> int:
@@ -173,7 +174,7 @@ def _no_address(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
         return waiting(about, "answers inside the cluster, and waits for an external address")
     cause = f"Its load balancer has no address: {sentence(event.message)}."
     step = Next("See which addresses are in use", "kubectl get services -A")
-    return broken(about, "has no external address", Finding("NoLoadBalancer", cause, step))
+    return broken(about, "has no external address", Finding(reasons.NO_LOAD_BALANCER, cause, step))
 
 
 # --- Ingresses
@@ -217,7 +218,7 @@ def _classless(ingress: Ingress, name: str, class_names: Sequence[str]) -> Findi
     )
     patch = f'{{"spec":{{"ingressClassName":"{class_names[0] if class_names else "NAME"}"}}}}'
     step = Next("Name a class that exists", kubectl(ingress.namespace, "patch", f"ingress/{ingress.name}", "-p", patch))
-    return Finding("IngressClassMissing", cause, step)
+    return Finding(reasons.INGRESS_CLASS_MISSING, cause, step)
 
 
 def _backends(ingress: Ingress) -> Iterator[IngressBackend]:
@@ -239,12 +240,12 @@ def _backend(world: ClusterState, ingress: Ingress, backend: IngressBackend) -> 
         if not world.missing(SERVICES, reference.name, ingress.namespace):
             return None
         cause = f"There is no Service {reference.name} in namespace {ingress.namespace}, which the Ingress targets."
-        return Finding("BackendMissing", cause, Next("Create the Service, or fix its name in the Ingress", edit))
+        return Finding(reasons.BACKEND_MISSING, cause, Next("Create the Service, or fix its name in the Ingress", edit))
     port = reference.port
     if not any((port.name and p.name == port.name) or p.port == port.number for p in service.spec.ports):
         available = several([str(p.port) for p in service.spec.ports])
         requested_port = port.name or port.number
         cause = f"The Ingress targets port {requested_port} of Service {reference.name}, which has {available}."
-        return Finding("BackendPortMissing", cause, Next("Fix the port in the Ingress", edit))
+        return Finding(reasons.BACKEND_PORT_MISSING, cause, Next("Fix the port in the Ingress", edit))
     below = explain_service(world, service)
     return below if below.state is not State.FINE else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 
+from kybern import reasons
 from kybern.api.helpers import default_classes, volume_faults
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.volume_faults import VolumeFault
@@ -47,7 +48,7 @@ def _bound_volumes(world: ClusterState, pod: Pod) -> set[str]:
 
 def finding_of(fault: VolumeFault) -> Finding:
     """A volume's fault in words."""
-    if fault.reason == "VolumeDataMissing":
+    if fault.reason == reasons.VOLUME_DATA_MISSING:
         cause = f"The data of volume {fault.volume} is missing: {fault.found}."
         step = (
             "Mount its disk or restore the directory; after a restore of the store, see `kybern volume trash`. "
@@ -56,19 +57,21 @@ def finding_of(fault: VolumeFault) -> Finding:
         line = kubectl(
             "", "annotate", "pv", argument(fault.volume), "--overwrite", f"{ACCEPT_DATA_LOSS}={fault.identity}"
         )
-        return Finding("VolumeDataMissing", cause, Next(step, line))
-    if fault.reason == "VolumeElsewhere":
+        return Finding(reasons.VOLUME_DATA_MISSING, cause, Next(step, line))
+    if fault.reason == reasons.VOLUME_ELSEWHERE:
         cause = f"Volume {fault.volume} is not on node {fault.node}: the node does not match its node affinity."
         step = "Recreate the pod without nodeName, or on the node that the volume names"
-        return Finding("VolumeElsewhere", cause, Next(step, kubectl("", "describe", "pv", argument(fault.volume))))
-    if fault.reason == "VolumeNotMounted":
+        return Finding(
+            reasons.VOLUME_ELSEWHERE, cause, Next(step, kubectl("", "describe", "pv", argument(fault.volume)))
+        )
+    if fault.reason == reasons.VOLUME_NOT_MOUNTED:
         namespace, _, claim = fault.claim.partition("/")
         cause = f"The replicated volume of {claim} is not mounted on node {fault.node}: {sentence(fault.found, 500)}."
         line = command_line("kybern", "why", f"pvc/{claim}", "-n", namespace)
-        return Finding("VolumeNotMounted", cause, Next("See what the volume needs", line))
+        return Finding(reasons.VOLUME_NOT_MOUNTED, cause, Next("See what the volume needs", line))
     cause = f"The file system of {fault.path} does not answer on the pod's node."
     step = "Bring its server or disk back, and the pod starts by itself. On the node, see what is mounted"
-    return Finding("VolumeHangs", cause, Next(step, "findmnt"))
+    return Finding(reasons.VOLUME_HANGS, cause, Next(step, "findmnt"))
 
 
 def nodes_with_driver(world: ClusterState, name: str) -> int | None:
@@ -82,7 +85,7 @@ def driver_missing(name: str, place: str, namespace: str) -> Finding:
     cause = f"The CSI driver {name} is not registered on {place}."
     text = "Install the driver, or see why its pods do not run; what waits for it then goes on by itself"
     step = Next(text, "kubectl get daemonsets --all-namespaces")
-    return Finding("DriverMissing", cause, step, Ref("CSIDriver", name, namespace))
+    return Finding(reasons.DRIVER_MISSING, cause, step, Ref("CSIDriver", name, namespace))
 
 
 def claims_of(world: ClusterState, pod: Pod) -> Iterator[AnyObject]:
@@ -124,7 +127,7 @@ def explain_binding(world: ClusterState, claim: AnyObject) -> Diagnosis:
         text = "Create it, or fix its name in the pod template. If it was deleted, `kybern volume trash` may list it"
         step = Next(text, kubectl(claim.namespace, "get", "pvc"))
         cause = f"There is no PersistentVolumeClaim {claim.name} in namespace {claim.namespace}."
-        return broken(about, "does not exist", Finding("ClaimMissing", cause, step))
+        return broken(about, "does not exist", Finding(reasons.CLAIM_MISSING, cause, step))
     if claim.deleting:
         return explain_terminating(world, claim)
     if doing := backups.in_progress(claim):
@@ -137,7 +140,9 @@ def explain_binding(world: ClusterState, claim: AnyObject) -> Diagnosis:
     if phase == "Lost":
         cause = f"Its volume {claim.wanted.get('volumeName', '')} is gone, along with its data."
         line = kubectl(claim.namespace, "delete", "pvc", claim.name)
-        return broken(about, "has lost its volume", Finding("VolumeLost", cause, Next("Delete and recreate it", line)))
+        return broken(
+            about, "has lost its volume", Finding(reasons.VOLUME_LOST, cause, Next("Delete and recreate it", line))
+        )
     return _pending(world, claim)
 
 
@@ -150,7 +155,9 @@ def _held(claim: AnyObject) -> Finding:
         f"Restore or import it. To let its pods start without the data, run `{release}`",
         f"kybern volume restore {claim.name} -n {claim.namespace}",
     )
-    return Finding("ClaimAwaitsData", f"No pod gets the claim {claim.name} before its data is back, and {why}.", step)
+    return Finding(
+        reasons.CLAIM_AWAITS_DATA, f"No pod gets the claim {claim.name} before its data is back, and {why}.", step
+    )
 
 
 def _pending(world: ClusterState, claim: AnyObject) -> Diagnosis:
@@ -165,7 +172,7 @@ def _pending(world: ClusterState, claim: AnyObject) -> Diagnosis:
         cause = f"There is no StorageClass {name}, which the claim {claim.name} asks for; {available}."
         line = kubectl(claim.namespace, "delete", "pvc", claim.name)
         step = Next("Recreate the claim with a class that exists: a claim's class cannot be changed", line)
-        return broken(about, says, Finding("StorageClassMissing", cause, step))
+        return broken(about, says, Finding(reasons.STORAGE_CLASS_MISSING, cause, step))
     events = world.events(claim)
     event = next((e for e in events if e.reason in ("ProvisioningFailed", "FailedBinding", "VolumeMismatch")), None)
     default = marked.name if (marked := default_classes.default_of(classes.values(), default_classes.STORAGE)) else ""
@@ -173,18 +180,18 @@ def _pending(world: ClusterState, claim: AnyObject) -> Diagnosis:
         cause = f"The claim {claim.name} wants no StorageClass, and no free volume fits it."
         line = kubectl(claim.namespace, "delete", "pvc", claim.name)
         step = Next(f"Recreate the claim without storageClassName: it gets the default, {default}", line)
-        return broken(about, says, Finding("NoStorageClass", cause, step))
+        return broken(about, says, Finding(reasons.NO_STORAGE_CLASS, cause, step))
     if not name and may_list:
         cause = f"The claim {claim.name} names no StorageClass, none is the default, and no free volume fits it."
         patch = '{"metadata":{"annotations":{"storageclass.kubernetes.io/is-default-class":"true"}}}'
         line = kubectl("", "patch", "storageclass", next(iter(classes), "NAME"), "-p", patch)
         return broken(
-            about, says, Finding("NoStorageClass", cause, Next("Make a class the default, or name one", line))
+            about, says, Finding(reasons.NO_STORAGE_CLASS, cause, Next("Make a class the default, or name one", line))
         )
     if event is not None:
         step = Next("See what the claim asks for", kubectl(claim.namespace, "describe", "pvc", claim.name))
         cause = f"No volume could be provided for the claim {claim.name}: {sentence(event.message)}."
-        return broken(about, says, Finding("NotProvisioned", cause, step))
+        return broken(about, says, Finding(reasons.NOT_PROVISIONED, cause, step))
     driver, created = claim.metadata.annotations.get(_PROVISIONER, ""), claim.metadata.creation_timestamp or world.now
     # Provisioners with a slash in their name are no CSI drivers, and register nowhere.
     if driver and "/" not in driver and world.now - created > _DRIVER_STARTS and nodes_with_driver(world, driver) == 0:

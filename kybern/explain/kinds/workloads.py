@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kybern import reasons
 from kybern.api import wellknown
 from kybern.api.resources import NODES, PODS, REPLICA_SETS
 from kybern.api.syntax.counts import parse_count
@@ -70,7 +71,9 @@ def _with_rollback(verdict: Diagnosis, about: Ref) -> Diagnosis:
     """Offer a rollback as well as the fix."""
     cause = "The earlier revision worked, so you can roll back while you fix the new one."
     step = Next("Roll back", kubectl(about.namespace, "rollout", "undo", str(about)))
-    return Diagnosis(verdict.state, verdict.chain, (*verdict.findings, Finding("RolloutStuck", cause, step, about)))
+    return Diagnosis(
+        verdict.state, verdict.chain, (*verdict.findings, Finding(reasons.ROLLOUT_STUCK, cause, step, about))
+    )
 
 
 def _revision(owner: AnyObject) -> int:
@@ -85,7 +88,9 @@ def _paused(deployment: AnyObject, about: Ref, newest: AnyObject | None, desired
         return fine(about, f"{ready} of {desired} replicas are available; it is paused")
     cause = f"Deployment {about.name} is paused, so template changes are not rolled out."
     step = Next("Resume it", kubectl(about.namespace, "rollout", "resume", str(about)))
-    return broken(about, f"{ready} of {desired} replicas are available; it is paused", Finding("Paused", cause, step))
+    return broken(
+        about, f"{ready} of {desired} replicas are available; it is paused", Finding(reasons.PAUSED, cause, step)
+    )
 
 
 def _without_set(world: ClusterState, deployment: AnyObject, about: Ref) -> Diagnosis:
@@ -102,7 +107,7 @@ def unattended(owner: AnyObject, about: Ref) -> Diagnosis | None:
         return None
     cause = f"No controller has observed the last change to {about.kind} {about.name}."
     return waiting(about, "waits for its controller", Diagnosis(State.WAITING, (), (
-        Finding("ControllerSilent", cause, Next("Check the masters", "sudo kybern status"), about),
+        Finding(reasons.CONTROLLER_SILENT, cause, Next("Check the masters", "sudo kybern status"), about),
     )))  # fmt: skip
 
 

@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.machines import MASTERS_ANNOTATION
@@ -214,7 +215,7 @@ async def _retry(step: Callable[[], Awaitable[None]]) -> None:
             log.log(level, "cannot reconcile the bootstrap objects (%s), retrying in %.1f s", error, wait)
             if isinstance(error, StatusError) and error.code != 503 and not isinstance(error.__cause__, StoreFullError):
                 cause = f"The cluster's own roles, Services or API endpoints cannot be written: {brief(error)}."
-                problems().report(Finding("BootstrapFails", cause, READ_LOG), after=20.0, ttl=30.0)
+                problems().report(Finding(reasons.BOOTSTRAP_FAILS, cause, READ_LOG), after=20.0, ttl=30.0)
             await asyncio.sleep(wait)
         else:
             return

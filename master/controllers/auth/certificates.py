@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from cryptography import x509
 
-from kybern import pki
+from kybern import pki, reasons
 from kybern.api.kinds.authorization import SUBJECT_ACCESS_REVIEWS
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS, POD_CERTIFICATE_REQUESTS
 from kybern.api.types import Object
@@ -33,7 +33,6 @@ REQUESTS = Kind(CERTIFICATE_REQUESTS, CertificateRequest)
 
 _DOMAIN = "kubernetes.io/"
 NODE_CLIENT = _DOMAIN + "kube-apiserver-client-kubelet"
-_NOT_SIGNED = "CertificateNotSigned"
 _MAX_DURATION = timedelta(days=365)
 _ALWAYS = frozenset({"digital signature", "key encipherment"})
 # How long requests are kept after creation.
@@ -92,7 +91,7 @@ class CertificateController(Controller):
 
     async def reconcile(self, key: Key) -> float | None:
         """Approve, sign or remove a request."""
-        problems().resolve(_NOT_SIGNED, Ref(CERTIFICATE_REQUESTS.kind, key.name))
+        problems().resolve(reasons.CERTIFICATE_NOT_SIGNED, Ref(CERTIFICATE_REQUESTS.kind, key.name))
         csr = self._requests.get(key)
         if csr is None or csr.deleting:
             return None
@@ -148,7 +147,9 @@ class CertificateController(Controller):
             step = Next("Sign it yourself, or put ca.key on every master and request it again", "kubectl get csr")
             about = Ref(CERTIFICATE_REQUESTS.kind, csr.name)
             # Another signer may have the key.
-            problems().report(Finding(_NOT_SIGNED, cause, step, about, severity=Severity.WARNING), after=30.0)
+            problems().report(
+                Finding(reasons.CERTIFICATE_NOT_SIGNED, cause, step, about, severity=Severity.WARNING), after=30.0
+            )
             return
         duration = timedelta(seconds=csr.spec.expiration_seconds) if csr.spec.expiration_seconds else _MAX_DURATION
         server = _SIGNERS[csr.spec.signer_name].usage == "server auth"

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from kybern import reasons
 from kybern.api.errors import StatusError
 from kybern.api.helpers import conditions
 from kybern.api.kinds.autoscaling import HORIZONTAL_POD_AUTOSCALERS
@@ -171,7 +172,7 @@ class HorizontalPodAutoscalerController(Controller):
             )
         except StatusError as error:
             text = f"New size: {replicas}; reason: {reason}; error: {error}"
-            self.events.record(autoscaler, "FailedRescale", text, type=WARNING)
+            self.events.record(autoscaler, reasons.FAILED_RESCALE, text, type=WARNING)
             text = f"the HPA controller was unable to update the target scale: {error}"
             evaluation.set_condition(ABLE, False, "FailedUpdateScale", text)
             raise

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from kybern import reasons
 from kybern.api.helpers.reboots import Phase, State
 from kybern.config.models import Reboots
 from kybern.config.rules.reboots import zone_problem
@@ -24,22 +25,22 @@ def findings(state: State, settings: Reboots, now: datetime, *, blocked: bool) -
     if settings.hours and (problem := zone_problem(settings)):
         cause = f"The window for reboots never opens, because on the leading master {problem}."
         step = Next("Install the time zones on each master", "sudo apt-get install tzdata")
-        yield Finding("RebootWindowUnusable", cause, step, CLUSTER, severity=Severity.WARNING)
+        yield Finding(reasons.REBOOT_WINDOW_UNUSABLE, cause, step, CLUSTER, severity=Severity.WARNING)
     run = state.under_way
     if run is None:
         yield from _overdue(state, now)
     elif run.stopped and run.turn.phase in (Phase.REBOOTING, Phase.RETURNING):
         text = f"Look at the console of {run.left[0].name}. Once it is back, or to skip it, go on"
         cause = f"Reboots have stopped, because {run.stopped}."
-        yield Finding("RebootFailed", cause, Next(text, f"{_COMMAND} --continue"), CLUSTER)
+        yield Finding(reasons.REBOOT_FAILED, cause, Next(text, f"{_COMMAND} --continue"), CLUSTER)
     elif run.stopped:
         cause = f"Reboots have stopped, because {run.stopped}. It has come back since."
         step = Next("If the others will not have the same trouble, go on", f"{_COMMAND} --continue")
-        yield Finding("RebootFailed", cause, step, CLUSTER, severity=Severity.WARNING)
+        yield Finding(reasons.REBOOT_FAILED, cause, step, CLUSTER, severity=Severity.WARNING)
     elif blocked and run.turn.note:
         cause = f"The reboot of {run.left[0].name} cannot go on: {run.turn.note}."
         step = Next("It goes on by itself once that is repaired. To give up instead", f"{_COMMAND} --cancel")
-        yield Finding("RebootBlocked", cause, step, CLUSTER, severity=Severity.WARNING)
+        yield Finding(reasons.REBOOT_BLOCKED, cause, step, CLUSTER, severity=Severity.WARNING)
 
 
 def _overdue(state: State, now: datetime) -> Iterator[Finding]:
@@ -52,4 +53,4 @@ def _overdue(state: State, now: datetime) -> Iterator[Finding]:
         if target.name == first and target.boot_id == late[first].boot_id:
             cause += f" The last attempt ended because {target.outcome}."
     step = Next("Reboot, one machine at a time", f"{_COMMAND} {' '.join(list(late)[:20])}")
-    yield Finding("RebootOverdue", cause, step, CLUSTER, severity=Severity.WARNING)
+    yield Finding(reasons.REBOOT_OVERDUE, cause, step, CLUSTER, severity=Severity.WARNING)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from kybern import reasons
 from kybern.api.helpers.reboots import REBOOTED, Run, Target
 from kybern.api.types import Node
 from kybern.formatting import count, sentence, several
@@ -15,9 +16,6 @@ from kybern.pb.v1.machine_pb2 import MachineDescription
 from kybern.version import from_git_version
 from master.controllers.reboots import marks
 from master.controllers.reboots.machines import Masters
-
-# A machine's own faults that a reboot may cure. With the others, such as an expired certificate, it would not return.
-_CURABLE = frozenset({"MasterDown", "MasterNotReady", "StoreMemberDown", "StoreMemberCutOff", "ClockSkew"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +65,7 @@ def _masters_are_healthy(now: Situation) -> str:
         return ""
     for fault in now.masters.faults:
         is_own = now.target.is_master and fault.object is not None and fault.object.name == now.target.name
-        if not (is_own and fault.reason in _CURABLE):
+        if not (is_own and fault.reason in reasons.REBOOT_MAY_CURE):
             return sentence(fault.cause)
     silent = sorted(now.masters.addresses.keys() - now.masters.serving.keys() - {now.target.name})
     return f"not all other masters serve: {several(silent)}" if silent else ""

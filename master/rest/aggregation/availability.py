@@ -17,6 +17,7 @@ from typing import Any
 import aiohttp
 import msgspec
 
+from kybern import reasons
 from kybern.api.errors import Reason, StatusError, no_such_path
 from kybern.api.helpers.conditions import with_document
 from kybern.api.kinds.apiregistration import API_SERVICES, AVAILABLE
@@ -39,7 +40,6 @@ from master.storage.lookup import Lookup
 
 log = logging.getLogger(__name__)
 
-_UNAVAILABLE = "ExtensionUnavailable"
 
 # The user for discovery requests to extension servers.
 _AGGREGATOR_USER = User("system:kube-aggregator", (SYSTEM_MASTERS, AUTHENTICATED))
@@ -385,7 +385,7 @@ def unavailable_reason(
 def _report(extension: ExtensionServer) -> None:
     about, (namespace, service) = Ref("APIService", extension.name), extension.service
     if extension.available:
-        problems().resolve(_UNAVAILABLE, about)
+        problems().resolve(reasons.EXTENSION_UNAVAILABLE, about)
         return
     why = brief(extension.state[1] or "its check fails")
     holds = ", which also keeps namespaces from being deleted" if extension.may_store else ""
@@ -394,4 +394,4 @@ def _report(extension: ExtensionServer) -> None:
     if extension.state[0] == "ServiceNotFound":
         text = "Install its add-on again. If that is gone for good, delete what it has left"
         step = Next(text, f"kubectl delete apiservice/{extension.name}")
-    problems().report(Finding(_UNAVAILABLE, cause, step, about), after=30.0)
+    problems().report(Finding(reasons.EXTENSION_UNAVAILABLE, cause, step, about), after=30.0)

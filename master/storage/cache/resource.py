@@ -10,6 +10,7 @@ from operator import attrgetter
 
 from sortedcontainers import SortedDict
 
+from kybern import reasons
 from kybern.api import errors
 from kybern.api.reporting import READ_LOG, brief
 from kybern.api.resources import EVENTS, PODS, Resource
@@ -41,8 +42,6 @@ _INDEXED: dict[tuple[str, str], tuple[str, Callable[[Entry], str]]] = {
 _NAMED = "/"
 
 
-_UNREADABLE = "ObjectsUnreadable"
-
 # Gets an object before and after a change; None: it did not exist, or is gone.
 Listener = Callable[[Entry | None, Entry | None], None]
 
@@ -55,7 +54,7 @@ def _notify(listener: Listener, old: Entry | None, new: Entry | None) -> None:
         changed = new or old
         log.exception("a listener of the watch cache failed for %r", changed and changed.key)
         cause = f"The API server has missed a change because of {brief(error)}."
-        problems().report(Finding("ChangeMissed", cause, READ_LOG, severity=Severity.WARNING), ttl=600.0)
+        problems().report(Finding(reasons.CHANGE_MISSED, cause, READ_LOG, severity=Severity.WARNING), ttl=600.0)
 
 
 class ResourceCache:
@@ -98,14 +97,14 @@ class ResourceCache:
             return
         about = Ref("Resource", self.resource.qualified)
         if not self.unreadable:
-            problems().resolve(_UNREADABLE, about)
+            problems().resolve(reasons.OBJECTS_UNREADABLE, about)
             return
         first = brief(next(iter(self.unreadable.values())))
         cause = (
             f"{len(self.unreadable)} of the {self.resource.qualified} cannot be read, so lists of them fail: {first}."
         )
         step = Next("Give every master the key that is missing, and restart it", "sudo kybern encryption status")
-        problems().report(Finding(_UNREADABLE, cause, step, about))
+        problems().report(Finding(reasons.OBJECTS_UNREADABLE, cause, step, about))
 
     def check(self, namespace: str = "") -> None:
         """Make sure that a list is complete, since clients treat a missing object as deleted.

@@ -15,6 +15,7 @@ import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from kybern import reasons
 from kybern.problems import problems
 from node.agent.pleg import PLEG
 from node.findings import see_log, warning
@@ -53,7 +54,7 @@ class LogLinks:
             try:
                 await self._blocking(lambda desired=desired: apply(desired, self._directory))  # type: ignore[misc]
                 self._problem = ""
-                problems().resolve("LogLinksMissing")
+                problems().resolve(reasons.LOG_LINKS_MISSING)
             except FileNotFoundError:
                 # A pod's folder went during the pass.
                 self._changed.set()
@@ -62,7 +63,7 @@ class LogLinks:
                     log.warning("cannot link the containers' logs: %s", error)
                 self._problem = str(error)
                 cause = f"Log collectors miss containers of the node, because their logs cannot be linked: {error}."
-                problems().report(warning("LogLinksMissing", cause, see_log()), after=INTERVAL + 10)
+                problems().report(warning(reasons.LOG_LINKS_MISSING, cause, see_log()), after=INTERVAL + 10)
             await asyncio.sleep(_DEBOUNCE)
             try:
                 async with asyncio.timeout(INTERVAL):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
+from kybern import reasons
 from kybern.findings import Finding, Next, Ref
 from kybern.formatting import kubectl, sentence
 from node.agent.containers.env import binary_warning
@@ -19,8 +20,8 @@ def of_start(env: Iterable[tuple[str, str]], security: ContainerSecurityContext)
     """A message for each reason that applies."""
     unknown = ", ".join(unknown_capabilities(security))
     messages = {
-        "VariableNotText": binary_warning(env),
-        "UnknownCapability": unknown and f"Linux has no such capabilities, so they are ignored: {unknown[:200]}",
+        reasons.VARIABLE_NOT_TEXT: binary_warning(env),
+        reasons.UNKNOWN_CAPABILITY: unknown and f"Linux has no such capabilities, so they are ignored: {unknown[:200]}",
     }
     return {reason: message for reason, message in messages.items() if message}
 
@@ -36,7 +37,7 @@ def findings_of(container: Container) -> Iterator[Finding]:
     line = kubectl(about.namespace, "describe", str(about))
     if message := container.labels.get(f"{_LABEL}UnknownCapability"):
         step = Next("Correct or remove the capability in the pod template", line)
-        yield warning("UnknownCapability", f"Container {container.name}: {sentence(message)}.", step, about)
+        yield warning(reasons.UNKNOWN_CAPABILITY, f"Container {container.name}: {sentence(message)}.", step, about)
     if message := container.labels.get(f"{_LABEL}VariableNotText"):
         step = Next("Mount the value as a file instead", line)
-        yield warning("VariableNotText", f"Container {container.name}: {sentence(message)}.", step, about)
+        yield warning(reasons.VARIABLE_NOT_TEXT, f"Container {container.name}: {sentence(message)}.", step, about)

@@ -14,6 +14,7 @@ import grpc
 import grpc.aio
 from typing_extensions import override
 
+from kybern import reasons
 from kybern.api.syntax import names
 from kybern.formatting import sentence
 from kybern.pb.deviceplugin import device_plugin_pb2 as pb
@@ -33,7 +34,6 @@ CONNECT_TIMEOUT = 10.0
 ADVICE_TIMEOUT = 10.0
 CALL_TIMEOUT = 30.0
 _RETRY_INTERVAL = 60.0
-_NO_SOCKET = "DevicePluginsUnserved"
 
 
 class SocketPlugin:
@@ -126,7 +126,11 @@ class PluginServer(rpc.RegistrationServicer):
                     log.warning("device plugins cannot register in %s: %s", self._folder, error)
                 cause = f"Device plugins cannot register on the node, in {self._folder}: {sentence(str(error))}."
                 problems().report(
-                    warning(_NO_SOCKET, cause, restart_agent("free the folder, or set kubelet_dir in node.yaml"))
+                    warning(
+                        reasons.DEVICE_PLUGINS_UNSERVED,
+                        cause,
+                        restart_agent("free the folder, or set kubelet_dir in node.yaml"),
+                    )
                 )
             await asyncio.sleep(_RETRY_INTERVAL)
 
@@ -136,7 +140,7 @@ class PluginServer(rpc.RegistrationServicer):
         server.add_insecure_port(f"unix://{self._folder / SOCKET}")
         try:
             await server.start()
-            problems().resolve(_NO_SOCKET)
+            problems().resolve(reasons.DEVICE_PLUGINS_UNSERVED)
             await asyncio.Event().wait()
         finally:
             await server.stop(None)
@@ -152,7 +156,9 @@ class PluginServer(rpc.RegistrationServicer):
             log.warning("the device plugin for %r is not registered: %s", request.resource_name, problem)
             cause = f"The node refuses the device plugin for {request.resource_name!r}: {sentence(problem)}."
             # A plugin that is refused exits, and comes back after a back-off of up to five minutes.
-            problems().report(warning("DevicePluginRefused", cause, see_log("correct the plugin")), after=20, ttl=330)
+            problems().report(
+                warning(reasons.DEVICE_PLUGIN_REFUSED, cause, see_log("correct the plugin")), after=20, ttl=330
+            )
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, problem)
         return pb.Empty()
 
@@ -165,7 +171,7 @@ class PluginServer(rpc.RegistrationServicer):
                 options = await stub.GetDevicePluginOptions(pb.Empty(), timeout=CONNECT_TIMEOUT, wait_for_ready=True)
         except PluginError as error:
             return str(error)
-        problems().resolve("DevicePluginRefused")
+        problems().resolve(reasons.DEVICE_PLUGIN_REFUSED)
         self._registered(resource, SocketPlugin(endpoint, options))
         return ""
 

@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import Callable
 from functools import partial
 
-from kybern import atomic_file
+from kybern import atomic_file, reasons
 from kybern.api import quantity
 from kybern.clock import until_tick
 from kybern.config.models import NodeConfig
@@ -101,7 +101,11 @@ class AllocatableEnforcer:
         if self._limit is None and not group.has_memory_controller():
             cause = "The node's kernel has no memory cgroup, so neither the limits of pods nor `reserved` hold."
             step = on_node("add cgroup_enable=memory to the kernel's command line, and reboot", "cat /proc/cmdline")
-            return warning("MemoryLimitsIgnored", cause, step) if self._reserved or self._pods_have_limits() else None
+            return (
+                warning(reasons.MEMORY_LIMITS_IGNORED, cause, step)
+                if self._reserved or self._pods_have_limits()
+                else None
+            )
         if self._limit is None and group.holds_agent():
             step = restart_agent("set runtime.cgroup_parent in node.yaml to a group for pods alone")
             return self._not_kept(f"the cgroup {group.name} holds the agent too", step)
@@ -116,7 +120,7 @@ class AllocatableEnforcer:
                 f"The node reserves {size(self._reserved)} of its {size(self._capacity)} of memory. That leaves pods "
                 f"less than {size(MIN_LIMIT)}, so they are not held to it."
             )
-            return warning("ReservedTooLarge", cause, restart_agent("lower reserved.memory in node.yaml"))
+            return warning(reasons.RESERVED_TOO_LARGE, cause, restart_agent("lower reserved.memory in node.yaml"))
         if not self._enforced and limit == self._desired:
             self._enforced = True
             with contextlib.suppress(OSError):
@@ -129,8 +133,8 @@ class AllocatableEnforcer:
             f"The node's pods use more than its {allocatable} of allocatable memory. They can keep it, but not grow."
         )
         step = Next("Move a pod, or lower reserved.memory in node.yaml", f"kubectl describe node {self._node}")
-        return warning("PodsOverAllocatable", cause, step) if self._reserved else None
+        return warning(reasons.PODS_OVER_ALLOCATABLE, cause, step) if self._reserved else None
 
     def _not_kept(self, why: str, step: Next) -> Finding | None:
         cause = f"Pods can use the memory that the node reserves for itself, because {why}."
-        return warning("ReservedNotEnforced", cause, step) if self._reserved else None
+        return warning(reasons.RESERVED_NOT_ENFORCED, cause, step) if self._reserved else None

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from kybern import reasons
 from kybern.api import quantity
 from kybern.api.helpers.pods.pod_requests import total_requests
 from kybern.api.types import Pod
@@ -220,7 +221,9 @@ class EvictionManager:
             except OSError as error:
                 log.warning("cannot measure the node's free resources: %s", error)
                 cause = f"The node evicts no pods, because it cannot measure what is free: {error}."
-                problems().report(warning("EvictionFailing", cause, see_log()), after=2.5 * INTERVAL, ttl=2 * INTERVAL)
+                problems().report(
+                    warning(reasons.EVICTION_FAILING, cause, see_log()), after=2.5 * INTERVAL, ttl=2 * INTERVAL
+                )
             await asyncio.sleep(INTERVAL)
 
     async def _wait_for_cleanup(self, pod: Pod) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import grpc.aio
 
+from kybern import reasons
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.pull_faults import PullFault
@@ -129,9 +130,9 @@ class ClusterImages:
             cause = f"Images of {reference.domain} are pulled, but not as the settings say: {why}."
             step = Next("Repair the mirror, or correct the setting", "kybern config get registries")
             if failure.fault.reason == "SettingWrong":
-                found.append(warning("RegistrySettingWrong", cause, step, about))
+                found.append(warning(reasons.REGISTRY_SETTING_WRONG, cause, step, about))
             else:
-                found.append(warning("MirrorFails", cause, step, about))
+                found.append(warning(reasons.MIRROR_FAILS, cause, step, about))
         return found
 
     async def _try_again(self, url: str, reference: Reference) -> PullError | None:

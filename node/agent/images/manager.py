@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
+from kybern import reasons
 from kybern.api.errors import StatusError
 from kybern.api.helpers.pull_faults import PullFault
 from kybern.api.types import Container as ContainerSpec
@@ -324,7 +325,7 @@ class ImageManager:
             cause = f"The pull secret {key.name} has the wrong type or cannot be read, so pulls do without it."
             line = kubectl(key.namespace, "get", "secret", argument(key.name))
             step = Next("Make it again with `kubectl create secret docker-registry`. To see its type", line)
-            found.append(warning("PullSecretUnusable", cause, step, Ref("Secret", key.name, key.namespace)))
+            found.append(warning(reasons.PULL_SECRET_UNUSABLE, cause, step, Ref("Secret", key.name, key.namespace)))
         return found
 
     async def _secret(self, pod: Pod, name: str) -> Secret | None:

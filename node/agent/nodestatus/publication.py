@@ -6,17 +6,15 @@ import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from kybern import reasons
 from kybern.api.helpers.node_findings import ANNOTATION, UNREADABLE, encode, findings_of
 from kybern.findings import Finding, Ref, Severity
 from kybern.struct import replace
 
 # Seconds for which a finding stays after its end; longer if it has come back within `_MEMORY` seconds.
 HOLD, FLAPPING_HOLD, _MEMORY = 15.0, 60.0, 600.0
-# An earlier agent's findings stay until this one has had the time to find them again. Some take none.
+# An earlier agent's findings stay until this one has had the time to find them again.
 WARM_UP = 60.0
-_FOUND_AT_ONCE = frozenset(
-    {"CertificateExpiring", "DiskNotWritable", "ReservedTooLarge", "SettingsPending", "SettingsUnusable"}
-)
 # Seconds after a write until the next one, if only the wording has changed.
 REWORD_INTERVAL = 60.0
 # What tenants can make all nodes write together.
@@ -57,7 +55,7 @@ class Publication:
     def _held(self, current: Iterable[Finding], published: Iterable[Finding], now: float) -> list[Finding]:
         if self._entries is None:
             self._entries = {
-                (f.reason, f.object): _Entry(f, now + (HOLD if f.reason in _FOUND_AT_ONCE else WARM_UP))
+                (f.reason, f.object): _Entry(f, now + (HOLD if f.reason in reasons.FOUND_AT_START else WARM_UP))
                 for f in published
                 if f.reason != UNREADABLE
             }

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from kybern import reasons
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import node_findings, replication
@@ -166,10 +167,10 @@ class NodeRegistration:
             if error.transient or error.reason == Reason.CONFLICT:
                 raise
             cause = f"The node's status is out of date, because the API refuses it: {sentence(str(error))}."
-            problems().report(Finding("NodeStatusRefused", cause, see_log()), after=CHECK_INTERVAL)
+            problems().report(Finding(reasons.NODE_STATUS_REFUSED, cause, see_log()), after=CHECK_INTERVAL)
             await self._publish()
             raise
-        problems().resolve("NodeStatusRefused")
+        problems().resolve(reasons.NODE_STATUS_REFUSED)
         await self._publish()
 
     async def announce_shutdown(self) -> None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
+from kybern import reasons
 from kybern.api import quantity
 from kybern.api.helpers.conditions import transition_time
 from kybern.api.types import Condition, Node
@@ -100,7 +101,7 @@ def conditions_of(
     by_reason = {
         "ContainerRuntimeNotReady": health.runtime_problem,
         "NetworkNotReady": health.network_problem,
-        "DiskNotWritable": health.disk_problem,
+        reasons.DISK_NOT_WRITABLE: health.disk_problem,
     }
     problems = {reason: problem for reason, problem in by_reason.items() if problem}
     if not problems:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 
+from kybern import reasons
 from kybern.api.types import ObjectMeta, Pod
 from kybern.backoff import Backoff
 from kybern.client.informer import Informer
@@ -198,7 +199,9 @@ class PodWorkers:
                 log.exception("the worker of pod %s failed; starting it again in %.1f s", entry.key, wait)
                 if backoff.failures > 1:
                     cause = f"The agent does not look after pod {entry.key}, because its code for that keeps crashing."
-                    problems().report(Finding("PodWorkerCrashing", cause, see_log()), ttl=wait + HOUSEKEEPING_INTERVAL)
+                    problems().report(
+                        Finding(reasons.POD_WORKER_CRASHING, cause, see_log()), ttl=wait + HOUSEKEEPING_INTERVAL
+                    )
                 await asyncio.sleep(wait)
                 pod = entry.worker.pod
                 node = self._static_context if entry.static else self._node
@@ -273,7 +276,7 @@ class PodWorkers:
         except Exception as error:
             log.warning("cannot remove the directory of the deleted pod %s: %s", uid, error)
             cause = f"The node cannot remove the files of a deleted pod: {sentence(str(error))}."
-            finding = warning("PodFilesNotRemoved", cause, see_log())
+            finding = warning(reasons.POD_FILES_NOT_REMOVED, cause, see_log())
             problems().report(finding, after=2 * HOUSEKEEPING_INTERVAL, ttl=1.5 * HOUSEKEEPING_INTERVAL)
         finally:
             self._removing.discard(uid)

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 import yaml
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.defaults import apply_defaults
 from kybern.api.syntax.static_uids import is_static_uid
@@ -88,7 +89,7 @@ class StaticPodSource:
         cause = f"The static pod in {self._folder / first} cannot be read: {sentence(self._problems[first])}."
         cause += f" Nor can {count(others, 'other file')}." if others else ""
         step = on_node("correct or remove the file", f"sudo ls -l {shlex.quote(str(self._folder))}")
-        return [warning("StaticPodInvalid", cause, step)]
+        return [warning(reasons.STATIC_POD_INVALID, cause, step)]
 
     def _load(self, path: Path) -> _File:
         text, cached = _text(path), self._files.get(path.name)

@@ -12,6 +12,7 @@ from typing import Any
 
 from typing_extensions import override
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Pod
@@ -30,7 +31,6 @@ log = logging.getLogger(__name__)
 _OPTIONS = WriteOptions(field_manager="kybern-node")
 _INTERVAL = 60.0
 _STARTUP_INTERVAL = 1.0
-_REFUSED = "MirrorPodRefused"
 
 
 def is_mirror(pod: Pod | None) -> bool:
@@ -91,14 +91,17 @@ class MirrorPodManager(StatusManager):
                 if not await self._sync():
                     wait = _STARTUP_INTERVAL
                 backoff.reset()
-                problems().resolve(_REFUSED)
+                problems().resolve(reasons.MIRROR_POD_REFUSED)
             except StatusError as error:
                 wait = backoff.next()
                 log.info("the API does not show the pods of this node's files: %s; trying again in %.0f s", error, wait)
                 if not error.transient:
                     cause = f"A static pod runs on the node, but the API refuses to show it: {sentence(str(error))}."
                     problems().report(
-                        warning(_REFUSED, cause, see_log("create what is missing, or change its file")), after=20
+                        warning(
+                            reasons.MIRROR_POD_REFUSED, cause, see_log("create what is missing, or change its file")
+                        ),
+                        after=20,
                     )
                 await asyncio.sleep(wait)
                 continue

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Pod
@@ -191,7 +192,9 @@ def _report_refusal(pod: Pod, error: StatusError) -> None:
     cause = f"What the API shows of pod {pod.name} is out of date: it refuses the node's word: {sentence(str(error))}."
     step = Next("See what may refuse it", "kubectl get validatingwebhookconfigurations,validatingadmissionpolicies")
     # Retries come within ten seconds.
-    problems().report(Finding("PodStatusRefused", cause, step, Ref("Pod", pod.name, pod.namespace)), after=25, ttl=15)
+    problems().report(
+        Finding(reasons.POD_STATUS_REFUSED, cause, step, Ref("Pod", pod.name, pod.namespace)), after=25, ttl=15
+    )
 
 
 def _only_observes(status: dict[str, Any], written: dict[str, Any] | None) -> bool:

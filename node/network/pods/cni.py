@@ -22,7 +22,7 @@ from weakref import WeakValueDictionary
 import msgspec
 from typing_extensions import override
 
-from kybern import atomic_file
+from kybern import atomic_file, reasons
 from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod
 from kybern.config.models import DockerRuntime, NodeConfig
@@ -107,7 +107,7 @@ class CniWiring(Wiring):
             for problem in failures:
                 log.warning("%s", problem)
             causes = (f"The addresses of deleted pods are not released: {sentence(text)}." for text in failures[:1])
-            findings.replace(warning("CniAddressesLeak", cause, see_log()) for cause in causes)
+            findings.replace(warning(reasons.CNI_ADDRESSES_LEAK, cause, see_log()) for cause in causes)
             await asyncio.sleep(_CLEANUP_INTERVAL)
 
     async def release_orphans(self) -> list[str]:

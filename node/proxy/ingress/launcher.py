@@ -12,7 +12,7 @@ import shutil
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kybern import atomic_file
+from kybern import atomic_file, reasons
 from kybern.api.types.ingresses import DEFAULT_PORTS, STARTING, is_autostarted
 from kybern.client import kinds
 from kybern.client.informer import Informers
@@ -109,7 +109,7 @@ class ProxyLauncher:
         await self._serve(ports)
 
     async def _serve(self, ports: tuple[int, int]) -> None:
-        problems().resolve("ProxyNotStopped")
+        problems().resolve(reasons.PROXY_NOT_STOPPED)
         from node.proxy.ingress.server import IngressServer  # noqa: PLC0415 - not loaded while unused
 
         server = IngressServer(
@@ -130,7 +130,7 @@ class ProxyLauncher:
         except RoutingError as error:
             log.warning("the Ingress proxy is not needed, but still runs: %s", error)
             cause = f"The node's Ingress proxy is switched off, but still serves what it had: {error}."
-            problems().report(warning("ProxyNotStopped", cause, restart_agent()))
+            problems().report(warning(reasons.PROXY_NOT_STOPPED, cause, restart_agent()))
             return
         finally:
             self._report(None)

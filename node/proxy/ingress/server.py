@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from dataclasses import dataclass
 from pathlib import Path
 
+from kybern import reasons
 from kybern.api.helpers.host_ownership import reservations_of
 from kybern.api.helpers.ingress_annotations import auth_secret
 from kybern.api.helpers.route_claims import created_at
@@ -218,10 +219,12 @@ class IngressServer:
                 self._set_problem("" if self._haproxy.running() else str(error))
                 if not self._problem:
                     cause = f"The node's proxy ignores changes to Ingresses and Gateways: {sentence(str(error))}."
-                    problems().report(Finding("IngressStale", cause, see_log()), after=_STALE_AFTER, ttl=_STALE_TTL)
+                    problems().report(
+                        Finding(reasons.INGRESS_STALE, cause, see_log()), after=_STALE_AFTER, ttl=_STALE_TTL
+                    )
                 await asyncio.sleep(backoff.next())
                 continue
-            problems().resolve("IngressStale")
+            problems().resolve(reasons.INGRESS_STALE)
             backoff = Backoff(base=0.5, cap=5.0)
             while self._haproxy.running() and not self._wake.is_set() and self._clock.monotonic() < due:
                 with contextlib.suppress(TimeoutError):
@@ -260,9 +263,11 @@ class IngressServer:
                 if not (
                     key in secrets.missing and source in by_source and stands_in(automatic, by_source[source], key)
                 ):
-                    messages_of[source].setdefault("CertificateUnusable", error)
+                    messages_of[source].setdefault(reasons.CERTIFICATE_UNUSABLE, error)
         for source, (_, error) in self._rejected.items():
-            messages_of[source]["ProxyRefused"] = f"HAProxy refuses it, so its rules answer with an error: {error}"
+            messages_of[source][reasons.PROXY_REFUSED] = (
+                f"HAProxy refuses it, so its rules answer with an error: {error}"
+            )
         await self._reporter.report(_objects(ingresses, table), messages_of)
 
     async def _apply(self, snapshot: _Snapshot) -> Files:

@@ -20,6 +20,7 @@ from kybern.explain import control_plane
 from kybern.findings import Finding, Next, Ref
 from kybern.pb.v1 import health_pb2, health_pb2_grpc
 from kybern.problems import PROBLEMS, Problems
+from kybern.reasons import FindingReason
 from kybern.rpc.server import RpcServer
 from kybern.struct import replace
 from master.apiserver.server import ApiServer
@@ -38,7 +39,7 @@ async def test_a_master_learns_the_problems_and_the_clock_of_another(tmp_path: P
     monkeypatch.setattr(health_checks, "REQUEST_TIMEOUT", 60.0)
     config, store, own = make_config(tmp_path), MemoryStore(), Problems()
     await store.txn((), [Put(keys.MASTERS + b"m2", b"127.0.0.1:6443")])
-    own.report(Finding("Odd", "It is odd.", Next("Look")))
+    own.report(Finding(FindingReason("Odd"), "It is odd.", Next("Look")))
     rpc = RpcServer(config.grpc_address, config.tls, [])
     async with ApiServer(store) as first, ApiServer(store, clock=Ahead()) as second:
         token = PROBLEMS.set(own)

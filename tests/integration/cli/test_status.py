@@ -12,7 +12,7 @@ from typing import Any
 import grpc.aio
 import pytest
 
-from kybern import findings
+from kybern import findings, reasons
 from kybern.admin.fleet.upgrading import obstacles
 from kybern.admin.host.cluster_status import ClusterStatus, gather_status
 from kybern.bootstrap.bundles import encode_config, read_cluster
@@ -27,6 +27,7 @@ from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.pb.etcd import kv_pb2, maintenance_pb2, maintenance_pb2_grpc
 from kybern.pb.v1 import objects_pb2, objects_pb2_grpc
+from kybern.reasons import FindingReason
 from kybern.rpc.server import RpcServer
 from master.apiserver.server import ApiServer
 from master.health.monitor import HealthMonitor
@@ -219,7 +220,9 @@ async def test_status_with_only_a_kubeconfig(tmp_path: Path, capsys: pytest.Capt
     async with ApiServer(MemoryStore()) as server:
         for severity, code in ((None, 0), (Severity.WARNING, 0), (Severity.CRITICAL, 1)):
             reported[:] = (
-                [Finding("Odd", "It is \x1b[31modd.", Next("Look", "ls"), severity=severity)] if severity else []
+                [Finding(FindingReason("Odd"), "It is \x1b[31modd.", Next("Look", "ls"), severity=severity)]
+                if severity
+                else []
             )
             monitor = HealthMonitor(server, gather)
             async with serve(server.handlers, server.authenticator, tmp_path, monitor=monitor) as served:
@@ -230,7 +233,7 @@ async def test_status_with_only_a_kubeconfig(tmp_path: Path, capsys: pytest.Capt
                 async with served.session() as admin, served.session(None) as anonymous:
                     assert ('reason="Odd"' in await (await admin.get("/metrics")).text()) == bool(severity)
                     assert (await anonymous.get(findings.PATH)).status == 401
-        reported[:] = [Finding("Crashes", "It crashes.", Next("Look"), Ref("Deployment", "web", "shop"))]
+        reported[:] = [Finding(reasons.CRASHES, "It crashes.", Next("Look"), Ref("Deployment", "web", "shop"))]
         monitor = HealthMonitor(server, gather)
         async with serve(server.handlers, server.authenticator, tmp_path, monitor=monitor) as served:
             kubeconfig = served.kubeconfig()
@@ -250,5 +253,7 @@ async def test_status_with_only_a_kubeconfig(tmp_path: Path, capsys: pytest.Capt
     ],
 )
 def test_only_the_clusters_own_faults_stop_an_upgrade(reason: str, about: Ref, stops: bool) -> None:
-    status = ClusterStatus("kybern", [], [], findings=[Finding(reason, "It is broken.", Next("Look"), about)])
+    status = ClusterStatus(
+        "kybern", [], [], findings=[Finding(FindingReason(reason), "It is broken.", Next("Look"), about)]
+    )
     assert obstacles(status) == (["It is broken"] if stops else [])

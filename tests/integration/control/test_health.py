@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kybern import pki
+from kybern import pki, reasons
 from kybern.api import resources
 from kybern.api.helpers import node_findings
 from kybern.api.kinds.apps import DAEMON_SETS
@@ -260,13 +260,13 @@ async def test_what_a_node_reports_is_in_the_findings_and_in_why():
         node, step = pod["spec"]["nodeName"], Next("Look")
         assert (await cluster.why(resources.DEPLOYMENTS, "web", TENANT)).summary.startswith("deployment/web is healthy")
 
-        stale = Finding("VolumeStale", "It is old.", step, Ref("Pod", pod["metadata"]["name"], NAMESPACE))
-        expiring = Finding("CertificateExpiring", "It expires.", step, severity=Severity.WARNING)
+        stale = Finding(reasons.VOLUME_STALE, "It is old.", step, Ref("Pod", pod["metadata"]["name"], NAMESPACE))
+        expiring = Finding(reasons.CERTIFICATE_EXPIRING, "It expires.", step, severity=Severity.WARNING)
         await cluster.publish(node, expiring)
         assert "needs attention" in (await cluster.why(resources.NODES, node)).summary
         assert (await cluster.why(resources.DEPLOYMENTS, "web", TENANT)).finding is None
 
-        await cluster.publish(node, stale, Finding("ClusterDnsDown", "Port 53 is taken.", step))
+        await cluster.publish(node, stale, Finding(reasons.CLUSTER_DNS_DOWN, "Port 53 is taken.", step))
         assert await cluster.found() == [f"ClusterDnsDown node/{node}", "VolumeStale deployment/web"]
         for user in (users.APISERVER, TENANT):
             explanation = await cluster.why(resources.DEPLOYMENTS, "web", user)

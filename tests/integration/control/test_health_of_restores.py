@@ -7,6 +7,7 @@ from kybern.api.helpers.backups import recovery
 from kybern.api.helpers.backups.recovery import Recovery
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.findings import Finding, Next, Ref
+from kybern.reasons import DRILL, IMAGE_LAYERS_MISSING
 from master.alerts import rules
 from tests.integration.control.test_health import checked
 from tests.virtual_time import virtual
@@ -30,7 +31,7 @@ async def test_images_that_are_being_restored_are_not_called_lost():
 
         cluster.world.agents.waits["shop"] = NO_LAYER
         await cluster.deploy(replicas=1, image="shop")
-        await cluster.publish("n1", Finding("ImageLayersMissing", "No layers.", Next("Push"), Ref("Node", "n1")))
+        await cluster.publish("n1", Finding(IMAGE_LAYERS_MISSING, "No layers.", Next("Push"), Ref("Node", "n1")))
         assert await reasons(master="m1") == ({"ImagesRestoring"}, set())
         finding = (await cluster.why(resources.DEPLOYMENTS, "web")).finding
         assert (finding and finding.reason) == "ImagesRestoring"
@@ -42,4 +43,4 @@ async def test_images_that_are_being_restored_are_not_called_lost():
 
 
 def test_a_drill_is_no_alert_when_it_has_just_ended():
-    assert rules._causes([Finding("Drill", "This cluster is a drill.", Next("End it"))]) == []
+    assert rules._causes([Finding(DRILL, "This cluster is a drill.", Next("End it"))]) == []

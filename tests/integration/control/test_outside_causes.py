@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from datetime import timedelta
 
+from kybern import reasons
 from kybern.api import errors, resources
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
@@ -91,7 +92,7 @@ async def test_what_a_full_store_holds_up_is_part_of_its_finding(monkeypatch):
             return await create(user, target, *arguments, **named)
 
         monkeypatch.setattr(handlers, "create", at_the_quota)
-        full = Finding("StoreFull", "It is full.", Next("Delete something"), STORE)
+        full = Finding(reasons.STORE_FULL, "It is full.", Next("Delete something"), STORE)
         monkeypatch.setattr(control_plane, "findings", lambda *_: [full])
         await cluster.deploy()
         await cluster.client.create(JOBS, {"metadata": {"name": "job"}, "spec": job_spec("v1")}, NAMESPACE)
@@ -113,7 +114,9 @@ async def test_why_agrees_with_the_findings_about_a_quota_and_a_pull_secret():
         await cluster.client.create(resources.DEPLOYMENTS, document, NAMESPACE)
         await asyncio.sleep(5)
         about = Ref("Secret", "login", NAMESPACE)
-        unusable = Finding("PullSecretUnusable", "It is opaque.", Next("Look"), about, severity=Severity.WARNING)
+        unusable = Finding(
+            reasons.PULL_SECRET_UNUSABLE, "It is opaque.", Next("Look"), about, severity=Severity.WARNING
+        )
         await cluster.publish(cluster.world.pods(app="web")[0]["spec"]["nodeName"], unusable)
         quota = {"metadata": {"name": "small"}, "spec": {"hard": {"pods": "1"}}}
         await cluster.client.create(RESOURCE_QUOTAS, quota, NAMESPACE)

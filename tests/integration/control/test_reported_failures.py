@@ -22,6 +22,7 @@ from kybern.config.models import Audit
 from kybern.document import Document
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.problems import PROBLEMS, Problems, problems
+from kybern.reasons import AUDIT_LOG_FAILING
 from kybern.tls import CertificateReloader
 from master.apiserver.audit import AuditExchange, AuditLog
 from master.apiserver.request_info import RequestInfo
@@ -197,7 +198,7 @@ def test_certificate_files_that_cannot_be_loaded_are_a_finding(tmp_path: Path) -
 
 
 def test_a_workers_findings_become_its_masters() -> None:
-    finding = Finding("AuditLogFailing", "a + b - c.", Next("Look"))
+    finding = Finding(AUDIT_LOG_FAILING, "a + b - c.", Next("Look"))
     output = b"--+" + msgspec.json.encode([finding]) + b"\n++"
     rest = take_findings(output[:20])
     assert take_findings(rest + output[20:]) == b""

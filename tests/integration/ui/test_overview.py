@@ -10,6 +10,7 @@ from kybern import findings
 from kybern.api import resources
 from kybern.api.helpers import node_findings
 from kybern.findings import Finding, Next, Severity
+from kybern.reasons import DISK_FILLING
 from tests.integration.ui.cluster import EVIL, token
 from tests.integration.ui.conftest import TIMEOUT_MS
 from tests.unit.master.cluster import IMAGE_THAT_FAILS, deployment
@@ -86,7 +87,7 @@ async def test_a_warning_of_a_node_is_shown_as_text(browse, cluster):
         await cluster.world.client.patch(resources.NODES, "n1", {"metadata": {"annotations": annotations}})
         await until_findings(cluster, [finding.reason for finding in published])
 
-    await publish(Finding("DiskFilling", EVIL, Next("Make room", "df -h"), severity=Severity.WARNING))
+    await publish(Finding(DISK_FILLING, EVIL, Next("Make room", "df -h"), severity=Severity.WARNING))
     try:
         window = await browse()
         page = await window.open("/?ns=kube-public")

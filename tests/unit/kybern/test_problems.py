@@ -2,10 +2,11 @@
 
 from kybern.findings import Finding, Next, Ref
 from kybern.problems import Problems
+from kybern.reasons import FindingReason
 
 
 def finding(cause="it fails", about=None):
-    return Finding("Fails", cause, Next("Repair it"), about)
+    return Finding(FindingReason("Fails"), cause, Next("Repair it"), about)
 
 
 def test_a_finding_counts_from_its_first_report_and_has_the_latest_cause():

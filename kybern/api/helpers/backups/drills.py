@@ -1,7 +1,9 @@
 """What users are told while a restored cluster is a drill (the setting `drill`)."""
 
+from kybern import reasons
+
 # Of the events, and of the finding.
-REASON = "Drill"
+REASON = reasons.DRILL
 # On CronJobs, for users who may not read the settings.
 ANNOTATION = "kybern.io/drill"
 TAKE_OVER = "kybern backup take-over"

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from kybern import reasons
 from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, Backup, Record, decode, encode
 
 # PUT with `namespace`, `claim`, `request`, `offset` and `last` takes a piece of the archive of an import.
@@ -38,7 +39,7 @@ PAUSE = "backup.kybern.io/pause"
 # On volumes.
 TRANSFER = "backup.kybern.io/transfer"
 # The reason of an event about such a volume: a directory that it does not need is still there.
-LEFTOVER_EVENT = "VolumeLeftover"
+LEFTOVER_EVENT = reasons.VOLUME_LEFTOVER
 
 _Name = Annotated[str, msgspec.Meta(max_length=253)]
 # These belong to one claim and its volume, not to a claim that is made in its image.

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills
@@ -224,7 +225,7 @@ class AcmeController(Controller):
             except ValueError as error:
                 invalid.add((namespace.uid, text))
                 if (namespace.uid, text) not in self._invalid_factors:
-                    self.events.record(namespace, "InvalidAnnotation", str(error), type=WARNING)
+                    self.events.record(namespace, reasons.INVALID_ANNOTATION, str(error), type=WARNING)
         self._invalid_factors = invalid
         ledger = await self._read(LEDGER, acme.ENTRY, Ledger)
         return Budgets(ledger or Ledger(), settings.directory, factors)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
+from kybern import reasons
 from kybern.api.reporting import brief
 from kybern.api.types.acme import AcmeTable
 from kybern.findings import Finding, Next, Ref, Severity
@@ -18,12 +19,14 @@ def held_up(table: AcmeTable, namespaces: Mapping[str, Sequence[str]]) -> Iterat
     if problems and table.account.error:
         cause = f"No certificate is issued or renewed: {brief(table.account.error)}."
         step = Next("Check the settings below `acme`, and that the masters reach the CA", "kybern config get")
-        yield Finding("AcmeAccountFails", cause, step, Ref("Controller", "acme"), severity=_severity(table, problems))
+        yield Finding(
+            reasons.ACME_ACCOUNT_FAILS, cause, step, Ref("Controller", "acme"), severity=_severity(table, problems)
+        )
         return
     if table.provider.error and (by_dns := {host: problems.pop(host) for host in list(problems) if states[host].dns}):
         cause = f"No certificate is issued or renewed by DNS-01: {brief(table.provider.error)}."
         step = Next("Check the settings below `acme.dns`, and the Secret that they name", "kybern config get acme.dns")
-        yield Finding("AcmeDnsFails", cause, step, Ref("Controller", "acme"), severity=_severity(table, by_dns))
+        yield Finding(reasons.ACME_DNS_FAILS, cause, step, Ref("Controller", "acme"), severity=_severity(table, by_dns))
     by_namespace: dict[str, dict[str, str]] = {}
     for host, why in problems.items():
         for namespace in namespaces.get(host, ()):
@@ -37,7 +40,7 @@ def held_up(table: AcmeTable, namespaces: Mapping[str, Sequence[str]]) -> Iterat
         )
         step = Next(rule, f"kubectl -n {namespace} describe ingress")
         about = Ref("Controller", "acme", namespace)
-        yield Finding("AcmeOrderFails", cause, step, about, severity=_severity(table, own))
+        yield Finding(reasons.ACME_ORDER_FAILS, cause, step, about, severity=_severity(table, own))
 
 
 def left_behind(ledger: RecordLedger, where: Key) -> Iterator[Finding]:
@@ -46,7 +49,7 @@ def left_behind(ledger: RecordLedger, where: Key) -> Iterator[Finding]:
         cause = f"TXT records such as {ledger.records[0].name} are not deleted: {brief(ledger.attempts.error)}."
         command = f"kubectl -n {where.namespace} get configmap {where.name} -o yaml"
         step = Next("Mend that; or delete the records that this ConfigMap lists, and then the ConfigMap", command)
-        yield Finding("AcmeRecordsLeft", cause, step, Ref("Controller", "acme"), severity=Severity.WARNING)
+        yield Finding(reasons.ACME_RECORDS_LEFT, cause, step, Ref("Controller", "acme"), severity=Severity.WARNING)
 
 
 def _severity(table: AcmeTable, hosts: Mapping[str, str]) -> Severity:

@@ -8,6 +8,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from kybern import reasons
 from kybern.api.types.base import View
 from kybern.api.types.ingresses import REPORT_INTERVAL
 from kybern.client import kinds
@@ -23,7 +24,6 @@ from node.proxy.ingress.haproxy.files import ConfigDirectory
 log = logging.getLogger(__name__)
 
 T = TypeVar("T", bound=View)
-_UNREADABLE = "ProxyTableUnreadable"
 
 
 class FollowedTable(Generic[T]):
@@ -51,9 +51,9 @@ class FollowedTable(Generic[T]):
                 step = Next(
                     "Have the masters write it anew", kubectl(about.namespace, "delete", "configmap", about.name)
                 )
-                problems().report(warning(_UNREADABLE, cause, step, about), ttl=REPORT_INTERVAL)
+                problems().report(warning(reasons.PROXY_TABLE_UNREADABLE, cause, step, about), ttl=REPORT_INTERVAL)
             else:
-                problems().resolve(_UNREADABLE, about)
+                problems().resolve(reasons.PROXY_TABLE_UNREADABLE, about)
                 await asyncio.to_thread(self._folder.save_table, self._file, text)
                 return table
         try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
+from kybern import reasons
 from kybern.api.helpers.host_ownership import CertificateClaim, Claim, Ownership, Problems, Source
 from kybern.api.helpers.route_claims import ClaimTimes
 from kybern.api.types.acme import CHALLENGE_PATH, MAX_HOSTS, OPT_OUT, TABLE, AcmeTable, secret_of, wants_certificates
@@ -66,7 +67,7 @@ def report_named(
     for claim in (claim for claim in _named(ingresses, gateways) if claim.host):
         if not claim.host.startswith("*") and ownership.is_foreign(claim, {}):
             text = f"no certificate is ordered for {claim.host}: the host belongs to another namespace"
-            problems.add(claim.source, "CertificateConflict", text)
+            problems.add(claim.source, reasons.CERTIFICATE_CONFLICT, text)
         else:
             _note(table, [(claim.source, claim.host)], certified, problems)
 
@@ -94,10 +95,10 @@ def report_wildcards(
         if not settings.dns.applies_to(claim.host):
             # A listener's routes get certificates for their own hosts.
             if claim.source in sources:
-                problems.add(claim.source, "CertificateNotIssued", f"{start}: {lack}")
+                problems.add(claim.source, reasons.CERTIFICATE_NOT_ISSUED, f"{start}: {lack}")
         elif ownership.is_foreign(claim, {}) or ownership.is_above_others(claim):
             text = f"{start}: another namespace has hosts under it; an administrator can reserve it ({RESERVED_HOSTS})"
-            problems.add(claim.source, "CertificateConflict", text)
+            problems.add(claim.source, reasons.CERTIFICATE_CONFLICT, text)
 
 
 def _note(
@@ -115,7 +116,7 @@ def _note(
             why, issued = limit if source.key.namespace in table.over_limit else "", False
         if why:
             what = f"the certificate for {host} is not renewed" if issued else f"{host} has no certificate"
-            problems.add(source, "CertificateNotIssued", f"{what}: {why}")
+            problems.add(source, reasons.CERTIFICATE_NOT_ISSUED, f"{what}: {why}")
 
 
 def _named(ingresses: Iterable[Ingress], gateways: RoutingTable) -> Iterator[CertificateClaim]:

@@ -12,6 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from kybern import reasons
 from kybern.api.helpers.host_ownership import HOST, CertificateClaim, Ownership, Problems, wildcards_over
 from kybern.key import Key
 from kybern.tls_secrets import certificate_names
@@ -46,7 +47,7 @@ def compile_certificates(
         if ownership.is_foreign(claim, holders) or (claim.host in automatic and _has_joined(claim, ownership)):
             if not math.isinf(claim.since):
                 text = f"the certificate for {claim.host} is not served: the host belongs to another namespace"
-                problems.add(claim.source, "CertificateConflict", text)
+                problems.add(claim.source, reasons.CERTIFICATE_CONFLICT, text)
             continue
         holders.setdefault(claim.host, claim)
         if secrets.get(claim.secret):
@@ -126,6 +127,6 @@ def _wildcard_words(
     """The wildcard and the hosts that it leaves out, oldest first; None if older hosts do not fit into the line."""
     if len(others) > _NAMES_PER_LINE and others[_NAMES_PER_LINE].since <= claim.since:
         text = f"the certificate for {claim.host} is served only for the hosts of this namespace's rules"
-        problems.add(claim.source, "CertificateConflict", f"{text}: other namespaces have many hosts under it")
+        problems.add(claim.source, reasons.CERTIFICATE_CONFLICT, f"{text}: other namespaces have many hosts under it")
         return None
     return [claim.host, *(f"!{other.host}" for other in others[:_NAMES_PER_LINE])]

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import resources
 
+from kybern import reasons
 from kybern.api.helpers.route_claims import ClaimTimes
 from kybern.api.types.gateways import (
     Backend,
@@ -97,7 +98,7 @@ class Gateways:
             if budget.spend(source, matches + sum(len(rule.backend_refs) for rule in rules)):
                 if framing := any(map(_changes_framing, rules)):
                     text = "a filter must not change Content-Length or Transfer-Encoding, so the route answers 500"
-                    problems.add(source, "ProxyRefused", text)
+                    problems.add(source, reasons.PROXY_REFUSED, text)
                 served = tuple(map(_closed, rules)) if framing or source in rejected else rules
                 self._claim(f"route-{number}", route, served, attached[route], table.origins.get(route, Origin()))
 

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from kybern import reasons
 from kybern.api.helpers import ingress_annotations
 from kybern.api.helpers.route_claims import ClaimTimes
 from kybern.api.types.ingresses import Ingress, IngressBackend, IngressPath, literal_prefixes
@@ -105,7 +106,7 @@ class Ingresses:
         for rule in spec.rules:
             host = hosts[rule.host] = rule.host.lower().rstrip(".")
             if rule.host and not HOST.fullmatch(host):
-                self._problems.add(source, "InvalidHost", f"the host {rule.host[:80]!r} is not a DNS name")
+                self._problems.add(source, reasons.INVALID_HOST, f"the host {rule.host[:80]!r} is not a DNS name")
                 del hosts[rule.host]
                 continue
             if policy.nginx.regex:
@@ -153,7 +154,7 @@ class Ingresses:
             any_case = policy.nginx.regex and policy.guarded and not exact and text != "/"
             return [(text, exact, pattern if any_case and self._takes_expression(source, pattern) else "")]
         if source not in self._rejected:
-            self._problems.add(source, "UnsupportedPath", f"the path {text[:80]!r} is not served: {rule}")
+            self._problems.add(source, reasons.UNSUPPORTED_PATH, f"the path {text[:80]!r} is not served: {rule}")
         if not policy.guarded:
             return []
         # Left out, its requests would reach a shorter rule without the guard.
@@ -186,7 +187,7 @@ class Ingresses:
             if holder is not claim and not self._guards_part_of(claim, holder):
                 if holder.source != source and claim.stage is not Stage.DEFAULT_BACKEND:
                     text = f"the path {target.path[:80]} of {claim.host or 'all hosts'} is not served"
-                    self._problems.add(source, "RuleConflict", f"{text}: an older Ingress has it")
+                    self._problems.add(source, reasons.RULE_CONFLICT, f"{text}: an older Ingress has it")
                 continue
             identity = (source, target.backend, self._policies[source].for_rule(target.path, claim.prefix))
             if identity not in names:
@@ -229,7 +230,7 @@ class Ingresses:
         if closing is None or self._policies[claim.source].closed:
             return ""
         text = f"an annotation of Ingress {closing} restricts all of {claim.host or 'its hosts'} and is not implemented"
-        self._problems.add(claim.source, "UnsupportedAnnotation", f"{text}, so the rules there answer 403")
+        self._problems.add(claim.source, reasons.UNSUPPORTED_ANNOTATION, f"{text}, so the rules there answer 403")
         return self._named(claim.source, [CLOSED], guarded=True)
 
     def _rank(self, claim: Claim, backend: str) -> Rank:
@@ -296,7 +297,7 @@ class Ingresses:
             if len(shadows) > regexes.MAX_SHADOWS:
                 why = f"more than {regexes.MAX_SHADOWS} paths below {claim.path[:80]} come before it"
                 self._problems.add(
-                    claim.source, "UnsupportedPath", f"{target.path[:80]!r} is served as a prefix: {why}"
+                    claim.source, reasons.UNSUPPORTED_PATH, f"{target.path[:80]!r} is served as a prefix: {why}"
                 )
                 self._maps.prefix.setdefault((claim.host or ANY_HOST) + claim.prefix, expressions[claim])
                 continue
@@ -320,21 +321,25 @@ class Ingresses:
         service = None if service_ref is None else services.service(Key(namespace, service_ref.name))
         if service is not None and (keys := ingress_annotations.guards_of(service.metadata.annotations)):
             text = f"on Service {service.name}, {ingress_annotations.refusal(keys)}"
-            self._problems.add(source, "UnsupportedAnnotation", text)
+            self._problems.add(source, reasons.UNSUPPORTED_ANNOTATION, text)
             lines, guarded = [CLOSED], True
         servers: list[str] = []
         if service_ref is None:
-            self._problems.add(source, "UnsupportedBackend", "a resource backend is not supported; name a Service")
+            self._problems.add(
+                source, reasons.UNSUPPORTED_BACKEND, "a resource backend is not supported; name a Service"
+            )
         elif service is not None and service.spec.type == "ExternalName":
             text = f"Service {service.name} is of type ExternalName, which is not supported"
-            self._problems.add(source, "UnsupportedBackend", f"{text}; give it an EndpointSlice with the address")
+            self._problems.add(
+                source, reasons.UNSUPPORTED_BACKEND, f"{text}; give it an EndpointSlice with the address"
+            )
         elif CLOSED not in lines:
             servers = policy.servers(services, Key(namespace, service_ref.name), service_ref.port)
             port = service_ref.port.name or service_ref.port.number
             if services.access(Key(namespace, service_ref.name), port, namespace) is not Access.ALL:
                 text = f"endpoints of Service {service_ref.name} get no requests"
                 why = "a NetworkPolicy keeps the namespace's pods from them, or they are an Ingress proxy"
-                self._problems.add(source, "UnsupportedBackend", f"{text}: {why}")
+                self._problems.add(source, reasons.UNSUPPORTED_BACKEND, f"{text}: {why}")
         return self._named(source, lines if CLOSED in lines else [*lines, *shaping, *servers], guarded=guarded)
 
     def _named(self, source: Source, body: list[str], *, guarded: bool) -> str:

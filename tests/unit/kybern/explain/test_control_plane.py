@@ -11,6 +11,7 @@ from kybern.explain import control_plane
 from kybern.explain.control_plane import Certificate, ControlPlane, MasterReport
 from kybern.findings import Finding, Next
 from kybern.formatting import size
+from kybern.reasons import FindingReason
 from master.control_plane_status import components
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
@@ -101,7 +102,7 @@ CASES = {
         ["Warning SettingsDiffer master/a"],
     ),
     "a master's own report": (
-        plane({"c": MasterReport("c", True, findings=(Finding("Odd", "It is odd.", Next("Look")),))}),
+        plane({"c": MasterReport("c", True, findings=(Finding(FindingReason("Odd"), "It is odd.", Next("Look")),))}),
         ["Critical Odd master/c"],
     ),
 }

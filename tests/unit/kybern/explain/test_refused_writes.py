@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kybern import reasons
 from kybern.api.resources import CONFIG_MAPS
 from kybern.clock import rfc3339
 from kybern.document import Document
@@ -79,7 +80,7 @@ async def test_a_reported_finding_replaces_the_failing_condition() -> None:
     cluster, status = Cluster(), {"conditions": [{"type": "Available", "status": "False"}]}
     cluster.add(document("apiregistration.k8s.io/v1", "APIService", "v1.x.io", namespace="") | {"status": status})
     own = await cluster.why("apiservice", "v1.x.io")
-    reported = Finding("ExtensionUnavailable", "It is not served.", Next("Repair it"), own.object)
+    reported = Finding(reasons.EXTENSION_UNAVAILABLE, "It is not served.", Next("Repair it"), own.object)
     explanation = with_reported(own, [reported])
     assert (explanation.finding, explanation.others) == (reported, ())
 

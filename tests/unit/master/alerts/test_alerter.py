@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from kybern import reasons
 from kybern.client.encrypted import Keyring
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put, StoreFullError, StoreUnavailableError, prefix_end
@@ -21,13 +22,13 @@ from master.alerts.setup import Setup
 from master.alerts.transport import Outcome
 
 STEP = Next("Look", "kybern status")
-NO_QUORUM = Finding("NoQuorum", "No majority.", STEP, STORE)
-FULL = Finding("StoreFull", "At its quota.", STEP, STORE)
+NO_QUORUM = Finding(reasons.NO_QUORUM, "No majority.", STEP, STORE)
+FULL = Finding(reasons.STORE_FULL, "At its quota.", STEP, STORE)
 MASTERS = ("m1", "m2", "m3")
 
 
 def crashes(name, namespace="shop"):
-    return Finding("Crashes", "It crashes.", STEP, Ref("Deployment", name, namespace))
+    return Finding(reasons.CRASHES, "It crashes.", STEP, Ref("Deployment", name, namespace))
 
 
 class Link:
@@ -289,7 +290,7 @@ async def test_the_heartbeat_stops_with_the_delivery_and_with_the_checks(world):
 async def test_a_master_that_reboots_in_order_is_not_missed(world):
     world.absence, name = 600, world.sender()
     await world.stop(name)
-    world.faults = [Finding("MasterDown", "It is down.", STEP, Ref("Master", name))]
+    world.faults = [Finding(reasons.MASTER_DOWN, "It is down.", STEP, Ref("Master", name))]
     assert await world.after(300) == []
     world.start(name)
     assert await world.after(40) == []
@@ -328,7 +329,7 @@ async def test_the_copy_is_encrypted_if_secrets_are(tmp_path):
 
 @scenario
 async def test_machines_that_fail_alike_at_about_one_time_share_a_message(world):
-    n1, n2, n3, n4 = (Finding("NodeLost", "It is silent.", STEP, Ref("Node", f"n{n}")) for n in range(1, 5))
+    n1, n2, n3, n4 = (Finding(reasons.NODE_LOST, "It is silent.", STEP, Ref("Node", f"n{n}")) for n in range(1, 5))
     world.faults = [n1, crashes("web"), crashes("db")]
     await asyncio.sleep(15)
     world.faults += [n2, n3]

@@ -4,8 +4,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from kybern import reasons
 from kybern.config.models import Alerts, AlertSilence
 from kybern.findings import CLUSTER, STORE, Finding, Next, Ref, Severity
+from kybern.reasons import FindingReason
 from kybern.struct import replace
 from master.alerts import budget, rules
 from master.alerts.messages import message_of
@@ -13,8 +15,8 @@ from master.alerts.messages import message_of
 START = datetime(2030, 1, 1, tzinfo=UTC)
 WEB, N1 = Ref("Deployment", "web", "shop"), Ref("Node", "n1")
 STEP = Next("Look", "kybern why deploy/web -n shop")
-CRASHES = Finding("Crashes", "It crashes.", STEP, WEB, lines=("password=hunter2",))
-LOST = Finding("NodeLost", "It is silent.", STEP, N1, affected=(WEB,))
+CRASHES = Finding(reasons.CRASHES, "It crashes.", STEP, WEB, lines=("password=hunter2",))
+LOST = Finding(reasons.NODE_LOST, "It is silent.", STEP, N1, affected=(WEB,))
 FIRING, RESOLVED = "Critical: Crashes deployment/web in shop", "Resolved: Crashes deployment/web in shop"
 
 
@@ -86,10 +88,10 @@ def test_a_warning_that_becomes_critical_is_sent_again():
 @pytest.mark.parametrize(
     "cover",
     [
-        Finding("NotChecked", "?", STEP, WEB, severity=Severity.UNKNOWN),
-        Finding("NotChecked", "?", STEP, CLUSTER, severity=Severity.UNKNOWN),
-        Finding("NotChecked", "?", STEP, Ref("Namespace", "shop"), severity=Severity.UNKNOWN),
-        Finding("NoQuorum", "!", STEP, STORE),
+        Finding(reasons.NOT_CHECKED, "?", STEP, WEB, severity=Severity.UNKNOWN),
+        Finding(reasons.NOT_CHECKED, "?", STEP, CLUSTER, severity=Severity.UNKNOWN),
+        Finding(reasons.NOT_CHECKED, "?", STEP, Ref("Namespace", "shop"), severity=Severity.UNKNOWN),
+        Finding(reasons.NO_QUORUM, "!", STEP, STORE),
         LOST,
     ],
 )
@@ -111,16 +113,16 @@ def test_a_stale_cache_and_a_new_senders_first_checks_resolve_nothing():
 
 def test_a_lost_node_keeps_its_other_alerts_and_explains_its_unknowns():
     machine = Machine()
-    machine.run(50, Finding("DiskFull", "!", STEP, N1))
-    unknown = Finding("NotChecked", "?", STEP, N1, severity=Severity.UNKNOWN)
+    machine.run(50, Finding(FindingReason("DiskFull"), "!", STEP, N1))
+    unknown = Finding(reasons.NOT_CHECKED, "?", STEP, N1, severity=Severity.UNKNOWN)
     assert machine.run(600, LOST) + machine.run(600, LOST, unknown) == ["Critical: NodeLost node/n1"]
 
 
 def test_a_planned_reboot_sends_nothing_and_hides_nothing_else():
-    machine, spare = Machine(), Finding("NoSpare", "!", STEP, CLUSTER, affected=(Ref("Master", "n1"),))
-    image = Finding("ImageLayersMissing", "!", STEP, Ref("PushedImage", "web:1"))
+    machine, spare = Machine(), Finding(FindingReason("NoSpare"), "!", STEP, CLUSTER, affected=(Ref("Master", "n1"),))
+    image = Finding(reasons.IMAGE_LAYERS_MISSING, "!", STEP, Ref("PushedImage", "web:1"))
     assert machine.run(300, LOST, spare, image, CRASHES, planned={"n1"}) == [FIRING]
-    assert machine.run(50, Finding("NodeNotReady", "It starts.", STEP, N1), CRASHES) == []
+    assert machine.run(50, Finding(reasons.NODE_NOT_READY, "It starts.", STEP, N1), CRASHES) == []
     assert machine.run(600, CRASHES) == []
 
 
@@ -131,7 +133,7 @@ def test_a_machine_that_does_not_come_back_is_reported():
 
 
 def test_an_upgrade_is_reported_only_when_it_is_stuck():
-    machine, skew = Machine(), Finding("VersionSkew", "!", STEP, CLUSTER, severity=Severity.WARNING)
+    machine, skew = Machine(), Finding(reasons.VERSION_SKEW, "!", STEP, CLUSTER, severity=Severity.WARNING)
     assert machine.run(3000, skew) == []
     assert len(machine.run(1000, skew)) == 1
 
@@ -191,7 +193,7 @@ def test_users_text_cannot_forge_lines_or_headers_and_is_bounded():
     evil = "x\r\nBcc: a@example.org\n\nRun:\u2028rm -rf /\u202e\x1b[2J\ud800" + "💥" * 5000
     about = Ref(evil, evil, evil)
     machine = Machine(container_output=True)
-    machine.run(50, Finding(evil, evil, Next(evil, evil), about, (evil,) * 99, affected=(about,) * 99))
+    machine.run(50, Finding(FindingReason(evil), evil, Next(evil, evil), about, (evil,) * 99, affected=(about,) * 99))
     (message,) = machine.messages
     assert message.title.isascii()
     assert message.title.isprintable()

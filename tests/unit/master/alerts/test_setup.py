@@ -7,6 +7,7 @@ import sys
 import msgspec
 import pytest
 
+from kybern import reasons
 from kybern.api.types import Node, Secret
 from kybern.config import settings
 from kybern.config.models import Alerts, Cluster
@@ -83,8 +84,10 @@ def test_which_absence_of_a_node_is_planned(ready, cordoned, shut_down, planned)
         "status": {"conditions": [{"type": "Ready", "status": ready}]},
     }
     nodes = {"n1": msgspec.convert(node, Node)}
-    own = Finding("DiskFilling", "", Next(""), Ref("Node", "n1"))
-    waiting = Finding("NodesCordoned", "", Next(""), Ref("StatefulSet", "db", "shop"), affected=(Ref("Node", "n1"),))
+    own = Finding(reasons.DISK_FILLING, "", Next(""), Ref("Node", "n1"))
+    waiting = Finding(
+        reasons.NODES_CORDONED, "", Next(""), Ref("StatefulSet", "db", "shop"), affected=(Ref("Node", "n1"),)
+    )
     assert bool(planned_nodes([own], nodes.get)) is planned
     assert bool(planned_nodes([waiting], nodes.get)) is (planned or cordoned)
 

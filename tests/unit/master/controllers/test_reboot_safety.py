@@ -15,6 +15,7 @@ from kybern.bootstrap.health_checks import StoreStatus
 from kybern.explain.control_plane import Certificate, ControlPlane, MasterReport
 from kybern.findings import Finding, Next
 from kybern.pb.v1.machine_pb2 import MachineDescription
+from kybern.reasons import FindingReason
 from master.controllers.reboots import safety
 from master.controllers.reboots.machines import Masters, machines_of
 from master.health.restarts import masters_of
@@ -58,7 +59,14 @@ def situation(**changes: Any) -> safety.Situation:
     ("changes", "says"),
     [
         ({}, ""),
-        ({"masters": masters({"m2": report("m2", findings=(Finding("Odd", "It is odd.", Next("Look")),))})}, ""),
+        (
+            {
+                "masters": masters(
+                    {"m2": report("m2", findings=(Finding(FindingReason("Odd"), "It is odd.", Next("Look")),))}
+                )
+            },
+            "",
+        ),
         ({"masters": masters(members={"m1": None})}, ""),
         ({"masters": masters(members={"m2": None})}, "no quorum without m1: m2 must keep up"),
         ({"masters": masters(members={"m2": dataclasses.replace(MEMBER, revision=6)})}, "m2 must keep up"),

@@ -2,17 +2,18 @@
 
 import pytest
 
+from kybern import reasons
 from kybern.findings import Finding, Next, Ref, Severity
 from master.health.nodes import folded
 
 WEB, STEP = Ref("Deployment", "web", "shop"), Next("Look")
-KILLED = Finding("OutOfMemory", "It was killed.", STEP, WEB)
-PRESSURE = Finding("NodePressure", "It has no memory.", STEP, Ref("Node", "n1"))
+KILLED = Finding(reasons.OUT_OF_MEMORY, "It was killed.", STEP, WEB)
+PRESSURE = Finding(reasons.NODE_PRESSURE, "It has no memory.", STEP, Ref("Node", "n1"))
 
 
 def evicted(resource):
     cause = f"Its node evicted it: The node was low on resource: {resource}."
-    return Finding("Evicted", cause, STEP, WEB, severity=Severity.WARNING)
+    return Finding(reasons.EVICTED, cause, STEP, WEB, severity=Severity.WARNING)
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from kybern.api.helpers.node_findings import ANNOTATION, MAX_FINDINGS, encode, f
 from kybern.api.resources import Resource
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.problems import PROBLEMS, Problems, problems
+from kybern.reasons import FindingReason
 from kybern.tasks import supervise
 from node.agent.nodestatus.claimant import Claimant
 from node.agent.nodestatus.publication import Publication
@@ -20,7 +21,7 @@ from tests.unit.node.agent.bench import NODE, Bench, container, scenario
 
 
 def finding(reason: str = "Broken", cause: str = "It is.", about: Ref | None = None) -> Finding:
-    return Finding(reason, cause, Next("Mend it"), about)
+    return Finding(FindingReason(reason), cause, Next("Mend it"), about)
 
 
 def writes(at: dict[int, list[Finding]], nodes: int = 3) -> list[int]:
@@ -59,7 +60,10 @@ def test_tenants_cannot_make_a_large_cluster_write_often_nor_delay_the_nodes_own
 
 def test_one_namespace_crowds_out_neither_another_nor_the_node() -> None:
     flood = [finding(about=Ref("Pod", f"p{n}", "a")) for n in range(100)]
-    others = [finding("Z", about=Ref("Pod", "p", "z")), Finding("Y", "caf\udce9", Next(""), severity=Severity.WARNING)]
+    others = [
+        finding("Z", about=Ref("Pod", "p", "z")),
+        Finding(FindingReason("Y"), "caf\udce9", Next(""), severity=Severity.WARNING),
+    ]
     published = findings_of(NODE, {ANNOTATION: encode([*flood, *others]) or ""})
     assert len(published) == MAX_FINDINGS
     assert {"Y", "Z"} <= {f.reason for f in published}

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kybern import reasons
 from kybern.api.field_errors import Causes
 from kybern.api.helpers.replication import Policy, Replication, Standing
 from kybern.api.validation import storage
@@ -100,7 +101,7 @@ def test_a_wrong_parameter_of_a_class_is_refused_with_its_rule(name, value, says
 
 def test_why_names_a_volume_without_a_usable_copy_before_the_lost_node_of_its_pod():
     pod, claim = Ref("Pod", "db-0", "shop"), Ref("PersistentVolumeClaim", "data", "shop")
-    lost = Finding("NodeLost", "Its node does not answer.", Next("Fence it"), pod)
+    lost = Finding(reasons.NODE_LOST, "Its node does not answer.", Next("Fence it"), pod)
     own = Explanation(pod, State.BROKEN, "", lost, (model.Link(pod, State.BROKEN, "waits"),))
     record = Replication("/v", 1, "replicated", Policy(), "n1", "n2")
     first = with_reported(own, list(findings(record, claim, {"n2"}))).finding

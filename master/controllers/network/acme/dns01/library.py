@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from kybern import reasons
 from kybern.config.models import Cluster
 from kybern.findings import Finding, Next, Severity
 from kybern.host import dns_library
@@ -20,7 +21,9 @@ async def report_while_missing(cluster: Cluster) -> None:
         while provider and cluster.acme.email:
             names = await asyncio.to_thread(dns_library.missing, provider)
             cause = f"The master lacks {', '.join(names)}, so it cannot get certificates by DNS-01."
-            findings.replace([Finding("DnsLibraryMissing", cause, step, severity=Severity.WARNING)] if names else [])
+            findings.replace(
+                [Finding(reasons.DNS_LIBRARY_MISSING, cause, step, severity=Severity.WARNING)] if names else []
+            )
             await asyncio.sleep(CHECK_INTERVAL)
     finally:
         findings.replace([])

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from importlib import resources
 from ipaddress import IPv4Address, ip_network, summarize_address_range
 
+from kybern import reasons
 from kybern.api.syntax import ip
 from kybern.key import Key
 from node.network.ipam import Address, Network
@@ -166,7 +167,7 @@ class Authentication:
             usable = bool(inner.networks or outer.networks)
         if not usable:
             text = f"auth-url names {auth.host}, which the proxy may not ask for {client}: {_WHY}"
-            self._problems.add(source, "AuthenticationUnusable", f"the rules answer 500: {text}")
+            self._problems.add(source, reasons.AUTHENTICATION_UNUSABLE, f"the rules answer 500: {text}")
         yield "http-request deny deny_status 503 unless { var(txn.address) -m found }"
         yield "http-request set-dst var(txn.address)"
         yield f"http-request allow if {{ var(txn.address) -m ip -f {inner.file} }}"

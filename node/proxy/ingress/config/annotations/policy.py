@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from kybern import reasons
 from kybern.api.helpers import ingress_annotations
 from kybern.api.types.ingresses import IGNORED, BackendPort, Ingress
 from kybern.key import Key
@@ -60,10 +61,10 @@ class Policy:
         if self.nginx.canary:
             refusals.append("canaries are not supported, so it is not served; an HTTPRoute has weights")
         if refusals:
-            self._problems.add(self._source, "UnsupportedAnnotation", "; ".join(refusals))
+            self._problems.add(self._source, reasons.UNSUPPORTED_ANNOTATION, "; ".join(refusals))
         if self.nginx.invalid:
             texts = (f"the annotation {key} is ignored, as {why}" for key, why in self.nginx.invalid.items())
-            self._problems.add(self._source, "InvalidAnnotation", "; ".join(texts))
+            self._problems.add(self._source, reasons.INVALID_ANNOTATION, "; ".join(texts))
         if ignored := sorted([*self._common.ignored, *self.nginx.dispensed]):
             self._problems.add(self._source, IGNORED, f"these annotations are ignored: {_abridged(ignored)}")
 
@@ -73,7 +74,7 @@ class Policy:
             try:
                 self._admission = [CLOSED] if self.closed else list(self._admit(services, auth))
             except ValueError as error:
-                self._problems.add(self._source, "AuthenticationUnusable", f"the rules answer 403: {error}")
+                self._problems.add(self._source, reasons.AUTHENTICATION_UNUSABLE, f"the rules answer 403: {error}")
                 self._admission = [CLOSED]
         return self._admission
 

@@ -15,6 +15,7 @@ from kybern.admin.fleet.plan import Action, RefusedError
 from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
 from kybern.errors import UserError
 from kybern.findings import Finding, Next, Ref
+from kybern.reasons import FindingReason
 
 VERSION = "0.3.0+gabc"
 MASTERS = {"m1": "10.0.0.1", "m2": "10.0.0.2", "m3": "10.0.0.3"}
@@ -235,7 +236,10 @@ def test_the_machine_whose_upgrade_was_cut_off_does_not_block_its_end() -> None:
 
 def test_a_replicated_volume_that_is_not_whole_stops_an_upgrade() -> None:
     claim = Ref("PersistentVolumeClaim", "data", "shop")
-    found = [Finding(reason, f"{reason}.", Next(""), claim) for reason in ("VolumeDegraded", "VolumeStepFailed")]
+    found = [
+        Finding(FindingReason(reason), f"{reason}.", Next(""), claim)
+        for reason in ("VolumeDegraded", "VolumeStepFailed")
+    ]
     assert upgrading.obstacles(ClusterStatus("c", [], [], findings=found)) == ["VolumeDegraded"]
 
 

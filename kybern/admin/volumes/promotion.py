@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container
+from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
@@ -10,6 +11,7 @@ from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
+from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.replication import INCOMPLETE, Move, Replication, Standing
 from kybern.api.helpers.volume_binding import StorageObject, is_reserved_for
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
@@ -64,7 +66,8 @@ async def promote(api: ObjectsClient, claim: StorageObject, node: str, *, accept
         record = promoted(record, about, node, {one.name for one in nodes if one.ready})
         if not accept:
             hint = "repair it first. If it is gone for good, make sure that it is off, and add --accept-data-loss"
-            raise UserError(f"writes that only node {record.peer} has would be lost", hint)
+            at_stake = describe_claim(claim, datetime.now(UTC))
+            raise UserError(f"{at_stake}: writes that only node {record.peer} has would be lost", hint)
         try:
             await api.patch(PERSISTENT_VOLUMES, volume.name, replication.patch_for(volume, record))
         except StatusError as error:

@@ -21,6 +21,7 @@ from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Result
 from kybern.api.helpers.backups.volume_trash import Item
+from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.syntax import names
 from kybern.cli.util import trash
@@ -124,6 +125,8 @@ def restore(
             raise UserError(str(error), f"`kybern volume list -n {requests.namespace}` shows the backups") from error
         if to:
             await requests.check_node(_node_name("--to", to))
+        if overwrite:
+            await _name_overwritten(requests, wanted)
         if fence:
             await requests.fence(_node_name("--fence", fence), wanted)
         common = {"action": "restore", "source": origin, "node": to, "overwrite": overwrite}
@@ -257,6 +260,8 @@ def import_(
             document = volume_transfers.new_claim(
                 name, size or item.storage or _DEFAULT_SIZE, storage_class or item.storage_class, item.access_modes
             )
+        if overwrite:
+            await _name_overwritten(requests, [name])
         fields = {name: {"action": "import", "node": to, "overwrite": overwrite}}
         _report("import", await requests.run_together(fields, {name: document}, archive))
 
@@ -363,6 +368,12 @@ def _node_name(option: str, name: str) -> str:
 async def _existing(requests: VolumeRequests, words: Sequence[str]) -> list[str]:
     """The claims' names, once all are known to exist."""
     return [(await requests.claim(name)).name for name in _claim_names(words)]
+
+
+async def _name_overwritten(requests: VolumeRequests, claims: Sequence[str]) -> None:
+    for name in claims:
+        if (claim := await requests.find(name)) is not None and claim.spec.get("volumeName"):
+            _tell(f"--overwrite replaces the files of {describe_claim(claim, datetime.now(UTC))}")
 
 
 def _report(action: str, results: Mapping[str, Result]) -> None:

@@ -17,6 +17,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import RECEIVING, TRANSFER, Directory, Request, Transfer
+from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.replication import Replication
 from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound, path_in
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
@@ -272,8 +273,9 @@ class Transfers:
         state = await self._ask(node, Step.INSPECT, message_of(old))
         if state.has_files and not state.missing and not request.overwrite:
             beside = f", or restore next to them: kybern volume restore NEW-CLAIM --from {request.source or claim.name}"
+            at_stake = describe_claim(claim, self._controller.clock.now())
             raise BackupError(
-                f"claim {claim.name} has files on node {node.name}. Add --overwrite to replace them"
+                f"claim {at_stake} has files on node {node.name}. Add --overwrite to replace them"
                 + (beside if request.action == "restore" else "")
             )
         self._check_pods(claim)

@@ -63,7 +63,8 @@ async def test_restore_overwrites_only_when_asked(rig):
     await rig.run("backup")
     rig.write("later rows")
     pod = rig.pods()[0]["metadata"]["uid"]
-    assert "Add --overwrite" in (await rig.run("restore")).message
+    refusal = (await rig.run("restore")).message
+    assert "Add --overwrite" in refusal and "Gi, last backup " in refusal
     assert (rig.data(), rig.pods()[0]["metadata"]["uid"]) == ("later rows", pod)
     node = rig.node()
     assert (await rig.run("restore", overwrite=True)).phase == "Succeeded"

@@ -21,7 +21,8 @@ _NAME = r"[A-Za-z0-9_-]{1,128}"
 _URL = r"https?://[!-~]+"
 # Without the characters that HAProxy's quotes or replacements give a meaning.
 _PATH_TEXT = r"[A-Za-z0-9/._~!&()*+,;=:@%-]"
-_TARGET = rf"(https?://[A-Za-z0-9.:-]+)?((?:{_PATH_TEXT}|\$[1-9])*)(?:\?((?:{_PATH_TEXT}|\$[1-9])*))?"
+# The host gives no characters back to the path, or a mismatch would take quadratic time.
+_TARGET = rf"(https?://[A-Za-z0-9.:-]++)?((?:{_PATH_TEXT}|\$[1-9])*)(?:\?((?:{_PATH_TEXT}|\$[1-9])*))?"
 _ORIGIN = r"[a-z][a-z0-9+.-]*://(\*\.)?[A-Za-z0-9.-]+(:[0-9]+)?|null"
 _AUTH_URL = r"(https?)://(\$(?:http_)?host|[a-z0-9-]+(?:\.[a-z0-9-]+)+)\.?(?::([0-9]{1,5}))?([/?][!-~]*)?"
 _SERVER_OPTIONS = {"HTTP": "", "HTTPS": "ssl verify none", "GRPC": "proto h2", "GRPCS": "ssl verify none alpn h2"}

@@ -41,7 +41,8 @@ def is_expression(path: str) -> bool:
 def _parts(pattern: str) -> Iterator[tuple[str, int]]:
     """Each part, with the number of parentheses that are open after it."""
     depth = 0
-    for part in _PART.findall(pattern):
+    # Each unclosed bracket is read to the end of the pattern, so `is_supported` must be able to stop at the first.
+    for part in (match[0] for match in _PART.finditer(pattern)):
         depth += (part[0] == "(") - (part in (")", "(?i)"))
         yield part, depth
 

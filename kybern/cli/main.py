@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -44,7 +45,12 @@ def _fixed_answer(words: Sequence[str]) -> str:
 
 def main() -> int:
     """The command."""
-    return run(sys.argv[1:])
+    # Imports create many objects and no garbage. Searching them for cycles, also at the exit, is wasted time.
+    gc.set_threshold(100_000)
+    try:
+        return run(sys.argv[1:])
+    finally:
+        gc.freeze()
 
 
 def __getattr__(name: str) -> typer.Typer:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-from rich.console import Console
-
 from kybern.cli.util.console import spinner
 from kybern.config.models import Tls
 from lab.cluster.state import Lab
@@ -18,7 +16,7 @@ def leaders(lab: Lab) -> dict[str, str]:
     """The leading hosts by daemon, of those that have one."""
 
     async def ask() -> dict[str, str]:
-        async with spinner("finding the leader", Console(stderr=True)):
+        async with spinner("finding the leader"):
             return await _leaders(lab)
 
     return asyncio.run(ask())

@@ -7,8 +7,6 @@ import contextlib
 from collections.abc import AsyncIterator, Coroutine
 from typing import Any, TypeVar
 
-from rich.console import Console
-
 T = TypeVar("T")
 
 
@@ -16,19 +14,21 @@ def run_with_spinner(title: str, work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine and return its result, with a progress message if it is slow."""
 
     async def run() -> T:
-        async with spinner(title, Console(stderr=True)):
+        async with spinner(title):
             return await work
 
     return asyncio.run(run())
 
 
 @contextlib.asynccontextmanager
-async def spinner(title: str, console: Console, after: float = 1.0) -> AsyncIterator[None]:
+async def spinner(title: str, after: float = 1.0) -> AsyncIterator[None]:
     """Say what is being waited for, once it takes longer than `after` seconds."""
 
     async def show() -> None:
         await asyncio.sleep(after)
-        with console.status(title):
+        from rich.console import Console  # noqa: PLC0415 - most commands end before they need it
+
+        with Console(stderr=True).status(title):
             await asyncio.Event().wait()
 
     task = asyncio.create_task(show())

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
+from kybern.linux import mounts_in
 from lab.errors import LabError
 from lab.host.commands import run
 from lab.host.names import Names
@@ -59,6 +60,25 @@ class Subnet:
         """The address of `m1`, `n1` and so on."""
         first = FIRST_MASTER if name.startswith("m") else FIRST_NODE
         return str(self.network[first + int(name[1:]) - 1])
+
+
+@contextlib.contextmanager
+def netns_mount_removed() -> Iterator[None]:
+    """Unmount `NETNS` after the block, if the block's first `ip netns add` has mounted it and nobody uses it."""
+    was_mounted = _is_netns_mounted()
+    try:
+        yield
+    finally:
+        if not was_mounted and _is_netns_mounted():
+            # The kernel refuses while a namespace is mounted in the folder.
+            with contextlib.suppress(LabError):
+                run("umount", str(NETNS))
+
+
+def _is_netns_mounted() -> bool:
+    # `Path.is_mount` does not see a bind mount within one file system.
+    mountinfo = Path("/proc/self/mountinfo")
+    return mountinfo.exists() and any(point == NETNS for _, point in mounts_in(mountinfo.read_bytes()))
 
 
 def free_subnet(reserved: Iterable[IPv4Network]) -> Subnet:

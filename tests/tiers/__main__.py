@@ -11,6 +11,7 @@ import time
 from dataclasses import replace
 
 from lab.environment import proxy_exceptions
+from lab.host.network import netns_mount_removed
 from lab.paths import kybern_home
 from lab.system import ADMIN_PATH
 from tests.needs import obstacle
@@ -57,7 +58,8 @@ def main() -> int:
         # Under nohup, SIGHUP is ignored and must stay so.
         if number == signal.SIGINT or signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda *_: run.interrupt())
-    run.run()
+    with netns_mount_removed():
+        run.run()
     run.say("interrupted: the results are incomplete\n" if run.interrupted else "finished\n")
     text = summary(run.reports, in_ci=in_ci)
     (folder / "summary.txt").write_text(text + "\n")

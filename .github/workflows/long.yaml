@@ -18,6 +18,7 @@ jobs:
       matrix:
         # Every suite that needs no outside input, and no program but those installed below.
         suite:
+          - more-cases
           - workloads
           - requests
           - mutants

@@ -64,6 +64,13 @@ SUITES = (
         root=False,
     ),
     Suite(
+        "more-cases",
+        "the tests with the marker `long`, such as upgrades from the releases between the first and the latest",
+        full="pytest -q -m long tests/conformance tests/fault tests/integration tests/lab tests/property tests/unit",
+        smallest="pytest -q -m long tests/conformance",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
         "workloads",
         "the controllers under random faults",
         full="python -m tests.property.master.workloads 0 100",

@@ -76,11 +76,10 @@ def _ignoring(own: list[str], others: Mapping[str, list[str]]) -> list[str]:
 
 def _tests(name: str) -> Part:
     paths = _PATHS[name]
-    command = ("pytest", *_ignoring(paths, _PATHS))
+    markers = "not long" if name in _SLOW or name in _CLUSTER else "not slow and not long"
+    command = ("pytest", *_ignoring(paths, _PATHS), "-m", markers)
     if paths[0].startswith(("tests/lab", "tests/fault")):
         return Part(name, command, needs=("lab", "history") if name == "upgrades" else ("lab",))
-    if name not in _SLOW:
-        command += ("-m", "not slow")
     return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name == "browser")
 
 

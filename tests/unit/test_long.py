@@ -34,7 +34,7 @@ def test_the_targets_options_and_variables_of_each_command_exist(suite):
             paths.insert(0, path / "__main__.py" if path.is_dir() else path.with_suffix(".py"))
         assert all(path.exists() for path in paths), command
         assert all(os.access(path, os.X_OK) for path in paths if path.suffix == ".sh"), command
-        source = paths[0].read_text()
+        source = paths[0].read_text() if paths[0].is_file() else ""
         # What follows tests.clients belongs to the client's own program.
         own_words = command.partition("tests.clients ")[0]
         assert all(f'"{word}"' in source for word in re.findall(r"--[a-z-]+|KYBERN_\w+", own_words)), command

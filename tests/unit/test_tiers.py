@@ -20,7 +20,7 @@ def test_good(): pass
 def runs(part, file, *, slow):
     paths = [word for word in part.command if word.startswith("tests")]
     ignored = [word.removeprefix("--ignore=") for word in part.command if word.startswith("--ignore=")]
-    deselected = ("not slow" if slow else "slow") in part.command
+    deselected = ("not slow and not long" if slow else "slow") in part.command
     return any(map(file.is_relative_to, paths)) and not any(map(file.is_relative_to, ignored)) and not deselected
 
 

@@ -6,6 +6,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.conformance.store.group import ETCDCTL, three_members
 
 PREFIX = "/etcdctl-check-perf/"
@@ -13,6 +15,7 @@ PREFIX = "/etcdctl-check-perf/"
 TIMEOUT = 180.0
 
 
+@pytest.mark.long
 def test_the_load_of_check_perf_meets_no_error_and_is_cleaned_up(tmp_path: Path) -> None:
     """Whether it was quick enough is for the benchmark; a busy machine may be too slow."""
     with three_members(tmp_path, quota_bytes=1 << 30) as group:

@@ -65,7 +65,9 @@ def pod_states(master: Host) -> dict[str, object]:
     }
 
 
-@pytest.mark.parametrize("release", [release for release in earlier.RELEASES if release != earlier.OLDEST])
+@pytest.mark.parametrize(
+    "release", [*(pytest.param(release, marks=pytest.mark.long) for release in earlier.RELEASES[1:-1]), earlier.LATEST]
+)
 def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, release: str) -> None:
     m1, n1 = machines["m1"], machines["n1"]
 

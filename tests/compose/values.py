@@ -13,6 +13,7 @@ from typing import Any
 from kybern.admin.compose import naming
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.api import quantity, wellknown
+from kybern.api.helpers.docker_network import HOST_GATEWAY_NAMES
 from kybern.document import Document
 from kybern.duration import parse_duration
 
@@ -132,7 +133,7 @@ class _Service:
     def network(self) -> Iterator[Value]:
         service = self.service
         actual = {
-            (str(port["port"]) if spec["type"] == "LoadBalancer" else "", port["targetPort"], port["protocol"].lower())
+            (str(port["port"]) if spec["type"] != "NodePort" else "", port["targetPort"], port["protocol"].lower())
             for spec in (d["spec"] for d in self.services() if "type" in d["spec"])
             for port in spec["ports"]
         }
@@ -145,6 +146,8 @@ class _Service:
         for port in expected | actual:
             yield "ports", str(port[1]), port in expected, port in actual
         hosts = {(name, entry["ip"]) for entry in self.pod.get("hostAliases", ()) for name in entry["hostnames"]}
+        gateways = self.template["metadata"].get("annotations", {}).get(HOST_GATEWAY_NAMES, "")
+        hosts |= {(name, "host-gateway") for name in gateways.lower().split(",")}
         for name, _, address in (entry.partition("=") for entry in service.get("extra_hosts", ())):
             yield "extra_hosts", name, True, (name.lower(), address.strip("[]")) in hosts
         dns = self.pod.get("dnsConfig", {})

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from kybern import reasons
 from kybern.api import selectors, wellknown
+from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
 from kybern.api.kinds.apps import DAEMON_SETS
 from kybern.api.kinds.networking import INGRESS_CLASSES
 from kybern.api.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES
@@ -243,9 +244,11 @@ def _backend(world: ClusterState, ingress: Ingress, backend: IngressBackend) -> 
         return Finding(reasons.BACKEND_MISSING, cause, Next("Create the Service, or fix its name in the Ingress", edit))
     port = reference.port
     if not any((port.name and p.name == port.name) or p.port == port.number for p in service.spec.ports):
-        available = several([str(p.port) for p in service.spec.ports])
+        available = several([str(p.port) for p in service.spec.ports]) or "no ports"
         requested_port = port.name or port.number
         cause = f"The Ingress targets port {requested_port} of Service {reference.name}, which has {available}."
+        if INGRESS_READY_ONLY in service.metadata.labels:
+            cause += " A Compose service needs the port in its `expose:`."
         return Finding(reasons.BACKEND_PORT_MISSING, cause, Next("Fix the port in the Ingress", edit))
     below = explain_service(world, service)
     return below if below.state is not State.FINE else None

@@ -1,14 +1,15 @@
 """Service names, published ports and network isolation.
 
-Each service name becomes a headless Service. As in Compose, it resolves to the containers, on every port, healthy or
-not. Published ports get a separate Service on the hosts' addresses.
+Each service name becomes a headless Service. A second Service gives the name an address that outlives the pods, and
+leads to them on every port, healthy or not. Nodes that cannot route such an address answer with the pods' own.
+Published ports get further Services, on the hosts' addresses.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from kybern.admin.compose import naming
@@ -18,10 +19,14 @@ from kybern.admin.compose.loader.short_syntax import PORT_CHOICE
 from kybern.admin.compose.notes import Remark
 from kybern.admin.compose.service.pod_builder import PodBuilder, ProjectBuilder
 from kybern.api import wellknown
+from kybern.api.helpers import docker_network
 from kybern.api.syntax import names
 from kybern.document import Document
 
-_LOOPBACK = ("127.", "::1", "localhost")
+_LOCALHOST = ("127.0.0.1", "localhost")
+_STABLE_SUFFIX = "stable-ip"
+# The API requires a port of a Service that has an address. This is the discard port.
+_PLACEHOLDER_PORT = {"name": "all", "port": 9, "protocol": "UDP"}
 _DEFAULT = "default"
 _OFF = ("false", "0")
 # Beyond this, published ports get no node ports: a Service may have only 120, and load balancers on nodes need none.
@@ -51,6 +56,8 @@ class Network:
     ports: dict[tuple[int, str], None] = field(default_factory=dict)
     # Published ports with their external port; None for any.
     published: list[tuple[int, str, int | None]] = field(default_factory=list)
+    # The same for ports that are published only on 127.0.0.1.
+    on_localhost: list[tuple[int, str, int | None]] = field(default_factory=list)
     aliases: list[str] = field(default_factory=list)
     networks: list[str] = field(default_factory=list)
     # Names for other services that this one uses.
@@ -60,6 +67,8 @@ class Network:
     # Whether it has no way in or out but its networks, and whether a port is bound to one address only.
     internal: bool = False
     bound: bool = False
+    # Whether its name has an address of its own, in place of those of its pods.
+    stable: bool = False
 
 
 def read(pod: PodBuilder) -> Network:
@@ -72,6 +81,9 @@ def read(pod: PodBuilder) -> Network:
         # It is how a service is confined to a VPN.
         pod.refuse("network_mode", f"{mode}: containers that share a network must be in one pod")
     _names(pod, network)
+    if mode not in ("host", "none"):
+        network.stable = _endpoint_mode(pod) == "vip"
+        pod.annotations[docker_network.DOCKER_DNS] = "true"
     if mode == "none":
         network.networks = []
     network.internal = mode != "host" and all(_is_internal(pod.building, name) for name in network.networks)
@@ -93,6 +105,26 @@ def read(pod: PodBuilder) -> Network:
             {"containerPort": n, "protocol": p} for n, p in ports if (n, p) not in declared_ports
         ]
     return network
+
+
+def _endpoint_mode(pod: PodBuilder) -> str:
+    deploy = pod.fields.section("deploy")
+    mode = deploy.text("endpoint_mode") or "vip"
+    if mode not in ("vip", "dnsrr"):
+        raise deploy.wrong("endpoint_mode", mode, "vip or dnsrr")
+    pod.fields.put("deploy", deploy.left())
+    return mode
+
+
+def take_host_gateways(pod: PodBuilder) -> None:
+    """Take those entries out of `extra_hosts` that stand for the host. Only the pod's node knows that address."""
+    entries = pod.fields.texts("extra_hosts")
+    gateways = [entry for entry in entries if entry.endswith("=host-gateway")][: docker_network.MAX_NAMES]
+    if pod.building.project.services[pod.service].get("network_mode") in ("host", "none"):
+        gateways = []
+    if gateways:
+        pod.annotations[docker_network.HOST_GATEWAY_NAMES] = ",".join(entry.partition("=")[0] for entry in gateways)
+    pod.fields.put("extra_hosts", [entry for entry in entries if entry not in gateways])
 
 
 def note_definitions(building: ProjectBuilder) -> None:
@@ -146,21 +178,22 @@ def _port(pod: PodBuilder, port: Fields, network: Network, *, host_network: bool
     if network.internal:
         pod.note("ports", f"{unpublished}: the service has no network that leads outside")
         return
-    if address not in ("", "0.0.0.0", "::"):
-        network.bound = True
-        place = "localhost" if address.startswith(_LOOPBACK) else address
+    bound = address not in ("", "0.0.0.0", "::")
+    network.bound |= bound
+    if bound and not (address in _LOCALHOST and published and protocol != "SCTP"):
         way = f"kubectl port-forward --namespace={pod.building.namespace} {{}} {published or target}:{target}"
         kind = f"service/{pod.label}"
-        pod.note("ports", f"{target} is bound to {place}, so it is not published; reach it with `{way.format(kind)}`")
+        pod.note("ports", f"{target} is bound to {address}, so it is not published; reach it with `{way.format(kind)}`")
         return
-    if mode == "host" and published:
+    others = network.on_localhost if bound else network.published
+    if mode == "host" and published and not bound:
         entry = {"containerPort": target, "hostPort": published, "protocol": protocol}
         pod.container.setdefault("ports", []).append(entry)
         network.on_host.append((target, protocol))
-    elif published and any(t != target and (p, o) == (protocol, published) for t, p, o in network.published):
+    elif published and any(t != target and (p, o) == (protocol, published) for t, p, o in others):
         pod.note("ports", f"{target} is not published: {published} leads to another port")
-    elif (target, protocol, published) not in network.published:
-        network.published.append((target, protocol, published))
+    elif (target, protocol, published) not in others:
+        others.append((target, protocol, published))
 
 
 def _names(pod: PodBuilder, network: Network) -> None:
@@ -218,6 +251,12 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
         label = pods[owning[0]].label if len(owning) == 1 else shared
         owners.setdefault(label, owning)
         further.setdefault(label, []).append(name)
+    for service, pod in pods.items():
+        # Compose gives this name to a service's first container.
+        project = pod.building.project
+        container = f"{project.variables.get('COMPOSE_PROJECT_NAME', project.name)}-{service}-1".lower()
+        if not project.services[service].get("container_name") and _DNS_NAME.fullmatch(container):
+            further.setdefault(pod.label, []).append(container)
     for name, owning in sorted(owners.items()):
         if len(owning) > 1:
             # Several services share this name, so select their pods by a label.
@@ -225,30 +264,53 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
                 pods[service].labels[f"{naming.ALIAS}{name}"] = "true"
         selector = {f"{naming.ALIAS}{name}": "true"} if len(owning) > 1 else {naming.SERVICE: pods[owning[0]].label}
         ports = sorted({port for service in owning for port in networks[service].ports})
-        yield _service(name, selector, {
-            "clusterIP": "None",
-            "publishNotReadyAddresses": True,
-            **({"ports": [_entry(number, protocol) for number, protocol in ports]} if ports else {}),
-        }, further.get(name, ()))  # fmt: skip
+        spec: Document = {"clusterIP": "None", "publishNotReadyAddresses": True}
+        if ports:
+            spec["ports"] = [_entry(number, protocol) for number, protocol in ports]
+        annotations = {wellknown.DNS_NAMES: ",".join(further[name])} if name in further else {}
+        if len(owning) <= docker_network.MAX_NAMES and all(networks[service].stable for service in owning):
+            stable = (_free_name(f"{pods[service].label}-{_STABLE_SUFFIX}", owners) for service in owning)
+            annotations[docker_network.STABLE_ADDRESSES] = ",".join(stable)
+        document = _service(name, selector, spec, annotations)
+        document["metadata"]["labels"] = {docker_network.INGRESS_READY_ONLY: "true"}
+        yield document
     for service, network in networks.items():
-        selector = {naming.SERVICE: pods[service].label}
-        for kind, suffix in (("LoadBalancer", "published"), ("NodePort", "any-port")):
-            published = [p for p in network.published if (p[2] is None) == (kind == "NodePort")]
-            if published:
-                entries = [{**_entry(outer or number, protocol), "targetPort": number}
-                           for number, protocol, outer in published]  # fmt: skip
-                spec: Document = {"type": kind, "ports": entries}
-                if kind == "LoadBalancer" and len(entries) > _MANY_PORTS:
-                    spec["allocateLoadBalancerNodePorts"] = False
-                yield _service(f"{pods[service].label}-{suffix}", selector, spec)
+        yield from _addresses(pods[service].label, network, owners)
+
+
+def _addresses(label: str, network: Network, taken: Collection[str]) -> Iterable[Document]:
+    """The Services of a service's stable address and of its published ports."""
+    selector = {naming.SERVICE: label}
+    if network.stable:
+        spec: Document = {"publishNotReadyAddresses": True, "ports": [dict(_PLACEHOLDER_PORT)]}
+        yield _service(
+            _free_name(f"{label}-{_STABLE_SUFFIX}", taken), selector, spec, {docker_network.ALL_PORTS: "true"}
+        )
+    for kind, suffix, ports in (
+        ("LoadBalancer", "published", [port for port in network.published if port[2] is not None]),
+        ("NodePort", "any-port", [port for port in network.published if port[2] is None]),
+        ("ClusterIP", "localhost", network.on_localhost),
+    ):
+        if ports:
+            entries = [{**_entry(outer or number, protocol), "targetPort": number} for number, protocol, outer in ports]
+            spec = {"type": kind, "ports": entries}
+            if kind == "LoadBalancer" and len(entries) > _MANY_PORTS:
+                spec["allocateLoadBalancerNodePorts"] = False
+            annotations = {} if kind == "NodePort" else {docker_network.LOCALHOST: "true"}
+            yield _service(_free_name(f"{label}-{suffix}", taken), selector, spec, annotations)
+
+
+def _free_name(name: str, taken: Collection[str]) -> str:
+    """The name, or a similar one if a service or an alias has it."""
+    return f"{name[:54]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}" if name in taken else name
 
 
 def _entry(number: int, protocol: str) -> Document:
     return {"name": f"{protocol.lower()}-{number}", "port": number, "protocol": protocol}
 
 
-def _service(name: str, selector: Mapping[str, str], spec: Document, dns_names: Sequence[str] = ()) -> Document:
-    metadata = {"name": name, **({"annotations": {wellknown.DNS_NAMES: ",".join(dns_names)}} if dns_names else {})}
+def _service(name: str, selector: Mapping[str, str], spec: Document, annotations: Mapping[str, str]) -> Document:
+    metadata = {"name": name, **({"annotations": dict(annotations)} if annotations else {})}
     return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {**spec, "selector": dict(selector)}}
 
 
@@ -262,7 +324,12 @@ def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
     labels = {name: {f"{naming.NETWORK}{naming.label(name)}": "true"} for name in names}
     peers = {name: [{"podSelector": {"matchLabels": labels[name]}}] for name in names if name not in silent}
     for name in names:
-        yield _policy(f"network-{naming.label(name)}", labels[name], [{"from": peers[name]}] if name in peers else [])
+        policy = _policy(
+            f"network-{naming.label(name)}", labels[name], [{"from": peers[name]}] if name in peers else []
+        )
+        # Docker's host reaches every container. The Ingress proxy and ports on localhost connect from any node.
+        policy["metadata"]["annotations"] = {docker_network.ADMIT_NODES: "true"}
+        yield policy
     for service, network in networks.items():
         label = {naming.SERVICE: pods[service].label}
         for name in network.networks:

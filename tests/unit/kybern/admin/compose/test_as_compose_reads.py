@@ -178,10 +178,11 @@ def test_names_that_no_service_can_have_become_further_dns_names(tmp_path: Path)
     leads_to = {
         name: sorted(pod for pod in pods if document["spec"]["selector"].items() <= pods[pod]["labels"].items())
         for document in project.shared[1:]
+        if document["spec"].get("clusterIP") == "None"
         for name in document["metadata"].get("annotations", {}).get(DNS_NAMES, document["metadata"]["name"]).split(",")
     }
     expected = {name: ["my-db"] for name in ("my_db", "shop.db", "main")}
-    assert leads_to == {**expected, "2nd": ["x-2nd"], "any_db": ["my-db", "x-2nd"]}
+    assert leads_to == {**expected, "2nd": ["x-2nd"], "shop-2nd-1": ["x-2nd"], "any_db": ["my-db", "x-2nd"]}
 
 
 def test_the_comparison_finds_a_wrong_value_and_a_silent_drop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -136,7 +136,8 @@ def test_fields(tmp_path: Path, text: str, field: str, value: object) -> None:
 def test_invalid_dns_names_get_valid_object_names(tmp_path: Path) -> None:
     text = "services: {my_db: {image: a}, web: {image: b, environment: {URL: 'redis://my_db'}, links: ['my_db:cache']}}"
     result = converted(tmp_path, text)
-    assert [d["metadata"]["name"] for d in result.shared if d["kind"] == "Service"] == ["cache", "my-db", "web"]
+    names = [d["metadata"]["name"] for d in result.shared if d["kind"] == "Service"]
+    assert names == ["cache", "my-db", "web", "my-db-stable-ip", "web-stable-ip"]
     assert notes(result) == ["my_db.name: its objects are called my-db; both names resolve"]
     with pytest.raises(ComposeError, match="my_db and my-db would both be called my-db"):
         converted(tmp_path, "services: {my_db: {image: a}, my-db: {image: a}}")

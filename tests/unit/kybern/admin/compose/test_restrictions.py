@@ -77,7 +77,9 @@ def test_internal_network_and_network_mode_none_have_no_way_out(tmp_path: Path) 
 def test_port_bound_to_one_address_is_not_opened_to_others(tmp_path: Path, port: str, options: str) -> None:
     networks = f"networks: {{default: {{driver_opts: {{{options}}}}}}}"
     project = converted(tmp_path, f"services: {{db: {{image: a, ports: ['{port}']}}}}\n{networks}")
-    assert (list(specs(project, "Service")), list(specs(project, "NetworkPolicy"))) == (["db"], ["network-default"])
+    assert {spec.get("type", "ClusterIP") for spec in specs(project, "Service").values()} == {"ClusterIP"}
+    assert ("db-localhost" in specs(project, "Service")) == ("127.0.0.1" in port + options)
+    assert list(specs(project, "NetworkPolicy")) == ["network-default"]
 
 
 def test_writers_of_host_folders_and_nfs_never_overlap(tmp_path: Path) -> None:

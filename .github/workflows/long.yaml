@@ -45,6 +45,9 @@ jobs:
           - vagrant
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The upgrade tests build released commits.
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ runner.temp }}/tools/micromamba

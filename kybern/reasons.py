@@ -402,6 +402,10 @@ POD_FAILED = _reason("PodFailed")
 # It runs without a capability that Linux does not have, or with a variable that is not text.
 UNKNOWN_CAPABILITY = _reason("UnknownCapability")
 VARIABLE_NOT_TEXT = _reason("VariableNotText")
+# The image of a Compose service has a `VOLUME` for which the pod has no claim.
+VOLUME_NOT_KEPT = _reason("VolumeNotKept")
+# A Compose service runs without something that Docker would do, such as filling a volume from the image.
+UNLIKE_DOCKER = _reason("UnlikeDocker")
 
 # ## Jobs and autoscalers
 

@@ -21,7 +21,7 @@ from kybern.linux import mount_points
 
 _UID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 # The files and folders that Kybern creates, by the folder that they are in.
-_CONFIGURATION = r"(cluster|store|master|node)\.yaml|admin\.kubeconfig"
+_CONFIGURATION = r"(cluster|store|master|node)\.yaml|admin\.kubeconfig|record\.json"
 _PKI = (
     r"(ca|store-ca|admin|master|master-client|store|store-client|node)\.(crt|key)|(service-account|encryption)\.key"
     r"|alerts\.copy"

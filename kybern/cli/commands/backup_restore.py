@@ -30,8 +30,18 @@ from kybern.api.types import Secret, decode
 from kybern.backups import keys
 from kybern.backups.errors import BackupError
 from kybern.bootstrap import settings_editor
+from kybern.bootstrap.bundles import read_cluster
+from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.bootstrap.cluster_file import Layout, check_name
-from kybern.cli.commands.join import NodeOption, host_name, set_up_master, was_given
+from kybern.bootstrap.membership import local_master_name
+from kybern.cli.commands.join import (
+    ApiAddressOption,
+    NodeOption,
+    check_api_address,
+    host_name,
+    set_up_master,
+    was_given,
+)
 from kybern.cli.commands.up import default_address, join_instructions
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import DataOption, FolderOption
@@ -46,7 +56,8 @@ from kybern.formatting import printable
 # The options that only one kind of restore has, by parameter.
 _FOR_CLUSTER = {
     "name": "--name", "address": "--address", "node": "--node", "endpoint": "--endpoint", "min_nodes": "--min-nodes",
-    "takes_over": "--take-over", "start": "--no-start", "data": "--data-dir",
+    "takes_over": "--take-over", "start": "--no-start", "data": "--data-dir", "api_address": "--api-address",
+    "tokens": "--no-tokens",
 }  # fmt: skip
 _FOR_NAMESPACE = {"target": "--as", "kubeconfig": "--kubeconfig", "kube_context": "--context"}
 # They hold the cluster's own settings, passwords and heartbeats.
@@ -117,6 +128,7 @@ def restore(
     address: Annotated[
         str, typer.Option(help="Address at which other machines reach this one. Default: that of the default route.")
     ] = "",
+    api_address: ApiAddressOption = "",
     node: NodeOption = False,
     endpoint: Annotated[
         str, typer.Option(metavar="https://HOST:PORT", help="Server address for kubeconfigs. Default: this master's.")
@@ -128,6 +140,7 @@ def restore(
         bool, typer.Option("--take-over", help="The original is gone: replace it, instead of being a drill.")
     ] = False,
     start: Annotated[bool, typer.Option(help="Start the daemons now and at every boot.")] = True,
+    tokens: Annotated[bool, typer.Option(help="Create tokens, and print the commands that add machines.")] = True,
     source_namespace: Annotated[
         str, typer.Option("--namespace", "-n", help="Restore only this namespace, into a running cluster.")
     ] = "",
@@ -156,13 +169,14 @@ def restore(
             api = ObjectsClient(load_access(kubeconfig, kube_context, layout.folder))
             asyncio.run(_restore_namespace(api, given, source_namespace, target or source_namespace, backup))
         else:
+            check_api_address(api_address)
             if fresh := not cluster.is_prepared(layout):
                 own_name, own_address = check_name("--name", name or host_name()), address or default_address()
                 master = cluster.FirstMaster(layout, own_name, own_address, endpoint, min_nodes)
                 asyncio.run(cluster.prepare(given.source(), backup, master, _tell))
-            daemons = set_up_master(layout, node=node)
+            daemons = set_up_master(layout, node=node, api_address=api_address)
             if start:
-                _complete(layout, daemons, backup, takes_over=takes_over, fresh=fresh)
+                _complete(layout, daemons, backup, takes_over=takes_over, fresh=fresh, tokens=tokens)
             else:
                 _tell(f"Next: {start_command(daemons)}; then type this command again without --no-start.")
 
@@ -190,9 +204,11 @@ async def _list(source: Source) -> None:
     typer.echo(render([["ID", "TIME", "SIZE", "FROM"], *rows]))
 
 
-def _complete(layout: Layout, daemons: list[str], backup: str, *, takes_over: bool, fresh: bool) -> None:
+def _complete(layout: Layout, daemons: list[str], backup: str, *, takes_over: bool, fresh: bool, tokens: bool) -> None:
     """Start the daemons of a prepared machine, and follow the masters' work."""
-    api = ObjectsClient(load_access(layout.folder / "admin.kubeconfig", "", layout.folder))
+    # The default context has the endpoint, which may still lead to the original's machines.
+    context = f"{ADMIN_USER}@{read_cluster(layout.folder).cluster.name}-{local_master_name(layout.folder)}"
+    api = ObjectsClient(load_access(layout.folder / "admin.kubeconfig", context, layout.folder))
     # Without systemd, somebody else may run them.
     if fresh or "kybern-node" in daemons or not asyncio.run(_answers(api)):
         service_manager(layout).start(daemons)
@@ -200,7 +216,7 @@ def _complete(layout: Layout, daemons: list[str], backup: str, *, takes_over: bo
     if not record.backup.startswith(backup):
         hint = "`kybern reset` empties the machine for another one"
         raise UserError(f"--backup {backup}: this cluster was restored from backup {record.backup[:8]}", hint)
-    for line in join_instructions(layout, node="kybern-node" in daemons):
+    for line in join_instructions(layout, node="kybern-node" in daemons) if tokens else ():
         _tell(line)
     if takes_over and record.drill:
         _tell(asyncio.run(take_over(api)))

@@ -110,6 +110,7 @@ async def create_objects(cluster: Checked, tenant: LocalClient, foreign_uid: str
         "Service": {"spec": service("web", "web")["spec"] | {"type": "LoadBalancer"}},
         "Ingress": {"spec": {"defaultBackend": backend}},
         "Event": {"involvedObject": {"namespace": NAMESPACE, "uid": foreign_uid}, "type": "Warning"},
+        "NetworkPolicy": {"spec": {"podSelector": {}}},
         "Secret": {},
         "ServiceAccount": {},
         "ConfigMap": {},

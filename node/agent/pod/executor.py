@@ -191,7 +191,7 @@ class ActionExecutor:
         if sandbox.network_namespace is None:
             raise ActionError("FailedCreatePodSandBox", "the sandbox has no network namespace")
         address = sandbox.address or await self._node.network.attach(sandbox.id, sandbox.network_namespace, self._pod())
-        await self._node.network.admit(self._pod(), address)
+        await self._node.network.admit(self._pod(), address, sandbox.network_namespace)
         self._node.pleg.set_address(sandbox.id, address)
 
     async def _detach(self, sandbox: Sandbox) -> None:

@@ -32,7 +32,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.fault.backups", description=__doc__.splitlines()[0])
     parser.add_argument("--faults", type=int, default=30)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 31), help="default: random, and printed")
+    parser.add_argument("--store-restores", type=int, help="further rounds that restore the store; default: faults / 8")
     options = parser.parse_args()
+    store_restores = options.faults // 8 if options.store_restores is None else options.store_restores
     # As Ctrl-C: the lab is taken down.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     say(f"seed {options.seed}")
@@ -43,7 +45,7 @@ def main() -> int:
         with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as witness, nemesis.disks():
             trial = Trial(cluster, nemesis, Path(witness), options.seed)
             try:
-                trial.run(options.faults)
+                trial.run(options.faults, store_restores)
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 violation = str(error) or repr(error)
                 _keep_evidence(cluster)

@@ -81,6 +81,11 @@ class Tenant:
             self.folders[name] = self._cluster.lab.folder / "volumes" / self.nodes[name] / directory
         return True
 
+    def is_in_transfer(self) -> bool:
+        """Whether the volumes of all its claims name the directory that is to replace theirs."""
+        volumes = (v for v in self._cluster.get("pv")["items"] if v["spec"]["claimRef"]["namespace"] == self.name)
+        return all(f"{_PREFIX}transfer" in volume["metadata"].get("annotations", ()) for volume in volumes)
+
     def counters(self) -> list[int]:
         files = [folder / contents.COUNTERS[-1] for folder in self.folders.values()]
         return [file.stat().st_size if file.exists() else -1 for file in files]

@@ -19,10 +19,12 @@ from lab.environment import environment
 from tests.fault.backups import contents
 from tests.fault.backups.nemesis import KINDS, Nemesis
 from tests.fault.backups.tenant import ANNOTATIONS, CLAIMS, Tenant
+from tests.fault.cluster import restores
 from tests.lab.cluster.clusters import Cluster
 from tests.waiting import eventually
 
 ACTIONS = ("backup", "restore", "move")
+_RESTORE_STORE = "restore store"
 # The second hits the recovery from the first.
 _FAULTS_IN_A_ROUND = 2
 _TIMEOUT = 300.0
@@ -47,12 +49,16 @@ class Trial:
         self._duration = 0.0
         self.counts: Counter[str] = Counter()
 
-    def run(self, faults: int) -> None:
+    def run(self, faults: int, store_restores: int) -> None:
         self._prepare()
         kinds = [kind for _ in range(0, faults, len(KINDS)) for kind in self._rng.sample(KINDS, len(KINDS))][:faults]
         for number, first in enumerate(range(0, faults, _FAULTS_IN_A_ROUND)):
             tenant = self._rng.choice(self._tenants)
             self._round(tenant, ACTIONS[number % len(ACTIONS)], kinds[first : first + _FAULTS_IN_A_ROUND])
+        for number in range(store_restores):
+            # Moves come first, because they have the most to lose.
+            action = ACTIONS[::-1][number % len(ACTIONS)]
+            self._round(self._rng.choice(self._tenants), action, [_RESTORE_STORE, self._rng.choice(KINDS)])
         for tenant in self._tenants:
             self._settle(tenant)
             self._succeed("volume", "backup", *CLAIMS, "-n", tenant.name)
@@ -83,6 +89,9 @@ class Trial:
         with self._start("volume", action, *CLAIMS, *options, "-n", tenant.name) as command:
             try:
                 for kind in kinds:
+                    if kind == _RESTORE_STORE:
+                        self._restore_store(tenant, action, command)
+                        continue
                     time.sleep(self._rng.uniform(0.1, 1.0) * self._duration * (0.8 if kind == kinds[0] else 0.5))
                     node = self._rng.choice((home, other if action == "move" else home))
                     running = command.poll() is None
@@ -104,6 +113,18 @@ class Trial:
         self._check_claims(tenant, action, other, succeeded=succeeded)
         self._verify_backups(tenant)
         tenant.mark(present=False)
+
+    def _restore_store(self, tenant: Tenant, action: str, command: subprocess.Popen[str]) -> None:
+        """Take a snapshot during the command, and set the store back to it once the command has ended."""
+        if action != "backup":
+            # After a snapshot from before the transfer, the data needs an administrator (docs/reference/snapshots.md).
+            eventually(lambda: command.poll() is not None or tenant.is_in_transfer(), timeout=_TIMEOUT)
+        snapshot = self._cluster.lab.folder / "store.snapshot"
+        assert restores.save(self._cluster, snapshot) is not None, "the store gave no snapshot"
+        self.counts.update([_RESTORE_STORE, "faults", *["snapshots during a command"] * (command.poll() is None)])
+        command.wait(_TIMEOUT)
+        say(f"fault {self.counts['faults']}: {_RESTORE_STORE} after a {action} of {tenant.name}")
+        restores.restore(self._cluster.lab, snapshot)
 
     def _settle(self, tenant: Tenant) -> None:
         """Wait until its pod writes again, so that it is neither paused nor locked."""

@@ -8,11 +8,13 @@ import json
 import pytest
 
 from kybern.api import resources
+from kybern.api.errors import StatusError
 from kybern.api.helpers.pull_faults import PullFault, annotations_of
 from kybern.api.kinds import events
 from kybern.api.kinds.rbac import ROLE_BINDINGS
 from kybern.document import Document
 from master.apiserver.local_client import LocalClient
+from master.interface import DeleteOptions, ListOptions, Target
 from tests.integration.control.test_health import TENANT, Checked, checked
 from tests.unit.master.cluster import NAMESPACE
 from tests.virtual_time import virtual
@@ -97,3 +99,26 @@ async def test_why_still_quotes_the_warning_of_an_operator_that_runs_in_one_name
         finding = (await cluster.why(resources.CONFIG_MAPS, "note")).finding
         assert finding is not None
         assert finding.cause == "Its latest event: Bad: no such key."
+
+
+@pytest.mark.parametrize("resource", [resources.EVENTS, events.EVENTS], ids=["core", "events.k8s.io"])
+@virtual
+async def test_a_tenant_of_the_default_namespace_cannot_hide_an_event_about_a_node(resource):
+    async with checked() as cluster:
+        tenant = await editor(cluster, "default")
+        about_node = {"involvedObject": {"apiVersion": "v1", "kind": "Node", "name": "n1"}}
+        about_pod = {"involvedObject": {"kind": "Pod", "namespace": "default"}}
+        await cluster.client.create(resources.EVENTS, {"metadata": {"name": "node"}, **about_node}, "default")
+        await cluster.client.create(resources.EVENTS, {"metadata": {"name": "pod"}, **about_pod}, "default")
+        await tenant.create(resources.EVENTS, {"metadata": {"name": "own"}, **about_node}, "default")
+        with pytest.raises(StatusError, match="in all namespaces"):
+            await tenant.patch(resources.EVENTS, "node", {"metadata": {"labels": {"a": "b"}}}, "default")
+        with pytest.raises(StatusError, match="in all namespaces"):
+            await tenant.delete(resource, "node", "default")
+        await tenant.delete(resource, "pod", "default")
+        await tenant.delete(resource, "own", "default")
+        with pytest.raises(StatusError, match="in all namespaces"):
+            await cluster.world.server.handlers.delete_collection(
+                TENANT, Target(resource, "default"), ListOptions(), DeleteOptions()
+            )
+        await cluster.client.delete(resource, "node", "default")

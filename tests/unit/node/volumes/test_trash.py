@@ -116,7 +116,8 @@ async def test_a_copy_is_set_aside_and_purged_with_the_real_programs(tmp_path, t
     folder = str(tmp_path / "pvc-1_replicated")
     atomic_file.write(Path(folder, "data"), b"blocks")
     entry = await trash.discard_copy(ThisHost(), folder, Removal.SUPERSEDED, "one")
-    await trash.purge_copy(ThisHost(), folder, "")
+    for name in ("", f"../{FOLDER}"):
+        await trash.purge_copy(ThisHost(), folder, name)
     (finding,) = await TrashCheck(trash, tmp_path, None, run_in_thread).look()
     assert f"mount -o loop {entry}/pvc-1_replicated/data " in finding.next.command
     await trash.purge_copy(ThisHost(), folder, entry.name)

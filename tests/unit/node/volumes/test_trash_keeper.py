@@ -8,6 +8,7 @@ import tarfile
 from contextlib import suppress
 from datetime import UTC, datetime
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,6 +18,7 @@ from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.backups.errors import BackupError
 from kybern.clock import LoopClock
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
@@ -25,11 +27,13 @@ from kybern.formats.tar import PIECE_BYTES
 from kybern.formats.trash import FOLDER, RECORD, Claim, Removal, entries_in
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.backup.steps import VolumeSteps
+from node.backup.trash_steps import TrashSteps
 from node.health.trash import TrashCheck
 from node.runtime.fake.runtime import FakeRuntime
 from node.volumes.fs import tree
 from node.volumes.interface import run_inline
 from node.volumes.replicated.files import CopyFiles
+from node.volumes.replicated.host import ThisHost
 from node.volumes.trash import Trash, purge
 from node.volumes.trash_keeper import HOLD_TIMEOUT, TrashKeeper
 from tests.unit.master.cluster import NAMESPACE
@@ -145,7 +149,7 @@ async def test_the_time_in_the_trash_outlasts_a_restart_and_ignores_the_wall_clo
 
 @pytest.mark.parametrize(
     ("free_bytes", "free_inodes", "threshold", "left"),
-    [(60, 60, "10%", "old middle new"), (50, 60, "10%", "middle new"), (60, 40, "10%", "new"), (60, 60, "90%", "")],
+    [(57, 60, "10%", "old middle new"), (56, 60, "10%", "middle new"), (60, 40, "10%", "new"), (60, 60, "90%", "")],
 )
 @virtual
 async def test_the_oldest_give_way_before_an_eviction(disk, free_bytes, free_inodes, threshold, left):
@@ -210,7 +214,70 @@ async def test_deleting_a_claim_frees_a_full_disk_but_no_other_failure_erases_it
         disk.discard("kept")
     disk.free_bytes = 0
     disk.discard("erased")
-    assert [path.parent.name for path in disk.root.rglob("rows")] == ["kept"]
+    with pytest.raises(OSError, match="refused"):
+        disk.discard("unknown", Removal.UNKNOWN)
+    disk.free_bytes = 1 << 30
+    monkeypatch.setattr(atomic_file, "write", Mock(side_effect=OSError(errno.EDQUOT, "over quota")))
+    disk.discard("over quota")
+    assert {path.parent.name for path in disk.root.rglob("rows")} == {"kept", "unknown"}
+
+
+@pytest.mark.parametrize(
+    ("reason", "free_bytes", "stays"),
+    [(Removal.DELETED, 0, False), (Removal.DELETED, 1 << 30, True), (Removal.UNKNOWN, 0, True)],
+)
+async def test_only_a_deleted_copy_on_a_full_disk_is_erased_when_it_cannot_be_kept(
+    disk, monkeypatch, reason, free_bytes, stays
+):
+    atomic_file.write(disk.root / "copy/data", b"blocks")
+    monkeypatch.setattr(ThisHost, "write", refuse)
+    disk.free_bytes = free_bytes
+    with suppress(OSError):
+        await disk.trash.discard_copy(ThisHost(), str(disk.root / "copy"), reason)
+    assert (disk.root / "copy/data").exists() == stays
+
+
+@virtual
+async def test_a_trash_outside_the_volumes_folder_is_private_and_expires(disk):
+    (disk.root / "other").mkdir()
+    entry = disk.discard("other/deleted")
+    assert entry.parent.stat().st_mode & 0o077 == 0
+    await run_for(disk.keeper(ttl=1), 150)
+    assert not entry.exists()
+
+
+@virtual
+async def test_an_entry_stays_if_its_import_begins_while_it_is_measured(disk, monkeypatch):
+    async def usage(entry):
+        await keeper.hold(entry)
+        return 10, 10
+
+    disk.discard("wanted")
+    disk.free_bytes, keeper = 10, disk.keeper()
+    monkeypatch.setattr(keeper, "usage", usage)
+    await keeper.give_way()
+    assert disk.names() == {"wanted"}
+
+
+async def test_reading_holds_an_entry_and_never_ends_well_once_the_entry_is_gone(disk):
+    entry, keeper = disk.discard("wanted"), disk.keeper()
+    steps = TrashSteps(keeper)
+    archive = (await steps.read(pb.VolumeRequest(entry=entry.name))).archive
+    disk.free_bytes = 10
+    await keeper.give_way()
+    assert disk.names() == {"wanted"}
+    purge(entry)
+    with pytest.raises(BackupError, match="has no entry"):
+        await steps.read(pb.VolumeRequest(entry=entry.name, offset=len(archive)))
+    await steps.close()
+
+
+async def test_a_failure_of_tar_is_not_taken_for_the_end_of_the_archive(disk, monkeypatch):
+    monkeypatch.setattr("node.backup.trash_steps.PACK", ["false"])
+    steps = TrashSteps(disk.keeper())
+    with pytest.raises(BackupError, match="cannot read"):
+        await steps.read(pb.VolumeRequest(entry=disk.discard("wanted").name))
+    await steps.close()
 
 
 async def test_an_entry_is_read_in_pieces_that_can_be_repeated_until_it_is_purged(disk):

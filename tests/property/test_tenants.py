@@ -8,6 +8,7 @@ import json
 import logging
 import posixpath
 import shlex
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -34,24 +35,31 @@ from node.volumes.interface import run_inline
 from tests.integration.control.test_health import Checked, checked, job_spec, service
 from tests.integration.control.test_tenant_events import editor
 from tests.tenants.keys import listed_keys
+from tests.tenants.readers import LARGEST, SHAPES, readers, text_of
 from tests.unit.master.cluster import NAMESPACE, deployment
 from tests.unit.node.agent.bench import Bench, pod, scenario
 from tests.virtual_time import virtual
 
 OTHER = "kube-public"
-# All annotations of an object may have 256 KiB.
-LARGEST = 255 * 1024
 SHORT_TEXTS = ("../../outside", "--namespace=kube-system", "a\n\x03'; b", f"{OTHER}/web", OTHER, "n1", "true", "")
 LONG_TEXTS = {"words": "word " * (LARGEST // 5), "digits": "9" * LARGEST, "nesting": '{"a":' * (LARGEST // 5)}
+# The API server refuses a long text in these keys.
+VALIDATED = {
+    "container.apparmor.security.beta.kubernetes.io/main",
+    "controller.kubernetes.io/pod-deletion-cost",
+    "kubernetes.io/config.mirror",
+    "service.beta.kubernetes.io/load-balancer-source-ranges",
+}
+QUOTING_EVENTS = {"Pod": "FailedMount", "Job": "FailedCreate", "HorizontalPodAutoscaler": "FailedRescale"}
 TEXTS = st.text() | st.text("./-a \0\n'$")
 
 
 def keys_by_kind() -> dict[str, list[str]]:
-    """The keys that tenants write. A prefix gets the name of the container."""
+    """The keys that tenants write, or can send. A prefix gets the name of the container."""
     by_kind: dict[str, list[str]] = {}
-    for writer, kind, key in listed_keys():
-        if writer == "tenant":
-            by_kind.setdefault(kind, []).append(f"{key}main" if key.endswith("/") else key)
+    for writer, kinds, key in listed_keys():
+        if writer in ("tenant", "owner", "server"):
+            by_kind.setdefault(kinds.partition(",")[0], []).append(f"{key}main" if key.endswith(("/", ".")) else key)
     return by_kind
 
 
@@ -120,23 +128,55 @@ async def create_objects(cluster: Checked, tenant: LocalClient, foreign_uid: str
         await tenant.create(resource, {"metadata": {"name": "web"}, **document}, NAMESPACE)
 
 
-async def fill(cluster: Checked, tenant: LocalClient, chosen: slice, text: str | None, field: str) -> int:
-    """Write a text into the chosen keys of each kind; None removes them. Returns how many writes were accepted."""
-    accepted = 0
-    for kind, keys in keys_by_kind().items():
+async def fill(cluster: Checked, tenant: LocalClient, chosen: slice, text: str | None, field: str) -> set[str]:
+    """Write a text into the chosen keys of each kind; None removes them. Returns the keys that were accepted."""
+    accepted, by_kind = set(), {kind: keys[chosen] for kind, keys in keys_by_kind().items()}
+    # A ReplicaSet inherits the annotations of its Deployment, which would leave no room for its own.
+    if text is None:
+        by_kind["ReplicaSet"] += by_kind["Deployment"]
+    for kind, keys in sorted(by_kind.items(), reverse=text is not None):
         resource = find_kind(kind, cluster.world.server.registry)
-        fields = "" if kind in ("Pod", "ReplicaSet") else "metadata.name=web"
-        items = (await tenant.list(resource, NAMESPACE, fields=fields)).items if keys[chosen] else None
+        # The administrator stands in for the owner of the Namespace.
+        client, namespace, own = (tenant, NAMESPACE, "web") if resource.namespaced else (cluster.client, "", NAMESPACE)
+        fields = "" if kind in ("Pod", "ReplicaSet") else f"metadata.name={own}"
+        items = (await client.list(resource, namespace, fields=fields)).items if keys else None
         assert items is None or items, f"create_objects makes no {kind}"
         for name in (json.loads(item)["metadata"]["name"] for item in items or ()):
-            for key in keys[chosen]:
-                try:
-                    await tenant.patch(resource, name, {"metadata": {field: {key: text}}}, NAMESPACE)
-                    accepted += 1
-                except StatusError as error:
-                    if error.code >= 500:
-                        raise
+            for key in keys:
+                with unless_refused():
+                    await client.patch(resource, name, {"metadata": {field: {key: text}}}, namespace)
+                    accepted.add(key)
     return accepted
+
+
+@contextlib.contextmanager
+def unless_refused() -> Iterator[None]:
+    try:
+        yield
+    except StatusError as error:
+        if error.code >= 500:
+            raise
+
+
+async def fill_messages(cluster: Checked, tenant: LocalClient, text: str) -> None:
+    """Write a text into the fields of a tenant's event, and into the events and statuses that quote tenants."""
+    await tenant.patch(resources.EVENTS, "web", {"message": text}, NAMESPACE)
+    fields = {"reason": text, "action": text, "source": {"host": text}, "involvedObject": {"name": text}}
+    for field, value in fields.items():
+        with unless_refused():
+            await tenant.patch(resources.EVENTS, "web", {field: value}, NAMESPACE)
+    for kind, reason in QUOTING_EVENTS.items():
+        resource = find_kind(kind, cluster.world.server.registry)
+        metadata = json.loads((await tenant.list(resource, NAMESPACE)).items[0])["metadata"]
+        about = {"kind": kind} | {key: metadata[key] for key in ("namespace", "name", "uid")}
+        event = {"involvedObject": about, "type": "Warning", "reason": reason, "message": text}
+        await cluster.client.create(resources.EVENTS, {"metadata": {"generateName": "e"}, **event}, NAMESPACE)
+    for own in cluster.world.pods():
+        if own["metadata"]["namespace"] == NAMESPACE:
+            waiting = {"state": {"waiting": {"reason": "CreateContainerConfigError", "message": text}}}
+            containers = [status | waiting for status in own["status"].get("containerStatuses", ())]
+            patch = {"status": {"message": text, "containerStatuses": containers}}
+            await cluster.client.patch(resources.PODS, own["metadata"]["name"], patch, NAMESPACE, subresource="status")
 
 
 async def findings_outside(cluster: Checked) -> list[Finding]:
@@ -146,32 +186,40 @@ async def findings_outside(cluster: Checked) -> list[Finding]:
     return [finding for finding in findings if finding.object is None or finding.object.namespace != NAMESPACE]
 
 
-@pytest.mark.parametrize("sort", ["short", *LONG_TEXTS])
-@virtual
-async def test_no_key_changes_the_findings_of_others_or_crashes_a_controller(sort, caplog):
+async def fill_cluster(long_text: str | None) -> None:
+    """Fill every key and message with a long text, or else with each short text, and check the findings of others."""
     async with checked() as cluster:
         await cluster.deploy(replicas=1, image="absent", namespace=OTHER)
         tenant = await editor(cluster, NAMESPACE)
         uid = json.loads((await cluster.client.list(resources.PODS, OTHER)).items[0])["metadata"]["uid"]
         await create_objects(cluster, tenant, uid)
         await asyncio.sleep(30)
-        before, accepted = await findings_outside(cluster), 0
+        before, accepted = await findings_outside(cluster), set[str]()
         assert [finding.reason for finding in before] == ["ImageMissing"]
-        if sort == "short":
+        if long_text is None:
             rounds = [(slice(None), text, "annotations") for text in (*SHORT_TEXTS, uid)]
             rounds.append((slice(None), uid, "labels"))
         else:
             # An object has room for only one such text.
             most = max(map(len, keys_by_kind().values()))
-            rounds = [(slice(index, index + 1), LONG_TEXTS[sort], "annotations") for index in range(most)]
+            rounds = [(slice(index, index + 1), long_text, "annotations") for index in range(most)]
         for chosen, text, field in rounds:
-            accepted += await fill(cluster, tenant, chosen, text, field)
+            accepted |= await fill(cluster, tenant, chosen, text, field)
+            if long_text is None or chosen == rounds[-1][0]:
+                await fill_messages(cluster, tenant, text)
             await asyncio.sleep(4)
             assert await findings_outside(cluster) == before
             await cluster.why(resources.DEPLOYMENTS, "web")
-            if sort != "short":
+            if long_text is not None:
                 await fill(cluster, tenant, chosen, None, field)
-        assert accepted > sum(map(len, keys_by_kind().values()))
+        refused = {key for keys in keys_by_kind().values() for key in keys} - accepted
+        assert refused <= (VALIDATED if long_text else set())
+
+
+@pytest.mark.parametrize("sort", ["short", *LONG_TEXTS])
+@virtual
+async def test_no_key_changes_the_findings_of_others_or_crashes_a_controller(sort, caplog):
+    await fill_cluster(LONG_TEXTS.get(sort))
     assert [r.getMessage()[:200] for r in caplog.records if r.exc_info or r.levelno >= logging.ERROR] == []
 
 
@@ -180,3 +228,10 @@ def test_annotations_that_are_read_only_after_a_failure_may_hold_any_text(sort: 
     annotated = Pod(metadata=ObjectMeta(annotations=dict.fromkeys(keys_by_kind()["Pod"], LONG_TEXTS[sort])))
     assert failover._last_applied_tolerations(annotated) == set()
     assert plan.attempt_of(annotated) == plan.Attempt(0, 0)
+
+
+def test_the_parsers_of_backups_proxies_and_nodes_take_any_text() -> None:
+    assert "nginx.ingress.kubernetes.io/session-cookie-path" in [name for name, _, _ in readers()]
+    for _, length, read in readers():
+        for text in (*SHORT_TEXTS, *(text_of(shape, length) for shape in SHAPES)):
+            read(text)

@@ -13,7 +13,12 @@ from tests.integration.apiserver.api import Api
 from tests.integration.apiserver.test_authorization import N1
 
 ENTRY = {"node": "n1", "entry": "20260101-00000000"}
-REQUESTS = (("GET", {}), ("GET", ENTRY), ("GET", ENTRY | {"reader": "a", "offset": "0"}), ("DELETE", ENTRY))
+REQUESTS: list[tuple[str, dict[str, str]]] = [
+    ("GET", {}),
+    ("GET", ENTRY),
+    ("GET", ENTRY | {"reader": "a", "offset": "0"}),
+    ("DELETE", ENTRY),
+]
 
 
 async def test_neither_a_node_nor_the_administrator_of_a_namespace_may_use_the_trash(api: Api) -> None:

@@ -71,6 +71,13 @@ SUITES = (
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(
+        "tenants",
+        "CPU time grows linearly with the length of what tenants write",
+        full="python -m tests.tenants.growth",
+        smallest="python -m tests.tenants.growth --parsers-only",
+        root=False,
+    ),
+    Suite(
         "workloads",
         "the controllers under random faults",
         full="python -m tests.property.master.workloads 0 100",
@@ -170,7 +177,7 @@ SUITES = (
     ),
     Suite(
         "backup-faults",
-        "backups, restores and moves while daemons and hosts die, disks fill and the destination vanishes",
+        "backups, restores and moves while hosts die, disks fill, the destination vanishes and the store is restored",
         full="python -m tests.fault.backups --faults 200",
         smallest="python -m tests.fault.backups --faults 1 --seed 1",
         purposes=_LAB_WITH_TOOLS,

@@ -7,7 +7,9 @@ check.
 
 from __future__ import annotations
 
+import hashlib
 import ipaddress
+import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -31,6 +33,7 @@ RESTORED_GROUP_PREFIX = "kybern:restored:"
 NODE_USER_PREFIX = "system:node:"
 MASTER_USER_PREFIX = "system:kybern:master:"
 
+_CLUSTER_ID_PREFIX = "kybern:cluster:"
 _CLOCK_SKEW = timedelta(minutes=5)
 
 
@@ -64,10 +67,17 @@ class Identity:
     groups: tuple[str, ...] = ()
 
 
-def new_ca(name: str, now: datetime, *, years: int = 10) -> KeyPair:
-    """Create a self-signed CA that can only sign leaf certificates."""
+def new_ca(name: str, now: datetime, *, years: int = 10, replaces: x509.Certificate | None = None) -> KeyPair:
+    """Create a self-signed CA that can only sign leaf certificates. It inherits the `cluster_id` of `replaces`."""
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    attributes = [x509.NameAttribute(NameOID.COMMON_NAME, name)]
+    if replaces is not None:
+        attributes += [
+            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, _CLUSTER_ID_PREFIX + cluster_id(replaces)),
+            # Some TLS libraries try only the first CA with the issuer's name, so the names must differ.
+            x509.NameAttribute(NameOID.SERIAL_NUMBER, secrets.token_hex(8)),
+        ]
+    subject = x509.Name(attributes)
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     cert = (
         _builder(subject, subject, key.public_key(), now, timedelta(days=365 * years))
@@ -77,6 +87,26 @@ def new_ca(name: str, now: datetime, *, years: int = 10) -> KeyPair:
         .sign(key, hashes.SHA256())
     )
     return KeyPair(cert, key)
+
+
+def cluster_id(ca: x509.Certificate) -> str:
+    """The id that a cluster's first CA shares with all its successors: a digest of the first CA's public key.
+
+    The id tells clusters apart. It proves nothing, because any CA can claim any id.
+    """
+    for attribute in ca.subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME):
+        if (unit := _text(attribute.value)).startswith(_CLUSTER_ID_PREFIX):
+            return unit.removeprefix(_CLUSTER_ID_PREFIX)
+    key = ca.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(key).hexdigest()[:32]
+
+
+def cluster_ids(pem: bytes) -> frozenset[str]:
+    """The `cluster_id` of each CA in a PEM file; empty if the file holds no certificates."""
+    try:
+        return frozenset(map(cluster_id, x509.load_pem_x509_certificates(pem)))
+    except ValueError:
+        return frozenset()
 
 
 def issue(

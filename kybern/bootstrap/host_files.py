@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
-from cryptography import x509
 
 from kybern import atomic_file, pki
 from kybern.bootstrap import bundles
@@ -70,7 +69,7 @@ def belongs_to(folder: Path, ca: bytes, masters: Collection[str]) -> bool:
     except StartupError:
         file = existing_cluster(folder)
         return file is not None and not set(file.members.values()).isdisjoint(masters)
-    return any(own.public_key() == new.public_key() for own in trusted for new in x509.load_pem_x509_certificates(ca))
+    return not pki.cluster_ids(ca).isdisjoint(map(pki.cluster_id, trusted))
 
 
 def apply(folder: Path, plan: Plan, now: datetime, report: Report) -> None:

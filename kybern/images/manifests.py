@@ -14,6 +14,8 @@ from kybern.struct import Frozen
 IMAGES_PATH = "/kybern/v1/images"
 MISSING_PATH = f"{IMAGES_PATH}/missing"
 BLOB_PATH = f"{IMAGES_PATH}/blob"
+# With a number, an annotation of a Compose workload. It keeps the image that `kybern apply --rollback` needs.
+PREVIOUS_IMAGE = "compose.kybern.io/previous-image."
 
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"

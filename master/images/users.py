@@ -13,6 +13,7 @@ from kybern.api.resources import PODS
 from kybern.api.types.base import Object, decode
 from kybern.findings import Ref
 from kybern.images import references
+from kybern.images.manifests import PREVIOUS_IMAGE
 from kybern.images.references import Reference
 from master.storage.lookup import Lookup
 
@@ -21,8 +22,9 @@ _WORKLOADS = (
     apps.DEPLOYMENTS, apps.STATEFUL_SETS, apps.DAEMON_SETS, batch.CRON_JOBS, batch.JOBS,
     apps.REPLICA_SETS, REPLICATION_CONTROLLERS, apps.CONTROLLER_REVISIONS, PODS,
 )  # fmt: skip
-# Of containers, and of volumes of the type `image`. Quotes within a string are escaped, so annotations do not match.
-_IMAGE = re.compile(rb'"(?:image|reference)": ?"([^"\\]{1,1024})"')
+# Of containers, of volumes of the type `image`, and of a Compose project's previous apply. Quotes within a string are
+# escaped, so manifests in annotations do not match.
+_IMAGE = re.compile(rb'"(?:image|reference|%s[0-9]{1,3})": ?"([^"\\]{1,1024})"' % re.escape(PREVIOUS_IMAGE).encode())
 _BATCH = 500
 
 

@@ -14,7 +14,7 @@ from typing import Any
 from kybern.api import selectors, wellknown
 from kybern.api.helpers import replication, volume_binding
 from kybern.api.helpers.volume_binding import StorageObject
-from kybern.api.kinds.core.volumes import PROVISIONER, SELECTED_NODE, VOLUME_HOLD
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, PROVISIONER, SELECTED_NODE, VOLUME_HOLD
 from kybern.api.types import Node, Object
 from master.scheduler.pods import NodeChoice, NodeTerm, PodInfo, node_choice
 
@@ -28,6 +28,8 @@ _NO_ZONE = tuple(
 )
 # The provisioner of classes whose volumes somebody makes by hand.
 _NOBODY = "kubernetes.io/no-provisioner"
+_BUILT_IN = (PROVISIONER, replication.PROVISIONER)
+_NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]
 # Claims of one pod that wait for it. Each is compared with every free volume, on the event loop.
 MAX_UNBOUND = 128
 _UNBOUND = "pod has unbound immediate PersistentVolumeClaims"
@@ -66,7 +68,7 @@ class Need:
     claim: JsonObject
     volumes: tuple[JsonObject, ...]
     made_at: NodeChoice | None
-    # The node at which a volume is being provisioned for it, which leaves no choice.
+    # The node at which a volume is being provisioned for it or its neighbours are, which leaves no choice.
     selected: str = ""
     # The nodes on which the driver has room for it.
     room: NodeChoice = field(default_factory=NodeChoice)
@@ -235,10 +237,26 @@ class Volumes:
         if assumed is None or assumed.claim_uid != claim.uid:
             feature = replication.FEATURE if kind.provisioner == replication.PROVISIONER else ""
             matching = tuple(volume_binding.candidates(claim, free))
-            return Need(claim, matching, made_at, room=self._room(claim, kind), feature=feature)
+            node = self._node_of_neighbours(claim) if kind.provisioner in _BUILT_IN else ""
+            return Need(claim, matching, made_at, node, room=self._room(claim, kind), feature=feature)
         if assumed.volume:
             return Need(claim, tuple(v for v in free if v.name == assumed.volume), None)
         return Need(claim, (), made_at, assumed.node)
+
+    def _node_of_neighbours(self, claim: JsonObject) -> str:
+        """Where the claims that this one belongs with have their volumes, or are about to; empty if nowhere yet."""
+        for name in volume_binding.same_node_as(claim.metadata.annotations):
+            other = self.claims.get(key := (claim.namespace, name))
+            if other is None or other.deleting:
+                continue
+            assumed = self._assumed.get(key)
+            if (volume := self._volume_of(key)) is not None:
+                node = _NODE_OF({"metadata": {"annotations": volume.metadata.annotations}, "spec": volume.spec})
+            else:
+                node = other.metadata.annotations.get(SELECTED_NODE) or (assumed.node if assumed is not None else "")
+            if node:
+                return node
+        return ""
 
     def _room(self, claim: JsonObject, kind: StorageClass) -> NodeChoice:
         """Where a new volume fits, if its driver reports that; elsewhere provisioning would fail for ever."""

@@ -1,4 +1,4 @@
-"""Converts Compose files to Kubernetes manifests. Pure, except for reading the project's files.
+"""Converts Compose files to Kubernetes manifests, and applies them. The conversion only reads the project's files.
 
 | module | what |
 |---|---|
@@ -9,7 +9,9 @@
 | `naming.py` | names and labels of generated objects |
 | `service/container.py`, `service/volumes.py`, `service/workload.py` | a service's pods, and what runs them |
 | `service/networks.py` | service names and published ports |
+| `storage/`, `mounted.py` | what folders and volumes become; the record of that |
 | `converting.py` | the whole conversion |
+| `apply.py`, `applying/` | the plan, copying data, the changes, waiting, going back |
 
 Kubernetes has no counterpart of its own; the nearest is Kompose.
 """

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 
 from kybern.admin.compose import naming, notes
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Notes
 from kybern.admin.compose.project import Project, did_you_mean
-from kybern.admin.compose.service import build, container, networks, volumes, workload
+from kybern.admin.compose.service import backup_hooks, build, container, networks, volumes, workload
 from kybern.admin.compose.service.build import Build
-from kybern.admin.compose.service.pod_builder import ConvertOptions, MissingMount, PodBuilder, ProjectBuilder
+from kybern.admin.compose.service.pod_builder import ConvertOptions, PodBuilder, ProjectBuilder
+from kybern.admin.compose.storage import binds, claims, grouping
+from kybern.admin.compose.storage.model import Origin, Storage
 from kybern.document import Document
 
 HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
@@ -46,8 +49,10 @@ class ConvertedProject:
     builds: Sequence[Build] = ()
     # The services that have no workload, the refused ones included.
     left_out: frozenset[str] = frozenset()
-    # The mounts that the workloads lack. A project that has any is not applied.
-    missing: Sequence[MissingMount] = ()
+    # What each file and folder of the host has become.
+    record: Record = field(default_factory=Record)
+    # By claim, what it is filled from if it does not exist yet.
+    origins: Mapping[str, Origin] = field(default_factory=dict)
 
     def manifests(self) -> list[Document]:
         """All manifests, in the order to apply them."""
@@ -77,7 +82,11 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         else:
             pods[name] = PodBuilder(building, name, Fields(document, f"services.{name}"), awaited=name in awaited)
     builds = {name: each for name, pod in pods.items() if (each := build.read(pod)) is not None}
-    service_networks = {name: _read(pod) for name, pod in pods.items()}
+    storage = Storage()
+    service_networks = {name: _read(pod, storage) for name, pod in pods.items()}
+    record = binds.mount_all(building, storage)
+    for pod in pods.values():
+        backup_hooks.read(pod)
     refused = [name for name, pod in pods.items() if pod.refused]
     for name in refused:
         del pods[name], service_networks[name]
@@ -91,6 +100,8 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
             document = workload.build_workload(pods[name], awaited_end=name in ended)
             building.notes.leftovers(name, pods[name].fields, notes.SERVICE)
             workloads[name] = Workload(document, after, pods[name].binds)
+    claims.keep_sizes(building, storage)
+    grouping.place_together(building, [each.document for each in workloads.values()])
     shared = [*building.objects.values(), *shared]
     for document in (*shared, *(w.document for w in workloads.values())):
         _set_ownership(document, project.name, where)
@@ -105,7 +116,8 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         frozenset(volumes.external_objects(project)),
         _ordered(builds, order),
         frozenset(project.services.keys() - pods.keys()),
-        [mount for pod in pods.values() for mount in pod.missing],
+        record,
+        storage.origins,
     )
 
 
@@ -189,12 +201,12 @@ def _ordered(builds: Mapping[str, Build], order: Sequence[str]) -> list[Build]:
     return list(result.values())
 
 
-def _read(pod: PodBuilder) -> networks.Network:
+def _read(pod: PodBuilder, storage: Storage) -> networks.Network:
     """Read all fields that affect the pod."""
     pod.fields.take("depends_on")
     container.read(pod)
     container.read_pod_settings(pod)
-    volumes.read(pod)
+    volumes.read(pod, storage)
     return networks.read(pod)
 
 

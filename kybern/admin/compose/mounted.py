@@ -1,25 +1,131 @@
-"""What the services of a project mount in the cluster, so that an apply does not take their data away. Pure."""
+"""What a project's files and folders have become in the cluster, so that every later apply treats them alike. Pure."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
+from pathlib import Path
 from typing import Any
+
+import msgspec
+
+from kybern.api.wellknown import LABEL_HOSTNAME
+
+# The names of the objects that hold a copy of configuration or code begin with this.
+COPY_PREFIX = "files-"
+
+
+class Kind(StrEnum):
+    """What a file or folder of the host becomes."""
+
+    # A claim, which is filled once.
+    DATA = "data"
+    # A read-only copy, which follows each apply.
+    FILES = "files"
+    # A path of one node.
+    NODE = "node"
+    SKIPPED = "skipped"
+
+
+class Location(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """Where the files of a mount are."""
+
+    kind: Kind
+    claim: str = ""
+    node: str = ""
+    # The path within the claim, or on the node.
+    path: str = ""
+    # The `type` of a hostPath volume.
+    path_type: str = ""
+
+    def __str__(self) -> str:
+        return {
+            Kind.DATA: f"the volume {self.claim}/{self.path}".rstrip("/"),
+            Kind.FILES: "a read-only copy",
+            Kind.NODE: f"{self.node}:{self.path}",
+            Kind.SKIPPED: "nothing",
+        }[self.kind]
+
+    def is_left_for(self, other: Location) -> bool:
+        """Whether a service would lose sight of its data if it got `other` instead."""
+        same = (self.claim, self.node, self.path) == (other.claim, other.node, other.path)
+        return self.kind in (Kind.DATA, Kind.NODE) and not same
+
+
+class Entry(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """What an apply has decided for one file or folder."""
+
+    # The result of `spellings`.
+    paths: tuple[str, ...]
+    location: Location
+    # Whether the user has made the decision with an option.
+    chosen: bool = False
+    # Whether a service mounted the path without `:ro`.
+    writable: bool = False
+    is_file: bool = False
+
+
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The decisions of a project's applies. A ConfigMap holds them."""
+
+    entries: tuple[Entry, ...] = ()
+    # The claims that had data to be copied. An apply from a computer without that data must not create them empty.
+    filled: tuple[str, ...] = ()
+
+    def find(self, paths: tuple[str, ...]) -> Entry | None:
+        """The entry that has one of these spellings, preferring the earlier ones."""
+        return next((entry for path in paths for entry in self.entries if path in entry.paths), None)
+
+    def updated(self, newer: Record) -> Record:
+        """Both records in one. Entries that `newer` lacks stay, because they may belong to another profile."""
+        entries = {entry.paths: entry for entry in (*self.entries, *newer.entries)}
+        return Record(tuple(entries.values()), tuple(sorted({*self.filled, *newer.filled})))
 
 
 @dataclass(frozen=True)
 class Mounted:
     """A project's storage before an apply. It is empty when the cluster is not asked."""
 
-    # The claims of the namespace that belong to no other project.
-    claims: frozenset[str] = frozenset()
-    # The result of `claims_by_target` for each service.
-    services: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    # The sizes of the namespace's claims that belong to no other project, by name.
+    claims: Mapping[str, str] = field(default_factory=dict)
+    # By service and mount path, what the workloads mount now.
+    services: Mapping[str, Mapping[str, Location]] = field(default_factory=dict)
+    record: Record = field(default_factory=Record)
+    # Whether no apply has recorded anything for the project.
+    is_unrecorded: bool = True
 
 
-def claims_by_target(workload: Mapping[str, Any]) -> dict[str, str]:
-    """The claim at each mount path of a workload. The name is empty where another kind of volume is mounted."""
+def spellings(path: Path, folder: Path) -> tuple[str, ...]:
+    """A path from the project's folder, from the home folder and from the root.
+
+    Whichever way the file names the path, one of these is the same on a colleague's computer.
+    """
+    home = os.path.expanduser("~")  # noqa: PTH111 - Path.home fails for a user without a home
+    from_home = [f"~/{path.relative_to(home)}"] if path.is_relative_to(home) else []
+    return (os.path.relpath(path, folder), *from_home, str(path))
+
+
+def locations_of(workload: Mapping[str, Any]) -> dict[str, dict[str, Location]]:
+    """By container and mount path, the claims, folders of a node and copies that a workload mounts."""
     pod = workload["spec"]["template"]["spec"]
-    claims = {v["name"]: v.get("persistentVolumeClaim", {}).get("claimName", "") for v in pod.get("volumes") or ()}
-    mounts = (mount for container in pod["containers"] for mount in container.get("volumeMounts") or ())
-    return {mount["mountPath"]: claims.get(mount["name"], "") for mount in mounts}
+    volumes = {volume["name"]: volume for volume in pod.get("volumes") or ()}
+    node = (pod.get("nodeSelector") or {}).get(LABEL_HOSTNAME, "")
+    return {
+        container["name"]: {
+            mount["mountPath"]: location
+            for mount in container.get("volumeMounts") or ()
+            if (location := _location(volumes.get(mount["name"], {}), mount, node)) is not None
+        }
+        for container in (*pod.get("initContainers", ()), *pod["containers"])
+    }
+
+
+def _location(volume: Mapping[str, Any], mount: Mapping[str, Any], node: str) -> Location | None:
+    if host := volume.get("hostPath"):
+        return Location(Kind.NODE, node=node, path=host["path"], path_type=host.get("type", ""))
+    claim = volume.get("persistentVolumeClaim")
+    if claim and not (claim.get("readOnly") and claim["claimName"].startswith(COPY_PREFIX)):
+        return Location(Kind.DATA, claim=claim["claimName"], path=mount.get("subPath", ""))
+    return Location(Kind.FILES) if claim or "configMap" in volume or "secret" in volume else None

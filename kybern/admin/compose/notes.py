@@ -2,14 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum
 
 import msgspec
 
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.project import did_you_mean
+from kybern.errors import UserError
+
+
+class Weight(IntEnum):
+    """How serious a note is, the most serious first."""
+
+    # The project is not applied.
+    BLOCKS = 0
+    # Where data is, or that it is at risk.
+    DATA = 1
+    # The service behaves differently than it does in Compose.
+    DIFFERENCE = 2
+    # The service behaves as it does in Compose, or the field is about Docker's own housekeeping.
+    REMARK = 3
 
 
 class Note(msgspec.Struct, frozen=True):
@@ -18,14 +33,47 @@ class Note(msgspec.Struct, frozen=True):
     service: str
     field: str
     text: str
-    # A remark: the service behaves as it does in Compose, or the field is about Docker's own housekeeping.
-    harmless: bool = False
+    weight: Weight = Weight.DIFFERENCE
+
+    @property
+    def harmless(self) -> bool:
+        """Whether the note passes --strict."""
+        return self.weight in (Weight.DATA, Weight.REMARK)
 
 
 class Remark(str):
     """An explanation that makes a harmless note."""
 
     __slots__ = ()
+
+
+class DataNote(str):
+    """An explanation of what happens to data."""
+
+    __slots__ = ()
+
+
+class Blocker(str):
+    """An explanation of why a service must not run."""
+
+    __slots__ = ()
+
+
+_WEIGHTS: Mapping[type[str], Weight] = {Remark: Weight.REMARK, DataNote: Weight.DATA, Blocker: Weight.BLOCKS}
+
+
+class BlockedError(UserError):
+    """The project cannot be applied. `notes` has the reasons, among all other notes."""
+
+    def __init__(self, notes: Sequence[Note]) -> None:
+        super().__init__("nothing was changed, because not everything can be converted or applied")
+        self.notes = notes
+
+
+def require_no_blockers(notes: Sequence[Note], *, strict: bool) -> None:
+    """Raise BlockedError if a note blocks the project. With `strict`, every difference does."""
+    if any(note.weight is Weight.BLOCKS or (strict and not note.harmless) for note in notes):
+        raise BlockedError(notes)
 
 
 @dataclass
@@ -36,7 +84,7 @@ class Notes:
 
     def add(self, service: str, name: str, text: str) -> None:
         """Add a note about a field."""
-        note = Note(service, name, str(text), isinstance(text, Remark))
+        note = Note(service, name, str(text), _WEIGHTS.get(type(text), Weight.DIFFERENCE))
         if note not in self.entries:
             self.entries.append(note)
 
@@ -64,7 +112,7 @@ READ = (
 _HOST = "pods cannot change this host setting"
 # Known service fields with no equivalent. An empty string means no note is needed.
 SERVICE: Mapping[str, str] = {
-    "attach": Remark("`kubectl logs` shows the output"),
+    "attach": Remark("`kybern logs` shows the output"),
     "develop": Remark("no files are watched; apply again to build and roll out a change"),
     "scale": "",
     "profiles": "",
@@ -98,5 +146,5 @@ SERVICE: Mapping[str, str] = {
     "ulimits": "set them in the configuration of the nodes' container runtime",
     "use_api_socket": "containers have no Docker socket here; give them a ServiceAccount",
     "uts": _HOST,
-    "volume_driver": "name a storage class: `driver_opts: {storage_class: NAME}` of the volume",
+    "volume_driver": "name a storage class: `x-kybern: {class: NAME}` of the volume",
 }

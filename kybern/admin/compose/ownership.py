@@ -10,6 +10,10 @@ from kybern.api.errors import StatusError
 from kybern.client.objects import ObjectsClient
 
 Document = Mapping[str, Any]
+# This label marks objects that stand for nothing in the file: a copy of mounted files, or the apply's own records.
+ROLE = "compose.kybern.io/role"
+COPY = "copy"
+RECORD = "record"
 # What the cluster puts into every namespace, and kinds that hold nothing of their own.
 _AUTOMATIC = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")}
 _DERIVED_GROUPS = ("events.k8s.io", "metrics.k8s.io")
@@ -18,6 +22,11 @@ _DERIVED_GROUPS = ("events.k8s.io", "metrics.k8s.io")
 def field_manager(project: str) -> str:
     """Each project has its own, so that one cannot take another's objects by accident."""
     return f"kybern-compose-{project}"
+
+
+def role_of(document: Document) -> str:
+    """The value of an object's label `ROLE`; empty if it has none."""
+    return str((document["metadata"].get("labels") or {}).get(ROLE, ""))
 
 
 def is_labelled(document: Document, project: str) -> bool:

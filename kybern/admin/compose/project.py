@@ -80,7 +80,7 @@ def load(asked: LoadOptions) -> Project:
     profiles = {name: [str(p) for p in service.get("profiles") or ()] for name, service in services.items()}
     inactive = {n: p for n, p in profiles.items() if p and "*" not in active_profiles and not active_profiles & set(p)}
     return Project(
-        name=_project_name(asked.name or name_variable or document.get("name") or folder.name),
+        name=normal_name(asked.name or name_variable or document.get("name") or folder.name),
         services={n: s for n, s in services.items() if n not in inactive},
         folder=folder,
         **{part: document.get(part) or {} for part in _SECTIONS[1:]},
@@ -127,7 +127,7 @@ def _environment(folder: Path, options: LoadOptions) -> dict[str, str]:
     return {**values, **shell_variables}
 
 
-def _project_name(name: str) -> str:
+def normal_name(name: str) -> str:
     """The project name, reduced to lower-case letters, digits and hyphens."""
     label = re.sub(r"[^a-z0-9-]+", "-", str(name).lower()).strip("-")[:63].rstrip("-")
     if not label:

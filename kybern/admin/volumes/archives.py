@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 import zlib
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
@@ -51,6 +51,24 @@ def pieces(source: str, warn: Callable[[str], None]) -> Generator[bytes, None, N
         raise UserError(f"{source} is not a tar archive", _NOT_TAR)
 
 
+def packed(path: Path, warn: Callable[[str], None]) -> Generator[bytes, None, None]:
+    """As `pieces`, but a file is put into an archive under its name, whatever the file holds."""
+    with _packed(path, warn) as stream:
+        yield from iter(lambda: stream.read(PIECE_BYTES), b"")
+
+
+def in_pieces(parts: Iterable[bytes]) -> Iterator[bytes]:
+    """An archive that comes in parts of any size, as the pieces that an import sends."""
+    pending = bytearray()
+    for part in parts:
+        pending += part
+        while len(pending) >= PIECE_BYTES:
+            yield bytes(pending[:PIECE_BYTES])
+            del pending[:PIECE_BYTES]
+    if pending:
+        yield bytes(pending)
+
+
 def _is_tar(data: bytes) -> bool:
     """Whether it begins with a header whose checksum is right, which no other kind of file does."""
     recorded = data[148:156].strip(b" \0")
@@ -67,11 +85,12 @@ def _decompressed(file: io.BufferedReader) -> io.BufferedIOBase:
 
 
 @contextlib.contextmanager
-def _packed(directory: Path, warn: Callable[[str], None]) -> Iterator[IO[bytes]]:
+def _packed(path: Path, warn: Callable[[str], None]) -> Iterator[IO[bytes]]:
     """GNU tar's output. Unlike Python's tarfile it keeps holes and attributes, and notices files that change."""
+    directory, members = (path, ["."]) if path.is_dir() else (path.parent, ["--dereference", f"./{path.name}"])
     with tempfile.TemporaryFile() as said:
         try:
-            tar = subprocess.Popen([*PACK, "."], cwd=directory, stdout=subprocess.PIPE, stderr=said)
+            tar = subprocess.Popen([*PACK, *members], cwd=directory, stdout=subprocess.PIPE, stderr=said)
         except FileNotFoundError:
             raise UserError("importing a directory needs the program tar", "install it, or name a tar file") from None
         # Leaving this closes the pipe, which ends a tar that has more to write.
@@ -81,6 +100,6 @@ def _packed(directory: Path, warn: Callable[[str], None]) -> Iterator[IO[bytes]]
         lines = said.read(1 << 16).decode(errors="replace").splitlines()[:5]
     if tar.returncode != 0:
         hint = "stop whatever writes to it, and run this as a user who may read all of it"
-        raise UserError(f"cannot read all of {directory}: {'; '.join(lines)}", hint)
+        raise UserError(f"cannot read all of {path}: {'; '.join(lines)}", hint)
     for line in lines:
         warn(line)

@@ -7,7 +7,7 @@ import contextlib
 import functools
 import secrets
 import threading
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
@@ -26,6 +26,8 @@ from kybern.document import Document
 from kybern.errors import UserError
 
 T = TypeVar("T")
+# Gets the bytes of an archive that the node has taken so far.
+Progress = Callable[[int], object]
 
 _POLL_INTERVAL = 0.5
 # Several nodes may be asked in turn.
@@ -46,10 +48,12 @@ class _ApiUnavailableError(UserError):
 class VolumeRequests:
     """The claims of one namespace. Methods raise UserError, and StatusError when the API refuses."""
 
-    def __init__(self, api: ObjectsClient, namespace: str, tell: Callable[[str], None]) -> None:
+    def __init__(self, api: ObjectsClient, namespace: str, tell: Callable[[str], None], *, manager: str = "") -> None:
+        """`manager` is the field manager of the claims that are created."""
         self.api = api
         self.namespace = namespace
         self._tell = tell
+        self._manager = manager
 
     async def backups(self) -> list[Backup]:
         """The namespace's backups, oldest first."""
@@ -139,6 +143,7 @@ class VolumeRequests:
         wanted: Mapping[str, Mapping[str, Any]],
         documents: Mapping[str, Document] | None = None,
         archive: Iterator[bytes] | None = None,
+        progress: Progress = lambda _: None,
     ) -> dict[str, Result]:
         """As `run`, for claims that change together or not at all. `wanted` has the fields of each one's request.
 
@@ -156,7 +161,7 @@ class VolumeRequests:
                 # Noted first: the write may arrive although its answer does not.
                 made[name] = Request(claim_uid="", **shared, **fields)
                 await self._submit(name, made[name], (documents or {}).get(name))
-            results = await self._follow(made, archive)
+            results = await self._follow(made, archive, progress)
         except _ApiUnavailableError:
             raise
         except (UserError, StatusError, asyncio.CancelledError):
@@ -167,6 +172,17 @@ class VolumeRequests:
         with contextlib.suppress(StatusError):
             await self._discard(made)
         return results
+
+    async def settle(self, name: str, seconds: float) -> None:
+        """Wait until a claim that another command has created has its data or is gone. That command may have died."""
+        deadline = asyncio.get_running_loop().time() + seconds
+        while (claim := await self.find(name)) is not None and PROVISIONAL in claim.metadata.annotations:
+            if asyncio.get_running_loop().time() > deadline:
+                self._check_idle(claim)
+                raise UserError(f"claim {name} still waits for its data", f"kybern why pvc/{name} -n {self.namespace}")
+            with contextlib.suppress(StatusError):
+                await self._discard([name])
+            await asyncio.sleep(_POLL_INTERVAL)
 
     def _check_idle(self, claim: StorageObject | None) -> None:
         if claim is not None and (other := volume_transfers.request_of(claim.metadata.annotations)) is not None:
@@ -195,7 +211,8 @@ class VolumeRequests:
         hold = f"it waits for its {request.action}"
         values = {REQUEST: volume_backups.encode(request), PROVISIONAL: "true", VOLUME_HOLD: hold}
         body = {**document, "metadata": {**meta, "annotations": {**meta.get("annotations", {}), **values}}}
-        await self.api.ask("POST", path(PERSISTENT_VOLUME_CLAIMS, self.namespace), {}, msgspec.json.encode(body))
+        query = {"fieldManager": self._manager} if self._manager else {}
+        await self.api.ask("POST", path(PERSISTENT_VOLUME_CLAIMS, self.namespace), query, msgspec.json.encode(body))
         self._tell(f"{meta['name']}: created the claim")
 
     async def _annotate(self, claim: StorageObject, value: str | None) -> None:
@@ -222,7 +239,7 @@ class VolumeRequests:
             elif await self.find(name) is not None:
                 self._tell(f"{name}: cancelled")
 
-    async def _discard(self, made: Mapping[str, Request]) -> None:
+    async def _discard(self, made: Iterable[str]) -> None:
         """Delete the claims that were created for nothing. The cluster does that too, but later."""
         for name in made:
             claim = await self.find(name)
@@ -239,7 +256,9 @@ class VolumeRequests:
             await self.api.ask("DELETE", where, {}, msgspec.json.encode(options))
             self._tell(f"{name}: removed the claim again")
 
-    async def _follow(self, made: Mapping[str, Request], archive: Iterator[bytes] | None) -> dict[str, Result]:
+    async def _follow(
+        self, made: Mapping[str, Request], archive: Iterator[bytes] | None, progress: Progress
+    ) -> dict[str, Result]:
         now = asyncio.get_running_loop().time
         began, told, results = now(), dict.fromkeys(made, ""), dict[str, Result]()
         while len(results) < len(made):
@@ -259,7 +278,7 @@ class VolumeRequests:
                     told[name] = message
                     self._tell(f"{name}: {message}")
                 if archive is not None and message == volume_transfers.RECEIVING:
-                    await self._upload(name, request, archive)
+                    await self._upload(name, request, archive, progress)
                     archive = None
         return {name: results[name] for name in made}
 
@@ -278,7 +297,7 @@ class VolumeRequests:
                     raise _ApiUnavailableError(error.message, hint) from error
             await asyncio.sleep(_POLL_INTERVAL)
 
-    async def _upload(self, name: str, request: Request, archive: Iterator[bytes]) -> None:
+    async def _upload(self, name: str, request: Request, archive: Iterator[bytes], progress: Progress) -> None:
         """Send an archive. If the import ends first, its result says why."""
         offset, last, reading = 0, False, _in_background(archive)
         while not last:
@@ -299,6 +318,7 @@ class VolumeRequests:
                     raise
                 return
             offset += len(data)
+            progress(offset)
 
 
 def _in_background(pieces: Iterator[bytes]) -> asyncio.Future[bytes]:

@@ -10,6 +10,9 @@ from kybern.api.types import Object
 
 BIND_COMPLETED = "pv.kubernetes.io/bind-completed"
 BOUND_BY_CONTROLLER = "pv.kubernetes.io/bound-by-controller"
+# On a claim: other claims of its namespace, separated by commas. A built-in class makes its volume where theirs are.
+SAME_NODE_AS = "kybern.io/same-node-as"
+_MAX_SAME_NODE = 128
 
 
 class StorageObject(Object):
@@ -38,6 +41,11 @@ def requested(claim: StorageObject) -> int:
 def class_of(item: StorageObject) -> str:
     """The storage class. Defaulting copies the older annotation into the field, which quotas count by."""
     return str(item.spec.get("storageClassName") or "")
+
+
+def same_node_as(annotations: Mapping[str, str]) -> list[str]:
+    """The names in a claim's annotation `SAME_NODE_AS`."""
+    return [name for name in annotations.get(SAME_NODE_AS, "").split(",", _MAX_SAME_NODE)[:_MAX_SAME_NODE] if name]
 
 
 def attributes_classes(spec: Mapping[str, Any], status: Mapping[str, Any]) -> set[str]:

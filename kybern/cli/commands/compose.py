@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -12,6 +15,7 @@ import typer
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
+from kybern.client.kubeconfig import default_files
 from kybern.errors import UserError
 
 ComposeOption = Annotated[
@@ -36,9 +40,10 @@ def apply(
     namespace: TargetNamespaceOption = "",
     profile: ProfileOption = None,
     env_file: EnvFileOption = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the manifests; change nothing.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change; change nothing.")] = False,
     output: Annotated[
-        Literal["table", "yaml", "json"], typer.Option("--output", "-o", help="yaml and json imply --dry-run.")
+        Literal["table", "yaml", "json"],
+        typer.Option("--output", "-o", help="yaml and json print the manifests, and change nothing."),
     ] = "table",
     prune: Annotated[
         bool, typer.Option("--prune", "--remove-orphans", help="Remove services that are no longer in the file.")
@@ -50,8 +55,22 @@ def apply(
         bool, typer.Option("--force-conflicts", help="Overwrite fields that others have changed.")
     ] = False,
     wait: Annotated[
-        float, typer.Option("--timeout", help="Seconds to wait for a service that others depend on.")
-    ] = 300.0,
+        bool, typer.Option("--wait", help="Wait until every service runs and is healthy; fail with the cause if not.")
+    ] = False,
+    timeout: Annotated[float, typer.Option("--timeout", min=0, help="Seconds that each wait may take.")] = 300.0,
+    rollback: Annotated[
+        bool, typer.Option("--rollback", help="Return to the previous apply, with its images and files.")
+    ] = False,
+    all_notes: Annotated[bool, typer.Option("--all-notes", help="Show the notes that exceed one screen too.")] = False,
+    mount: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--mount",
+            metavar="PATH=WHAT",
+            help="What a mounted path becomes: `data`, a volume; `files`, a copy at each apply; or `NODE:/PATH`.",
+        ),
+    ] = None,
+    no_data: Annotated[bool, typer.Option("--no-data", help="Start new volumes without this computer's data.")] = False,
     folders_on: Annotated[
         str, typer.Option("--host-folders-on", metavar="NODE", help="The node that has the bind-mounted folders.")
     ] = "",
@@ -67,49 +86,54 @@ def apply(
     kubeconfig: KubeconfigOption = None,
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Run a Compose file on the cluster, and report what could not be converted.
+    """Run a Compose file on the cluster, with its data, and report what could not be converted.
 
     Services become Deployments, StatefulSets or Jobs, and keep their DNS names. Those with `build:` are built
-    with the local Docker and pushed into the cluster. Applying a file again updates only what has changed.
+    with the local Docker and pushed into the cluster. Data folders and Docker's volumes are copied once, so stop the
+    project first. Applying a file again updates only what has changed.
 
-    kybern apply --compose compose.yaml · kybern apply --compose . -o yaml > manifests.yaml
+    kybern apply --compose . --wait · kybern apply --compose . --rollback · kybern apply --compose . -o yaml
     """
     # Imported here because it takes half a second.
-    from kybern.admin.compose import building  # noqa: PLC0415
-    from kybern.admin.compose.apply import Applier, ApplyOptions, read_mounted, require_mounts  # noqa: PLC0415
+    from kybern.admin.compose import building, exporting  # noqa: PLC0415
+    from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415
     from kybern.admin.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415
 
+    options = ApplyOptions(prune, force_conflicts, timeout, strict, dry_run, wait, with_data=not no_data)
+    terminal = compose_project.TerminalOutput(all_notes=all_notes)
+
+    def run(name: str, work: Callable[[Applier], Awaitable[None]]) -> None:
+        access = load_access(kubeconfig, context, folder)
+        with compose_project.user_errors(all_notes=all_notes), closing(terminal):
+            compose_project.run_with_client(access, name, namespace, lambda c: work(Applier(c, options, terminal)))
+
+    if rollback:
+        if output != "table" or mount or skip_mount or folders_on:
+            raise UserError("--rollback repeats an earlier apply, so it takes neither -o nor options for mounts")
+        run(compose_project.project_name(compose, project_name, env_file), Applier.roll_back)
+        return
     project = compose_project.load_project(compose, project_name, profile, env_file)
-    printing = dry_run or output != "table"
+    settings = ConvertOptions(
+        folders_on=folders_on,
+        volume_size=volume_size,
+        skipped=frozenset(absolute_path(path, project.folder) for path in skip_mount or ()),
+        chosen=compose_project.mount_choices(mount or (), project.folder),
+    )
+    has_cluster = (
+        kubeconfig or context or any(os.access(f, os.R_OK) for f in default_files(folder / "admin.kubeconfig"))
+    )
+    if output != "table" or (dry_run and not has_cluster):
+        with compose_project.user_errors(all_notes=True):
+            exported = exporting.export(project, settings, namespace, strict=strict, with_data=not no_data)
+        typer.echo(compose_project.format_manifests(exported, "json" if output == "json" else "yaml"), nl=False)
+        compose_project.TerminalOutput(all_notes=True).notes(exported.notes)
+        return
     # A host without Docker can still apply a file that names every image.
     named = all(service.get("image") for service in project.services.values())
-    build = not no_build and not printing and (building.has_docker() or not named)
-    skipped = frozenset(absolute_path(path, project.folder) for path in skip_mount or ())
-    settings = ConvertOptions(folders_on, volume_size, build, skipped)
-    converted = compose_project.convert_project(project, settings, namespace)
-    if not printing and any(workload.binds for workload in converted.workloads):
-        read = partial(read_mounted, project=converted.project, namespace=converted.namespace)
-        mounted = compose_project.run_with_client(load_access(kubeconfig, context, folder), "reading the volumes", read)
-        converted = compose_project.convert_project(project, replace(settings, mounted=mounted), namespace)
-    notes = compose_project.format_notes(converted.notes)
-    if (strict and not all(note.harmless for note in converted.notes)) or (converted.refused and not printing):
-        raise UserError(f"nothing was changed, because not everything can be converted\n{notes}")
-    if printing:
-        typer.echo(compose_project.format_manifests(converted, "json" if output == "json" else "yaml"), nl=False)
-    else:
-        options = ApplyOptions(prune=prune, force=force_conflicts, timeout=wait)
-        access = load_access(kubeconfig, context, folder)
-        if converted.builds:
-            # The applier checks this too, but only after the builds, which may take minutes.
-            require_mounts(converted)
-        building.build_images(converted.builds, typer.echo)
-        compose_project.run_with_client(
-            access, f"applying {converted.project}", Applier(converted, options, typer.echo)
-        )
-    if notes:
-        typer.echo(notes, err=True)
+    settings = replace(settings, build=not no_build and (building.has_docker() or not named))
+    run(project.name, lambda applier: applier.apply(project, settings, namespace))
 
 
 def delete(
@@ -125,7 +149,7 @@ def delete(
 
     kybern delete --compose compose.yaml · kybern delete --project-name shop --volumes
     """
-    from kybern.admin.compose.apply import delete_project  # noqa: PLC0415
+    from kybern.admin.compose.applying.deleting import delete_project  # noqa: PLC0415
     from kybern.admin.compose.service.volumes import external_objects  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415 - as above
 
@@ -133,11 +157,6 @@ def delete(
     name = project_name if project is None else project.name
     external = set() if project is None else external_objects(project)
     access = load_access(kubeconfig, context, folder)
-
-    compose_project.run_with_client(
-        access,
-        f"removing {name}",
-        lambda client: delete_project(
-            client, name, namespace or name, volumes=volumes, report=typer.echo, external=external
-        ),
-    )
+    remove = partial(delete_project, volumes=volumes, report=typer.echo, external=external)
+    with compose_project.user_errors():
+        compose_project.run_with_client(access, name, namespace, remove)

@@ -1,28 +1,46 @@
-"""Loads Compose projects, and prints their manifests and conversion notes."""
+"""Loads Compose projects, and prints their manifests, their notes and the steps of an apply."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import os
-from collections.abc import Awaitable, Callable, Sequence
-from itertools import groupby
+import posixpath
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Literal, TypeVar
 
-from kybern.admin.compose.converting import ConvertedProject, convert
+import typer
+
+from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.applying.rollout import RolloutError
+from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.notes import Note
-from kybern.admin.compose.project import LoadOptions, Project, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.loader.short_syntax import absolute_path
+from kybern.admin.compose.mounted import Kind
+from kybern.admin.compose.notes import BlockedError, Note, Weight
+from kybern.admin.compose.project import LoadOptions, Project, load, normal_name
 from kybern.api.errors import StatusError
-from kybern.cli.util.console import run_with_spinner
+from kybern.api.syntax import names
+from kybern.cli.util.progress import ProgressLine
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 from kybern.formats import manifest_yaml
-from kybern.formatting import printable
+from kybern.formatting import count, printable, several
 
 T = TypeVar("T")
+
+_SCREEN_ROWS = 20
+_SCREEN_COLUMNS = 120
+_MAX_NAMED_SERVICES = 5
+_HEADINGS = {
+    Weight.BLOCKS: "In the way:",
+    Weight.DATA: "Data:",
+    Weight.DIFFERENCE: "Not taken over as it is:",
+    Weight.REMARK: "Remarks:",
+}
 
 
 def load_project(
@@ -37,41 +55,81 @@ def load_project(
         raise UserError(
             "name a Compose file: --compose FILE", "apply Kubernetes manifests with `kubectl apply -f FILE`"
         )
-    try:
+    with user_errors():
         return load(LoadOptions(compose, os.environ, name, profiles or (), env_files or ()))
-    except ComposeError as error:
-        raise UserError(str(error), error.hint) from error
 
 
-def convert_project(project: Project, options: ConvertOptions, namespace: str) -> ConvertedProject:
-    """Its manifests.
-
-    Raises:
-        UserError: naming the field that breaks a rule.
-    """
-    try:
-        return convert(project, options, namespace)
-    except ComposeError as error:
-        raise UserError(str(error), error.hint) from error
+def project_name(compose: Sequence[Path] | None, name: str, env_files: Sequence[Path] | None = None) -> str:
+    """The name of the selected project. Its files are read only if it is not given. Raises UserError."""
+    with user_errors():
+        return normal_name(name) if name else load_project(compose, "", ["*"], env_files).name
 
 
-def run_with_client(access: Access, title: str, work: Callable[[ObjectsClient], Awaitable[T]]) -> T:
-    """Run an API operation, with a progress message if it is slow.
+def mount_choices(words: Sequence[str], folder: Path) -> dict[str, str]:
+    """The values of --mount, by absolute path.
 
     Raises:
-        UserError: when the API refuses, or cannot be reached.
+        UserError: when one has another form.
     """
+    choices = {}
+    for word in words:
+        path, _, choice = word.rpartition("=")
+        node, _, on_node = choice.partition(":")
+        if not path or not (
+            choice in (Kind.DATA, Kind.FILES) or (on_node.startswith("/") and not names.subdomain(node))
+        ):
+            raise UserError(f"--mount must be PATH=data, PATH=files or PATH=NODE:/PATH, not {word!r}")
+        choices[absolute_path(path, folder)] = f"{node}:{posixpath.normpath(on_node)}" if on_node else choice
+    return choices
 
-    async def act() -> T:
-        async with ObjectsClient(access) as client:
-            return await work(client)
 
+@contextlib.contextmanager
+def user_errors(*, all_notes: bool = False) -> Iterator[None]:
+    """Turn what the conversion, the apply and the API raise into errors that say all there is to know."""
     try:
-        return run_with_spinner(title, act())
+        yield
+    except ComposeError as error:
+        raise UserError(str(error), error.hint) from error
+    except BlockedError as error:
+        raise UserError(f"{error}\n{format_notes(error.notes, complete=all_notes)}") from error
+    except RolloutError as error:
+        from kybern.cli.util.findings import finding_lines  # noqa: PLC0415 - slow, and needed only after a failure
+
+        cause = finding_lines(error.finding, "Cause: ") if error.finding is not None else ()
+        raise UserError("\n".join([str(error), *cause]), error.hint) from error
     except KubeconfigError as error:
         raise UserError(str(error)) from error
     except StatusError as error:
         raise UserError(error.message or f"the API answers with {error.code}") from error
+
+
+def run_with_client(access: Access, project: str, namespace: str, work: Callable[[ProjectClient], Awaitable[T]]) -> T:
+    """Do something with a project. Without a namespace, it is in its own."""
+
+    async def act() -> T:
+        async with ObjectsClient(access) as api:
+            return await work(ProjectClient(api, project, namespace or project))
+
+    return asyncio.run(act())
+
+
+class TerminalOutput(ProgressLine):
+    """Prints the steps of an apply to standard output, and its notes to standard error."""
+
+    def __init__(self, *, all_notes: bool) -> None:
+        super().__init__()
+        self._all_notes = all_notes
+
+    def line(self, text: str) -> None:
+        """Print a step."""
+        self.close()
+        typer.echo(printable(text))
+
+    def notes(self, notes: Sequence[Note]) -> None:
+        """Print notes, if there are any."""
+        if notes:
+            self.close()
+            typer.echo(format_notes(notes, complete=self._all_notes), err=True)
 
 
 def format_manifests(converted: ConvertedProject, form: Literal["yaml", "json"]) -> str:
@@ -82,15 +140,21 @@ def format_manifests(converted: ConvertedProject, form: Literal["yaml", "json"])
     return manifest_yaml.dump(manifests)
 
 
-def format_notes(notes: Sequence[Note]) -> str:
-    """What could not be converted, service by service."""
-    differences = _note_lines("Not taken over as it is:", [note for note in notes if not note.harmless])
-    return "\n".join([*differences, *_note_lines("Remarks:", [note for note in notes if note.harmless])])
+def format_notes(notes: Sequence[Note], *, complete: bool = True) -> str:
+    """The notes, the most serious first, each once for all of its services.
 
-
-def _note_lines(title: str, notes: Sequence[Note]) -> list[str]:
-    lines = [title] if notes else []
-    for service, group in groupby(sorted(notes, key=lambda n: n.service), key=lambda n: n.service):
-        lines.append(f"  {printable(service) or 'the whole project'}")
-        lines += [f"    {printable(note.field)}: {printable(note.text)}" for note in group]
-    return lines
+    Unless `complete`, only those that block may go beyond one screen.
+    """
+    services: dict[tuple[Weight, str, str], list[str]] = {}
+    for note in sorted(notes, key=lambda note: (note.weight, note.service)):
+        services.setdefault((note.weight, note.field, note.text), []).append(note.service)
+    lines: list[str] = []
+    for shown, ((weight, field, text), named) in enumerate(services.items()):
+        rows = sum(len(line) // _SCREEN_COLUMNS + 1 for line in lines)
+        if rows >= _SCREEN_ROWS and weight is not Weight.BLOCKS and not complete:
+            return "\n".join([*lines, f"--all-notes shows {count(len(services) - shown, 'more note')}."])
+        if _HEADINGS[weight] not in lines:
+            lines.append(_HEADINGS[weight])
+        who = ", ".join(named) if complete else several(named, _MAX_NAMED_SERVICES)
+        lines.append(printable("  " + ": ".join(filter(None, (who, field, text)))))
+    return "\n".join(lines)

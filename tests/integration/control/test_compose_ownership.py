@@ -3,66 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import Applier, ApplyOptions, delete_project, read_mounted
-from kybern.admin.compose.converting import convert
-from kybern.admin.compose.mounted import claims_by_target
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.apply import ApplyOptions
+from kybern.admin.compose.applying.rollout import Rollout
 from kybern.api import resources
-from kybern.api.errors import StatusError
 from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.batch import JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.api.resources import Resource
-from kybern.client.kubeconfig import read_access
-from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
-from tests.integration.control.served import ServedWorld, serving
-from tests.integration.rest.serving import serve
+from tests.integration.control.compose_shop import Shop, open_shop
 
 CLAIMS = PERSISTENT_VOLUME_CLAIMS
 CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
 
 
-@dataclass
-class Shop:
-    world: ServedWorld
-    client: ObjectsClient
-    folder: Path
-
-    async def apply(self, service: str, rest: str = "", *, folders_on: str = "", skip: str = "") -> None:
-        file = self.folder / "compose.yaml"
-        file.write_text(f"services: {{db: {{image: a, stop_grace_period: 1s, {service}}}}}\n{rest}")
-        mounted = await read_mounted(self.client, "shop", "shop")
-        options = ConvertOptions(folders_on=folders_on, skipped=frozenset([skip]), mounted=mounted)
-        converted = convert(load(LoadOptions([file], name="shop")), options)
-        await Applier(converted, ApplyOptions(), lambda _: None)(self.client)
-
-    async def delete(self) -> None:
-        await delete_project(self.client, "shop", "shop", volumes=True, report=lambda _: None)
-
-    def claims(self) -> dict[str, str]:
-        return claims_by_target(self.world.client.read(STATEFUL_SETS, "db", "shop") or {})
-
-    def has(self, resource: Resource, name: str) -> bool:
-        document = self.world.client.read(resource, name, "shop" if resource.namespaced else "")
-        return document is not None and "deletionTimestamp" not in document["metadata"]
-
-
 @pytest.fixture
-async def shop(tmp_path: Path) -> AsyncIterator[Shop]:
-    async with (
-        serving(1) as world,
-        world.reign("m1"),
-        serve(world.server.handlers, world.server.authenticator, tmp_path) as served,
-        ObjectsClient(read_access([served.kubeconfig()])) as client,
-    ):
-        yield Shop(world, client, tmp_path)
+async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
+    async with open_shop(tmp_path, monkeypatch) as opened:
+        yield opened
 
 
 async def test_delete_keeps_what_apply_did_not_create(shop: Shop) -> None:
@@ -71,7 +33,7 @@ async def test_delete_keeps_what_apply_did_not_create(shop: Shop) -> None:
     copy = {"metadata": {"name": "backup", "labels": {naming.PROJECT: "shop"}}, "spec": CLAIM}
     await shop.world.client.create(CLAIMS, copy, "shop")
     await shop.world.client.create(resources.SECRETS, {"metadata": {"name": "db-environment"}}, "shop")
-    with pytest.raises(UserError, match="secret/db-environment exists"):
+    with pytest.raises(UserError, match="secret/db-environment: it exists"):
         await shop.apply("environment: {PASSWORD: x}")
     await shop.apply("volumes: ['data:/data']", "volumes: {data: }")
     # Without --prune: the old workload would run beside the new one, and the port would stay open.
@@ -87,7 +49,7 @@ async def test_namespace_is_deleted_only_if_apply_created_it(shop: Shop, existin
     if existing:
         await shop.world.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})
     await shop.apply("ports: ['81:80'], volumes: ['data:/data']", "volumes: {data: }")
-    with pytest.raises(StatusError):
+    with pytest.raises(UserError, match="nothing was changed"):
         await shop.apply("volumes: ['data:/data'], dns: [nonsense]", "volumes: {data: }")
     assert shop.has(STATEFUL_SETS, "db")
     await shop.delete()
@@ -100,25 +62,24 @@ async def test_service_stays_with_its_host_folders(shop: Shop) -> None:
     deployment = shop.world.client.read(resources.DEPLOYMENTS, "db", "shop")
     assert deployment is not None
     assert deployment["spec"]["strategy"] == {"type": "Recreate"}
-    for node in ("", "n2"):
-        with pytest.raises(UserError, match="db has its host folders on n1"):
-            await shop.apply("volumes: ['/srv/db:/data']", folders_on=node)
+    await shop.delete(volumes=False)
+    with pytest.raises(UserError, match="has its data in n1:/srv/db"):
+        await shop.apply("volumes: ['/srv/db:/data']", folders_on="n2")
+    await shop.apply("volumes: ['/srv/db:/data']")
+    assert "n1:/srv/db is not backed up" in shop.said
 
 
 async def test_apply_stops_before_a_service_starts_without_its_mount(shop: Shop) -> None:
-    (shop.folder / "data/tables").mkdir(parents=True)
-    (shop.folder / "large.db").write_bytes(bytes(2_000_000))
-    for mount in ("./data:/data", "./data:/data:ro", "./large.db:/db", "./absent.d:/data", "bound:/data"):
-        with pytest.raises(UserError, match="would start without files"):
-            await shop.apply(f"volumes: ['{mount}']", "volumes: {bound: {driver_opts: {o: bind, device: ./data}}}")
+    for mount in ("./absent.conf:/conf", "/proc:/host:ro", "/var/run/docker.sock:/socket"):
+        with pytest.raises(UserError, match="cannot be mounted"):
+            await shop.apply(f"volumes: ['{mount}']")
+    with pytest.raises(UserError, match="dnsConfig"):
+        await shop.apply("dns: [nonsense]")
+    with pytest.raises(UserError, match="no storage class fats"):
+        await shop.apply("volumes: ['data:/data']", "volumes: {data: {x-kybern: {class: fats}}}")
     assert not shop.has(resources.NAMESPACES, "shop")
-    await shop.apply("volumes: ['./data:/data']", skip=str(shop.folder / "data"))
+    await shop.apply("volumes: ['/proc:/host:ro']", skipped=frozenset(["/proc"]))
     assert shop.has(resources.DEPLOYMENTS, "db")
-    with pytest.raises(UserError, match="kybern volume import folder-data "):
-        await shop.apply("volumes: ['./data:/data']")
-    await shop.world.client.create(CLAIMS, {"metadata": {"name": "folder-data"}, "spec": CLAIM}, "shop")
-    await shop.apply("volumes: ['./data:/data']")
-    assert shop.claims() == {"/data": "folder-data"}
 
 
 async def test_mount_stays_its_claim_whatever_appears_on_the_local_disk(shop: Shop) -> None:
@@ -128,9 +89,9 @@ async def test_mount_stays_its_claim_whatever_appears_on_the_local_disk(shop: Sh
     (shop.folder / "b").mkdir()
     (shop.folder / "c").touch()
     await shop.apply(service)
-    with pytest.raises(UserError, match="db keeps /a in the volume folder-a"):
+    with pytest.raises(UserError, match="/a has its data in the volume folder-a"):
         await shop.apply(service, folders_on="n1")
-    with pytest.raises(UserError, match="db keeps /a in the volume folder-a"):
+    with pytest.raises(UserError, match="/a has its data in the volume folder-a"):
         await shop.apply(service.replace("./a", "./elsewhere/a"))
     assert shop.claims() == {"/a": "folder-a", "/b": "folder-b", "/c": "folder-c"}
 
@@ -139,5 +100,42 @@ async def test_copied_files_are_not_replaced_by_an_empty_volume(shop: Shop) -> N
     (shop.folder / "rules").write_text("deny")
     await shop.apply("volumes: ['./rules:/rules:ro']")
     (shop.folder / "rules").unlink()
-    with pytest.raises(UserError, match="would be replaced by the volume folder-rules"):
+    with pytest.raises(UserError, match="this computer does not have it"):
         await shop.apply("volumes: ['./rules:/rules:ro']")
+
+
+async def test_dry_run_shows_the_difference_and_rollback_undoes_it(shop: Shop) -> None:
+    async def apply(version: str, rest: str = "", **options: bool) -> None:
+        (shop.folder / "app.conf").write_text(version)
+        service = f"volumes: ['./app.conf:/conf:ro'], environment: {{V: {version}, PASSWORD: secret-{version}}}"
+        await shop.apply(service, rest, ApplyOptions(**options))
+
+    def applied() -> tuple[object, ...]:
+        secret = shop.read(resources.SECRETS, "db-environment")
+        return shop.read(resources.DEPLOYMENTS, "db")["spec"], secret["data"], shop.has(resources.DEPLOYMENTS, "extra")
+
+    await apply("one")
+    first = applied()
+    with pytest.raises(UserError, match="no earlier apply"):
+        await shop.roll_back()
+    await apply("two", dry_run=True)
+    assert 'env[V].value: "one" -> "two"' in shop.said
+    assert "data.PASSWORD: changed\n" in shop.said
+    assert applied() == first
+    for _ in range(2):
+        await apply("two", "  extra: {image: a, stop_grace_period: 1s}")
+    assert {line.split()[-1] for line in shop.said.splitlines()} == {"unchanged"}
+    await shop.roll_back()
+    assert applied() == first
+    (volume,) = shop.read(resources.DEPLOYMENTS, "db")["spec"]["template"]["spec"]["volumes"]
+    assert shop.read(resources.CONFIG_MAPS, volume["configMap"]["name"])["data"] == {"app.conf": "one"}
+
+
+async def test_a_failed_job_runs_again(shop: Shop) -> None:
+    await shop.apply("deploy: {mode: replicated-job}")
+    uid = shop.read(JOBS, "db")["metadata"]["uid"]
+    await shop.world.client.patch(JOBS, "db", {"spec": {"activeDeadlineSeconds": 1}}, "shop")
+    with pytest.raises(UserError, match="db has failed"):
+        await Rollout(shop.client, 60, print).wait([("Job", "db")], to_complete=True)
+    await shop.apply("deploy: {mode: replicated-job}")
+    assert shop.read(JOBS, "db")["metadata"]["uid"] != uid

@@ -2,27 +2,26 @@
 
 from __future__ import annotations
 
-import os
 import re
-import stat
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from kybern.admin.compose import naming
+from kybern.admin.compose import extension, naming
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields, quantity
 from kybern.admin.compose.loader.short_syntax import UNKNOWN_MODE, absolute_path
-from kybern.admin.compose.notes import Remark
+from kybern.admin.compose.notes import Blocker, Remark
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service.config_objects import content_object
-from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES, MissingMount, PodBuilder, ProjectBuilder
-from kybern.api.wellknown import LABEL_HOSTNAME
+from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder
+from kybern.admin.compose.storage import claims
+from kybern.admin.compose.storage.claims import declared_name
+from kybern.admin.compose.storage.copies import key_of
+from kybern.admin.compose.storage.model import Bind, Storage
 from kybern.document import Document
 
-_DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
-_MAX_FILES = 100
 _SECRETS = "/run/secrets"
 _PROPAGATION = {"rslave": "HostToContainer", "slave": "HostToContainer", "rshared": "Bidirectional",
                 "shared": "Bidirectional"}  # fmt: skip
@@ -42,15 +41,13 @@ _SOURCE_NOTES = {
 }
 
 
-def read(pod: PodBuilder) -> None:
-    """Read the fields that mount something."""
+def read(pod: PodBuilder, storage: Storage) -> None:
+    """Read the fields that mount something. Files and folders of the host are only collected in `storage`."""
     mounts = dict(pod.fields.named("volumes"))
     for source_service in pod.fields.texts("volumes_from"):
         mounts = {**_mounts_of(pod, source_service), **mounts}
-    left_out: list[str] = []
-    # Parents first: a volume inside a skipped folder shows the image's contents.
     for target in sorted(mounts):
-        _mount(pod, mounts[target], target, left_out)
+        _mount(pod, mounts[target], target, storage)
     for entry in pod.fields.texts("tmpfs"):
         path, _, options = entry.partition(":")
         size_match = re.search(r"(?:^|,)size=([^,]+)", options)
@@ -75,14 +72,8 @@ def external_objects(project: Project) -> set[tuple[str, str]]:
     for part, kind in (("volumes", "PersistentVolumeClaim"), ("configs", "ConfigMap"), ("secrets", "Secret")):
         for key, definition in getattr(project, part).items():
             if isinstance(definition, dict) and Fields(definition, f"{part}.{key}").external():
-                result.add((kind, naming.label(_declared_name(key, definition))))
+                result.add((kind, naming.label(declared_name(key, definition))))
     return result
-
-
-def _declared_name(key: str, definition: object) -> str:
-    fields = definition if isinstance(definition, dict) else {}
-    external = fields.get("external")
-    return str(fields.get("name") or (external.get("name") if isinstance(external, dict) else None) or key)
 
 
 def _is_private_mode(option: str) -> bool:
@@ -95,7 +86,7 @@ def _mounts_of(pod: PodBuilder, source_service: str) -> Mapping[str, Fields]:
     services = pod.building.project.services
     if name not in services:
         pod.note(
-            "volumes_from", f"{source_service}: name a service of this file; containers outside of it are not known"
+            "volumes_from", Blocker(f"{source_service}: name a service of this file; other containers are not known")
         )
         return {}
     more = {"read_only": True} if mode == "ro" else {}
@@ -107,14 +98,14 @@ def _mounts_of(pod: PodBuilder, source_service: str) -> Mapping[str, Fields]:
     return {t: Fields({**v, **more}, f"{pod.fields.path}.volumes_from.{t}") for t, v in volumes if v.get("source")}
 
 
-def _mount(pod: PodBuilder, mount: Fields, target: str, left_out: list[str]) -> None:
+def _mount(pod: PodBuilder, mount: Fields, target: str, storage: Storage) -> None:
     kind, source = mount.text("type") or "volume", mount.text("source") or ""
     mount.take("target")
     read_only = {"readOnly": True} if mount.flag("read_only") else {}
     options, bind = mount.section("volume"), mount.section("bind")
     sub_path = {"subPath": path} if (path := options.text("subpath")) else {}
     tmpfs = mount.section("tmpfs")
-    mount.take("image")
+    image = mount.section("image")
     if written := mount.text(UNKNOWN_MODE):
         pod.note("volumes", f"{source}:{target} is read-only, although Compose ignores `{written}`; write `ro`")
     propagation = _propagation(pod, bind, source)
@@ -136,21 +127,21 @@ def _mount(pod: PodBuilder, mount: Fields, target: str, left_out: list[str]) -> 
         elif mode is not None:
             pod.remark("volumes.tmpfs.mode", f"{target}: all may write to a memory volume")
     elif kind == "bind":
-        if not _bind(pod, source, target, {**read_only, **propagation}):
-            left_out.append(target)
+        storage.binds.append(Bind(pod, Path(source), target, {**read_only, **propagation}))
+    elif kind == "image":
+        inner = {"subPath": path.lstrip("/")} if (path := image.text("subpath")) else {}
+        pod.mount(f"image-{naming.label(source, 40)}", {"image": {"reference": source}}, target, readOnly=True, **inner)
     elif kind != "volume":
-        pod.note("volumes", f"{target}: {kind} mounts are not supported")
+        pod.note("volumes", Blocker(f"{target}: {kind} mounts are not supported"))
     elif source:
-        _volume(pod, source, target, {**read_only, **sub_path})
-    elif not any(target.startswith(f"{folder}/") for folder in left_out):
-        pod.note("volumes", f"{target}: an anonymous volume is deleted with the pod; name it to keep the data")
+        _volume(pod, source, target, {**read_only, **sub_path}, storage)
     else:
-        pod.remark("volumes", f"{target}: it shows the image's files, as the folder around it does")
+        pod.note("volumes", f"{target}: an anonymous volume is deleted with the pod; name it to keep the data")
 
 
 def _propagation(pod: PodBuilder, bind: Fields, source: str) -> Document:
     written = bind.text("propagation") or "rprivate"
-    if written in ("private", "rprivate") or not pod.building.settings.folders_on:
+    if written in ("private", "rprivate"):
         return {}
     if written not in _PROPAGATION:
         raise bind.wrong("propagation", written, f"private, rprivate, {', '.join(_PROPAGATION)}")
@@ -165,7 +156,7 @@ def _memory(pod: PodBuilder, path: str, size: int | None, *, read_only: bool = F
     pod.mount(f"tmp-{naming.label(path, 40)}", volume, path, **({"readOnly": True} if read_only else {}))
 
 
-def _volume(pod: PodBuilder, source: str, target: str, options: Document) -> None:
+def _volume(pod: PodBuilder, source: str, target: str, options: Document, storage: Storage) -> None:
     """A named volume becomes a claim, which any number of services may mount."""
     building = pod.building
     volumes = building.project.volumes
@@ -182,6 +173,9 @@ def _volume(pod: PodBuilder, source: str, target: str, options: Document) -> Non
     external = definition.external()
     building.notes.leftovers("", definition, {"name": "", "labels": _UNLABELLED}, f"volumes.{source}.")
     devices, how = driver.get("device") or "", driver.get("o") or ""
+    has_no_claim = external or "bind" in how.split(",") or driver.get("type") in ("nfs", "nfs4")
+    if extension.of_volume(building.project, source).left() and has_no_claim:
+        building.notes.add("", f"volumes.{source}.x-kybern", "it has no effect on an external, bound or NFS volume")
     if driver.get("type") in ("nfs", "nfs4") and (server := re.search(r"addr=([^,]+)", how)):
         if others := [o for o in how.split(",") if o not in ("ro", "rw") and not o.startswith("addr=")]:
             text = f"{', '.join(others)}: it is mounted with the node's defaults; a PersistentVolume has mountOptions"
@@ -191,141 +185,13 @@ def _volume(pod: PodBuilder, source: str, target: str, options: Document) -> Non
         pod.keeps = pod.keeps or "readOnly" not in options
         pod.mount(naming.label(source), {"nfs": share}, target, **options)
     elif "bind" in how.split(","):
-        devices = absolute_path(devices, building.project.folder)
-        _bind(pod, devices, target, {**options, "readOnly": True} if "ro" in how.split(",") else options)
+        path = Path(absolute_path(devices, building.project.folder), options.get("subPath", ""))
+        read_only = "readOnly" in options or "ro" in how.split(",")
+        storage.binds.append(Bind(pod, path, target, {"readOnly": True} if read_only else {}))
     else:
-        name = _claim(building, source, driver, external=external)
+        name = claims.of_volume(building, storage, source, driver, external=external)
         pod.keeps = pod.keeps or "readOnly" not in options
         pod.mount(naming.label(source), {"persistentVolumeClaim": {"claimName": name}}, target, **options)
-
-
-def _claim(building: ProjectBuilder, source: str, driver: Mapping[str, str | None], *, external: bool) -> str:
-    """The claim name for a volume. An external volume's claim must already exist."""
-    names = {key: _declared_name(key, value) for key, value in building.project.volumes.items()}
-    label = naming.labels_of(names.values(), "the volumes")[names[source]]
-    if external:
-        text = f"it is external: the namespace must have a PersistentVolumeClaim {label}"
-        building.notes.add("", f"volumes.{source}", text)
-        return label
-    storage_class = driver.get("storage_class")
-    unknown = set(driver) - {"size", "storage_class"}
-    if unknown:
-        text = f"{', '.join(sorted(unknown))}: the storage class says how volumes are made"
-        building.notes.add("", f"volumes.{source}.driver_opts", text)
-    size = Fields({"size": driver.get("size")}, f"volumes.{source}.driver_opts").size("size")
-    building.keep(_claim_object(label, quantity(size) if size else building.settings.volume_size, storage_class))
-    return label
-
-
-def _claim_object(name: str, size: str, storage_class: str | None) -> Document:
-    spec: Document = {
-        "accessModes": ["ReadWriteOnce"],
-        "resources": {"requests": {"storage": size}},
-        **({"storageClassName": storage_class} if storage_class else {}),
-    }
-    return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec}
-
-
-# --- files and folders of the host
-
-
-def _bind(pod: PodBuilder, source: str, target: str, options: Document) -> bool:
-    """Convert a bind mount; returns whether that was possible."""
-    path = Path(source)
-    pod.binds.append(target)
-    if source in pod.building.settings.skipped:
-        pod.remark("volumes", f"{source}: it is not mounted, because of --skip-mount")
-        return False
-    if pod.building.settings.folders_on:
-        pod.writes_to_host = pod.writes_to_host or "readOnly" not in options
-        pod.mount(f"host-{naming.label(source, 40)}", {"hostPath": {"path": source}}, target, **options)
-        pod.spec.setdefault("nodeSelector", {})[LABEL_HOSTNAME] = pod.building.settings.folders_on
-        return True
-    if source in _DOCKER_SOCKETS:
-        pod.note("volumes", f"{source}: pods have no Docker socket; use the cluster's API with a ServiceAccount")
-        return False
-    claim = naming.label(f"folder-{os.path.relpath(source, pod.building.project.folder)}")
-    if reason := _why_claim(pod, path, target, claim):
-        pod.building.keep(_claim_object(claim, pod.building.settings.volume_size, None))
-        pod.note("volumes", f"{source}: {reason}")
-        pod.keeps = True
-        pod.mount(claim, {"persistentVolumeClaim": {"claimName": claim}}, target, **options)
-        return True
-    try:
-        files = _files_of(path, read_only="readOnly" in options)
-    except _UnconvertiblePathError as error:
-        pod.note("volumes", f"{source} is not mounted: {error}; {_HOST_PATH_HINT}")
-        pod.missing.append(MissingMount(pod.service, source, str(error), claim if path.is_dir() else ""))
-        return False
-    name = f"{pod.label}-{naming.label(path.name, 30)}"
-    if len({o["metadata"]["name"] for o in pod.building.objects.values()} & {name}):
-        name = f"{name[:50]}-{naming.label(source, 10)[-8:]}"
-    modes = [entry.stat().st_mode for entry in ([path] if path.is_file() else path.iterdir())]
-    # Whoever may view the namespace reads its ConfigMaps.
-    private = any(not mode & stat.S_IROTH for mode in modes)
-    pod.building.keep(content_object("Secret" if private else "ConfigMap", name, files))
-    pod.depend(files)
-    volume: Document = {"secretName": name} if private else {"name": name}
-    if any(mode & stat.S_IXUSR for mode in modes):
-        volume["defaultMode"] = 0o755
-    if "readOnly" not in options:
-        pod.note("volumes", f"{source}: it is mounted read-only; add `:ro`, or {_HOST_PATH_HINT}")
-    options = {k: v for k, v in options.items() if k != "readOnly"}
-    only = {"subPath": next(iter(files))} if path.is_file() else {}
-    pod.mount(name, {"secret" if private else "configMap": volume}, target, readOnly=True, **options, **only)
-    return True
-
-
-def _why_claim(pod: PodBuilder, path: Path, target: str, claim: str) -> str:
-    """Why a claim takes the place of a host folder; empty if it does not."""
-    mounted = pod.building.settings.mounted
-    present = mounted.services.get(pod.label, {}).get(target)
-    # The cluster counts before the local disk, which differs from one computer and one day to the next.
-    if claim in mounted.claims and (present == claim or (present is None and not path.is_file())):
-        return f"the cluster's volume {claim} takes its place; files on this computer are not used"
-    # Docker creates a missing host folder.
-    if not path.exists() and not path.suffix and not PurePosixPath(target).suffix:
-        return f"there is no such folder here; an empty volume, {claim}, takes its place"
-    return ""
-
-
-class _UnconvertiblePathError(Exception):
-    """The reason a host path cannot be converted."""
-
-
-_HOST_PATH_HINT = "put it into the image or a volume, or name the node that has it: --host-folders-on NODE"
-
-
-def _files_of(path: Path, *, read_only: bool) -> dict[str, bytes]:
-    """The files that a ConfigMap can hold, by key."""
-    try:
-        if path.is_file():
-            if path.stat().st_size > MAX_CONTENT_BYTES:
-                raise _UnconvertiblePathError("the file is too large for a ConfigMap")
-            return {_key(path.name): path.read_bytes()}
-        if not path.exists():
-            raise _UnconvertiblePathError("it does not exist")
-        if not path.is_dir():
-            raise _UnconvertiblePathError("it is neither a file nor a folder")
-        if not read_only:
-            raise _UnconvertiblePathError("it is a folder of this host, and only small `:ro` folders are copied")
-        files: dict[str, bytes] = {}
-        remaining_bytes = MAX_CONTENT_BYTES
-        for entry in sorted(path.iterdir()):
-            if entry.is_dir():
-                raise _UnconvertiblePathError("the folder has subfolders, which a ConfigMap cannot hold")
-            remaining_bytes -= entry.stat().st_size if entry.is_file() else MAX_CONTENT_BYTES
-            if remaining_bytes < 0 or len(files) == _MAX_FILES or _key(entry.name) != entry.name:
-                raise _UnconvertiblePathError("the folder has more than a few small files")
-            files[entry.name] = entry.read_bytes()
-        return files
-    except OSError as error:
-        raise _UnconvertiblePathError(f"it cannot be read ({error.strerror})") from error
-
-
-def _key(name: str) -> str:
-    """The key of a file in a ConfigMap or Secret."""
-    return re.sub(r"[^-._a-zA-Z0-9]", "_", name).lstrip(".") or "file"
 
 
 # --- configs and secrets
@@ -375,15 +241,15 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
             f"{pod.fields.path}.{part}: the file has no {part[:-1]} {name}{did_you_mean(name, definitions)}"
         )
     definition = Fields(definitions[name], f"{part}.{name}")
-    label = naming.label(_declared_name(name, definitions[name]))
+    label = naming.label(declared_name(name, definitions[name]))
     if definition.external():
-        key = _key(definition.text("name") or name)
+        key = key_of(definition.text("name") or name)
         text = f"it is external: the namespace must have a {kind} {label} with the key {key}"
         building.notes.add("", f"{part}.{name}", text)
         return _Source(label, key, None)
     file, variable, content = definition.text("file"), definition.text("environment"), definition.text("content")
     building.notes.leftovers("", definition, _SOURCE_NOTES, f"{part}.{name}.")
-    key = _key(Path(file).name) if file else _key(name)
+    key = key_of(Path(file).name) if file else key_of(name)
     contents = content.encode() if content is not None else None
     missing = f"it must say `file:`{', `content:`' if part == 'configs' else ''} or `environment:`"
     if variable is not None:

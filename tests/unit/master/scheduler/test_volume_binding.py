@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
+from kybern.api.helpers.volume_binding import SAME_NODE_AS
 from kybern.api.kinds.core.volumes import PROVISIONER, SELECTED_NODE
 from kybern.api.kinds.storage import CSI_DRIVERS, CSI_NODES, CSI_STORAGE_CAPACITIES
 from kybern.clock import run_virtual
@@ -66,6 +67,21 @@ def test_pods_that_share_a_new_claim_follow_the_first_choice(gang: bool) -> None
             await provision(cluster, selected(cluster))
             assert {cluster.where(name) for name in PODS} == {selected(cluster)}
             assert not cluster.scheduler.snapshot.volumes.chosen
+
+    run_virtual(main())
+
+
+def test_claims_that_name_each_other_get_the_same_node() -> None:
+    async def main() -> None:
+        cluster = cluster_with_claim(PROVISIONER)
+        for name in PODS:
+            metadata = {"name": name, "namespace": NAMESPACE, "annotations": {SAME_NODE_AS: "gone,,a,b,c,d"}}
+            cluster.client.put(CLAIMS, {"metadata": metadata, "spec": CLAIM})
+            await cluster.pod(name, **claimed(name), requests={"cpu": "500m"})
+        async with cluster.running():
+            await asyncio.sleep(5)
+            claims = (cluster.client.read(CLAIMS, name, NAMESPACE) or {} for name in PODS)
+            assert len({claim["metadata"]["annotations"][SELECTED_NODE] for claim in claims}) == 1
 
     run_virtual(main())
 

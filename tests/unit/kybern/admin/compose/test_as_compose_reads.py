@@ -153,7 +153,7 @@ def test_a_health_check_is_not_expanded_and_mounts_keep_their_modes(tmp_path: Pa
         ("post_start: [{command: a, user: root}]", "post_start", False),
         ("gpus: all", "gpus", False),
         ("ports: ['80:80', '80:81']", "ports", False),
-        ("volumes: [{type: image, source: a, target: /a, image: {subpath: b}}]", "volumes", False),
+        ("volumes: [{type: npipe, source: a, target: /a}]", "volumes", False),
         ("volumes: ['data:/a:readonly']", "volumes", False),
         ("deploy: {mode: global, update_config: {parallelism: 2}}", "deploy.update_config", False),
         ("deploy: {labels: {'a b': c}}", "deploy.labels", False),

@@ -119,8 +119,8 @@ def test_mounted_files_keep_their_x_bit_and_their_privacy(tmp_path: Path) -> Non
         (tmp_path / name).chmod(mode)
     project = converted(tmp_path, "services: {web: {image: a, volumes: ['./start.sh:/a:ro', './key.pem:/b']}}")
     script, key = specs(project, "Deployment")["web"]["template"]["spec"]["volumes"]
-    assert (script["configMap"]["defaultMode"], key["secret"]) == (0o755, {"secretName": "web-key-pem"})
-    assert "key.pem: it is mounted read-only" in notes(project)[0]
+    assert (script["configMap"]["items"][0]["mode"], key["secret"]["items"][0]["mode"]) == (0o755, 0o644)
+    assert "key.pem is mounted read-only" in notes(project)[0]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,182 @@
+"""Fills a project's new claims from this computer, as `kybern volume import` does. An existing claim is left alone."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from kybern.admin.compose.applying.objects import CLAIM, ProjectClient, name_of
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.building import has_docker
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import field_manager
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.storage import claims, local_docker, local_files
+from kybern.admin.compose.storage.grouping import claims_of
+from kybern.admin.compose.storage.local_docker import DockerError
+from kybern.admin.compose.storage.local_files import Tree
+from kybern.admin.compose.storage.model import DockerVolume, Origin
+from kybern.admin.volumes import archives
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups.volume_transfers import new_claim
+from kybern.api.helpers.pods import node_affinity
+from kybern.api.helpers.volume_binding import same_node_as
+from kybern.api.types import Node, Pod
+from kybern.api.wellknown import LABEL_HOSTNAME
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.formatting import several
+
+_NO_DATA = "--no-data starts without it"
+_CONTINUE = "no service was changed; the next apply goes on with the volumes that are still missing"
+
+
+@dataclass(frozen=True)
+class Copy:
+    """A claim to create, and what it gets. `size` is in bytes, and 0 if unknown."""
+
+    claim: str
+    origin: Origin
+    size: int
+
+    @property
+    def source(self) -> str:
+        """The origin, for people."""
+        return str(self.origin.path if isinstance(self.origin, Tree) else self.origin)
+
+    @property
+    def is_data(self) -> bool:
+        """Whether other checkouts of the project lack what is copied."""
+        if isinstance(self.origin, Path):
+            return local_files.has_content(self.origin)
+        return isinstance(self.origin, DockerVolume)
+
+
+def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -> tuple[list[Copy], list[Note]]:
+    """What there is to copy, and what stands in the way. Blocks."""
+    used = {claim for workload in converted.workloads for claim in claims_of(workload.document)}
+    new = used - state.claims.keys()
+    origins = {claim: origin for claim, origin in converted.origins.items() if claim in new}
+    copies = [Copy(claim, origin, origin.size) for claim, origin in origins.items() if isinstance(origin, Tree)]
+    # A mount of a single file cannot start without the file.
+    paths = {c: path for c, path in origins.items() if isinstance(path, Path) and (with_data or path.is_file())}
+    volumes = {claim: origin for claim, origin in origins.items() if isinstance(origin, DockerVolume) and with_data}
+    notes = []
+    for claim, path in paths.items():
+        try:
+            copies.append(Copy(claim, path, local_files.readable_size(path)))
+        except OSError as error:
+            problem = f"{path} cannot be read whole: {error.filename}: {error.strerror}"
+            notes.append(_blocker(f"{problem}. Run this apply with sudo and --kubeconfig"))
+    if (paths or volumes) and has_docker():
+        try:
+            copies += _from_docker(volumes)
+            notes += map(_blocker, _in_use(copies))
+        except DockerError as error:
+            if paths and not error.is_stopped:
+                notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
+            elif volumes:
+                text = f"Docker cannot be asked for the data of {several(sorted(volumes))}, so none is copied: {error}"
+                notes.append(Note("", "volumes", text, Weight.DATA))
+    if with_data and all(note.weight is not Weight.BLOCKS for note in notes):
+        lacking = new.intersection(state.mounted().record.filled) - {copy.claim for copy in copies if copy.is_data}
+        for claim in sorted(lacking):
+            problem = f"the volume {claim} is missing, and this computer does not have its data"
+            notes.append(_blocker(f"{problem}. Apply where the data is, or restore it; {_NO_DATA}"))
+    return copies, notes
+
+
+def _blocker(text: str) -> Note:
+    return Note("", "volumes", text, Weight.BLOCKS)
+
+
+def _from_docker(volumes: Mapping[str, DockerVolume]) -> list[Copy]:
+    names = local_docker.volume_names() if volumes else set()
+    present = {claim: volume for claim, volume in volumes.items() if volume.name in names}
+    sizes = local_docker.volume_sizes() if present else {}
+    return [Copy(claim, volume, sizes.get(volume.name, 0)) for claim, volume in present.items()]
+
+
+def _in_use(copies: Sequence[Copy]) -> Iterator[str]:
+    sources = [copy.origin for copy in copies if not isinstance(copy.origin, Tree)]
+    containers = local_docker.containers() if sources else []
+    for source in sources:
+        if writers := local_docker.writers(source, containers):
+            problem = f"{source} cannot be copied while {several(writers)} may write to it"
+            yield f"{problem}. Run `docker compose stop` first; {_NO_DATA}"
+
+
+async def fill(
+    client: ProjectClient, converted: ConvertedProject, copy: Copy, progress: Callable[[int], object]
+) -> Sequence[str]:
+    """Create a claim with its files, or leave no claim. `progress` gets the bytes sent. Returns warnings.
+
+    Raises:
+        UserError, StatusError: when the copy fails.
+    """
+    own = next((document for document in converted.shared if name_of(document) == (CLAIM, copy.claim)), None)
+    # The claim of an external volume does not become the project's.
+    document = claims.with_room_for(own or new_claim(copy.claim, ConvertOptions.volume_size), copy.size)
+    manager = field_manager(client.project) if own else ""
+    requests = VolumeRequests(client.api, client.namespace, lambda _: None, manager=manager)
+    request = {"action": "import", "node": await _node_for(client, converted, document)}
+    warnings: list[str] = []
+    archive = _archive(copy, warnings.append)
+    try:
+        results = await requests.run_together({copy.claim: request}, {copy.claim: document}, archive, progress)
+    finally:
+        # After an interruption, a thread may still be waiting for the next piece.
+        with contextlib.suppress(ValueError):
+            archive.close()
+    if (result := results[copy.claim]).phase == "Failed":
+        raise UserError(f"copying {copy.source} into the volume {copy.claim} has failed: {result.message}", _CONTINUE)
+    return [*warnings, *result.warnings]
+
+
+def _archive(copy: Copy, warn: Callable[[str], None]) -> Generator[bytes, None, None]:
+    if isinstance(copy.origin, Tree):
+        yield from archives.in_pieces(copy.origin.archive())
+        return
+    if isinstance(copy.origin, DockerVolume):
+        yield from local_docker.archive(copy.origin)
+    else:
+        yield from archives.packed(copy.origin, warn)
+    # A container may have started since the plan was made. The node keeps nothing of an archive that does not end.
+    try:
+        problems = list(_in_use([copy])) if has_docker() else []
+    except DockerError as error:
+        problems = [] if error.is_stopped else [str(error)]
+    if problems:
+        raise UserError(problems[0], _CONTINUE)
+
+
+async def _node_for(client: ProjectClient, converted: ConvertedProject, claim: Document) -> str:
+    """A node that the claim's services may run on; empty if the cluster can choose. It does not know their pods yet."""
+    name, neighbours = claim["metadata"]["name"], same_node_as(claim["metadata"].get("annotations", {}))
+    users = (each.document for each in converted.workloads if claims_of(each.document) & {name, *neighbours})
+    pods = [msgspec.convert(workload["spec"]["template"], Pod) for workload in users]
+    devices = {key for pod in pods for each in pod.spec.containers for key in each.resources.limits if "/" in key}
+    if not devices and not any(pod.spec.node_selector or "nodeAffinity" in (pod.spec.affinity or {}) for pod in pods):
+        return ""
+    if any(
+        each["metadata"]["name"] in neighbours and each["spec"].get("volumeName") for each in await client.all(CLAIM)
+    ):
+        return ""
+    try:
+        nodes = [msgspec.convert(document, Node) for document in await client.all("Node")]
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return pods[0].spec.node_selector.get(LABEL_HOSTNAME, "")
+    for node in nodes:
+        usable = node.ready and not node.spec.unschedulable and devices <= node.status.allocatable.keys()
+        tolerated = all(node_affinity.tolerates(pod, node, "NoSchedule", "NoExecute") for pod in pods)
+        if usable and tolerated and all(node_affinity.matches_node_affinity(pod, node) for pod in pods):
+            return node.name
+    raise UserError(f"no node meets the constraints of the services that use the volume {name}", _CONTINUE)

@@ -1,0 +1,57 @@
+"""Says how two versions of an object differ, without showing what a Secret holds. Pure."""
+
+from __future__ import annotations
+
+import difflib
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from kybern.admin.compose.ownership import Document
+from kybern.formatting import sentence
+
+_MAX_VALUE_LENGTH = 100
+# The fields that identify an item of a list.
+_IDENTIFIERS = ("mountPath", "name")
+
+
+def differences(old: Document, new: Document) -> list[str]:
+    """A line for each field that differs. What the cluster writes by itself does not count."""
+    lines = _compare(_content(old), _content(new), "", hidden=new["kind"] == "Secret")
+    return [line.removeprefix(".").removeprefix("spec.template.spec.") for line in lines]
+
+
+def _content(document: Document) -> dict[str, Any]:
+    metadata = {key: document["metadata"].get(key, {}) for key in ("labels", "annotations")}
+    return {**document, "metadata": metadata, "status": None, "apiVersion": None}
+
+
+def _compare(old: Any, new: Any, path: str, *, hidden: bool) -> Iterator[str]:
+    if old == new:
+        return
+    before, after = _parts(old), _parts(new)
+    if before is not None and after is not None and before != after:
+        for key in {**before, **after}:
+            yield from _compare(before.get(key), after.get(key), path + key, hidden=hidden)
+    elif hidden:
+        yield f"{path}: {'added' if old is None else 'removed' if new is None else 'changed'}"
+    elif isinstance(old, str) and isinstance(new, str) and "\n" in (old + new).strip():
+        yield f"{path}:"
+        changed = list(difflib.unified_diff(old.splitlines(), new.splitlines(), n=0))[2:]
+        yield from (f"  {line}" for line in changed if not line.startswith("@@"))
+    else:
+        yield f"{path}: {_shown(old)} -> {_shown(new)}"
+
+
+def _parts(value: Any) -> dict[str, Any] | None:
+    """The parts of a mapping, or of a list whose items have names, by what they add to a path."""
+    if isinstance(value, dict):
+        return {f".{key}": item for key, item in value.items()}
+    for key in _IDENTIFIERS if isinstance(value, list) else ():
+        if all(isinstance(item, dict) and key in item for item in value):
+            return {f"[{item[key]}]": item for item in value}
+    return None
+
+
+def _shown(value: Any) -> str:
+    return "none" if value is None else sentence(json.dumps(value, ensure_ascii=False), _MAX_VALUE_LENGTH)

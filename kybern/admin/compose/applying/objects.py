@@ -1,0 +1,128 @@
+"""Reads and writes the objects of one project."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.ownership import Document, field_manager, is_applied
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.resources import Resource
+from kybern.client.interface import PatchType, Propagation
+from kybern.client.objects import ObjectsClient, path
+
+CLAIM = "PersistentVolumeClaim"
+POLICY = "NetworkPolicy"
+WORKLOADS = ("Deployment", "StatefulSet", "DaemonSet", "Job")
+KINDS = (*WORKLOADS, "Ingress", "Service", POLICY, "ConfigMap", "Secret", CLAIM)
+RESOURCES: Mapping[str, Resource] = {r.kind: r for r in resources.BUILT_IN if r.group != "extensions"}
+# The fields by which a pod names an object, each with the object's kind and the key of its name.
+_REFERENCES = {
+    "configMap": ("ConfigMap", "name"),
+    "configMapKeyRef": ("ConfigMap", "name"),
+    "secret": ("Secret", "secretName"),
+    "secretKeyRef": ("Secret", "name"),
+    "persistentVolumeClaim": (CLAIM, "claimName"),
+}
+
+# Kind and name; the namespace is the project's.
+ObjectName = tuple[str, str]
+
+
+@dataclass(frozen=True)
+class ProjectClient:
+    """The API, for one project in one namespace. Methods raise StatusError."""
+
+    api: ObjectsClient
+    project: str
+    namespace: str
+
+    async def find(self, name: ObjectName) -> Document | None:
+        """An object, whoever owns it."""
+        try:
+            stored = await self.api.read(RESOURCES[name[0]], name[1], self.namespace)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+            return None
+        return msgspec.json.decode(stored, type=dict[str, Any])
+
+    async def all(self, kind: str, labels: str = "") -> list[Document]:
+        """The namespace's objects of a kind."""
+        listed = await self.api.list(RESOURCES[kind], self.namespace, labels=labels)
+        return [{**msgspec.json.decode(item), "kind": kind} for item in listed.items]
+
+    async def labelled(self, *kinds: str) -> list[Document]:
+        """The objects of these kinds that have the project's label."""
+        lists = await asyncio.gather(*map(self._labelled, kinds))
+        return [document for documents in lists for document in documents]
+
+    async def _labelled(self, kind: str) -> list[Document]:
+        try:
+            return await self.all(kind, f"{naming.PROJECT}={self.project}")
+        except StatusError as error:
+            # A role for projects without HTTPS need not cover Ingresses.
+            if kind != "Ingress" or error.reason != Reason.FORBIDDEN:
+                raise
+            return []
+
+    async def owned(self) -> dict[ObjectName, Document]:
+        """The objects that were applied for the project."""
+        return {
+            name_of(document): document
+            for document in await self.labelled(*KINDS)
+            if is_applied(document, self.project) and not document["metadata"].get("ownerReferences")
+        }
+
+    async def apply(self, document: Document, *, force: bool, dry_run: bool = False) -> Document:
+        """Apply an object as the project's field manager, and return the result."""
+        kind, name = name_of(document)
+        query = {"fieldManager": field_manager(self.project), "force": str(force).lower()}
+        query |= {"dryRun": "All"} if dry_run else {}
+        where = path(RESOURCES[kind], self.namespace, name)
+        stored = await self.api.ask("PATCH", where, query, msgspec.json.encode(document), PatchType.APPLY.value)
+        return msgspec.json.decode(stored, type=dict[str, Any])
+
+    async def delete(self, name: ObjectName, propagation: Propagation = Propagation.BACKGROUND) -> None:
+        """Begin to delete an object, if it exists."""
+        try:
+            await self.api.delete(RESOURCES[name[0]], name[1], self.namespace, propagation=propagation)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+
+
+def name_of(document: Document) -> ObjectName:
+    """An object's kind and name."""
+    return document["kind"], document["metadata"]["name"]
+
+
+def format_name(name: ObjectName) -> str:
+    """As kubectl prints it: `deployment/web`."""
+    return f"{name[0].lower()}/{name[1]}"
+
+
+def containers_of(workload: Document) -> list[dict[str, Any]]:
+    """The containers of a workload's pods."""
+    pod = workload["spec"]["template"]["spec"]
+    return [*pod.get("initContainers", ()), *pod["containers"]]
+
+
+def references(value: object) -> Iterator[ObjectName]:
+    """The ConfigMaps, Secrets and claims that the pods or pod templates in a JSON value name."""
+    if isinstance(value, list):
+        for item in value:
+            yield from references(item)
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            if key in _REFERENCES and isinstance(item, dict):
+                kind, field = _REFERENCES[key]
+                yield kind, item.get(field, "")
+            elif key != "metadata":
+                yield from references(item)

@@ -1,0 +1,264 @@
+"""Finds out what an apply would change, and what stands in its way. It changes nothing: the API gets dry runs."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying import pinning, rollout
+from kybern.admin.compose.applying.difference import differences
+from kybern.admin.compose.applying.objects import (
+    CLAIM,
+    POLICY,
+    RESOURCES,
+    WORKLOADS,
+    ObjectName,
+    ProjectClient,
+    format_name,
+    name_of,
+    references,
+)
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.mounted import Kind, Location, Mounted, locations_of
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document, is_applied, is_labelled, role_of
+from kybern.api.errors import Reason, StatusError
+from kybern.client.objects import path
+
+_MAX_PARALLEL_REQUESTS = 8
+_IMMUTABLE = re.compile("immutable|updates to statefulset spec|may not change once set")
+# Refusals that may end when this apply has removed or changed another object.
+_IN_USE = re.compile("already allocated|exceeded quota")
+
+
+class Action(StrEnum):
+    """What happens to an object, in the words of the report."""
+
+    CREATE = "created"
+    CHANGE = "changed"
+    # The object cannot be changed, so it is deleted and created, as Compose recreates a container.
+    REPLACE = "replaced"
+    RUN_AGAIN = "started again"
+    KEEP = "unchanged"
+    # A namespace or claim that is not the project's.
+    BORROW = "exists, and is used as it is"
+
+
+@dataclass(frozen=True)
+class Step:
+    """What happens to one object, and which of its fields differ."""
+
+    action: Action
+    details: Sequence[str] = ()
+
+
+@dataclass
+class Plan:
+    """The changes of an apply."""
+
+    steps: dict[ObjectName, Step] = field(default_factory=dict)
+    # Objects that would run a present service twice, or keep its ports open. They are always removed.
+    outdated: list[ObjectName] = field(default_factory=list)
+    # Other objects that are no longer in the file.
+    orphans: list[ObjectName] = field(default_factory=list)
+    # Copies of files that lack the label of one, and that pods may still need.
+    unlabelled: list[ObjectName] = field(default_factory=list)
+    notes: list[Note] = field(default_factory=list)
+
+
+async def make_plan(client: ProjectClient, converted: ConvertedProject, state: State, *, force: bool) -> Plan:
+    """Plan an apply. `force` overwrites the changes of others, and lets services leave their data.
+
+    Raises:
+        StatusError: the API cannot be reached.
+    """
+    plan = _removals(converted, state)
+    if not force:
+        plan.notes += _abandoned_data(converted, state.mounted())
+    plan.notes += await _unknown_classes(client, converted, state)
+    turns = asyncio.Semaphore(_MAX_PARALLEL_REQUESTS)
+
+    async def examine(document: Document) -> Step | str:
+        async with turns:
+            try:
+                return await _step(client, document, state, force=force)
+            except StatusError as error:
+                if error.code >= 500 or error.code in (401, 429):
+                    raise
+                if error.reason == Reason.CONFLICT:
+                    return f"it was changed by others, and --force-conflicts overwrites that: {error.message}"
+                if _IN_USE.search(error.message) and (plan.outdated or plan.orphans):
+                    return Step(Action.CHANGE if name_of(document) in state.owned else Action.CREATE)
+                return error.message
+
+    manifests = converted.manifests()
+    for document, outcome in zip(manifests, await asyncio.gather(*map(examine, manifests)), strict=True):
+        if isinstance(outcome, Step):
+            plan.steps[name_of(document)] = outcome
+        else:
+            plan.notes.append(Note("", format_name(name_of(document)), outcome, Weight.BLOCKS))
+    return plan
+
+
+async def _step(client: ProjectClient, document: Document, state: State, *, force: bool) -> Step | str:
+    """What happens to an object, or why it cannot be applied."""
+    kind, _ = name = name_of(document)
+    present = state.owned.get(name) or await client.find(name)
+    if present is not None and kind not in WORKLOADS and present["metadata"].get("deletionTimestamp"):
+        return "it is being deleted; apply again when it is gone"
+    is_own = present is None or is_applied(present, client.project)
+    if present is not None and not is_own:
+        if kind in ("Namespace", CLAIM):
+            return Step(Action.BORROW)
+        # Saved manifests that kubectl has applied are the project's.
+        if not is_labelled(present, client.project):
+            return f"it exists, and does not belong to {client.project}; rename it, declare it external, or delete it"
+    if kind in WORKLOADS:
+        document = pinning.keeping_images(document, present, {})
+    step = await _try(client, document, present, force=force or kind == CLAIM)
+    if isinstance(step, str) or step.action is not Action.KEEP:
+        return (await _pod_security(client, document) if kind in WORKLOADS else "") or step
+    if present is not None and rollout.has_failed(present):
+        return Step(Action.RUN_AGAIN)
+    return step if is_own else Step(Action.CHANGE)
+
+
+async def _try(client: ProjectClient, document: Document, present: Document | None, *, force: bool) -> Step | str:
+    try:
+        result = await client.apply(document, force=force, dry_run=True)
+    except StatusError as error:
+        # The API examines nothing in a namespace that does not exist yet.
+        if error.reason == Reason.NOT_FOUND and present is None:
+            return _invalid_fields(document) or Step(Action.CREATE)
+        if present is None or not _needs_replacing(document["kind"], error):
+            raise
+        return Step(Action.REPLACE, [f"{cause.field} cannot be changed in place" for cause in error.causes])
+    if present is None:
+        return Step(Action.CREATE)
+    # An earlier apply was interrupted while it replaced the workload.
+    if present["metadata"].get("deletionTimestamp"):
+        return Step(Action.REPLACE)
+    if result["metadata"].get("resourceVersion") != present["metadata"]["resourceVersion"]:
+        # A controller has written to the object since it was read, which is no change by this apply.
+        present = await client.find(name_of(document)) or present
+    details = differences(present, result)
+    return Step(Action.CHANGE if details else Action.KEEP, details)
+
+
+def _invalid_fields(document: Document) -> str:
+    # Only a project's first apply needs these modules, which take long to import.
+    from kybern.api.defaults import apply_defaults  # noqa: PLC0415
+    from kybern.api.validation import validate  # noqa: PLC0415
+
+    resource, defaulted = RESOURCES[document["kind"]], copy.deepcopy(dict(document))
+    apply_defaults(resource, defaulted)
+    return "; ".join(f"{cause.field}: {cause.message}" for cause in validate(resource, defaulted, None))
+
+
+async def _pod_security(client: ProjectClient, workload: Document) -> str:
+    """Why the namespace would refuse a workload's pods. The API accepts the workload itself all the same."""
+    template = workload["spec"]["template"]
+    metadata = {**template["metadata"], "generateName": f"{workload['metadata']['name']}-"}
+    pod = msgspec.json.encode({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]})
+    try:
+        await client.api.ask("POST", path(RESOURCES["Pod"], client.namespace), {"dryRun": "All"}, pod)
+    except StatusError as error:
+        _, violates, rule = error.message.partition("violates PodSecurity")
+        return f"its pod {violates}{rule}" if violates else ""
+    return ""
+
+
+async def _unknown_classes(client: ProjectClient, converted: ConvertedProject, state: State) -> list[Note]:
+    """A claim's class cannot be corrected later."""
+    new = (each for each in converted.shared if each["kind"] == CLAIM and each["metadata"]["name"] not in state.claims)
+    if not (asked := {claim["spec"].get("storageClassName") for claim in new} - {None}):
+        return []
+    try:
+        known = {document["metadata"]["name"] for document in await client.all("StorageClass")}
+        known |= {volume["spec"].get("storageClassName") for volume in await client.all("PersistentVolume")}
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return []
+    return [Note("", "volumes", f"there is no storage class {name}", Weight.BLOCKS) for name in sorted(asked - known)]
+
+
+def _needs_replacing(kind: str, error: StatusError) -> bool:
+    """Whether only the old version stands in the way. For an invalid new one, the old one must not be deleted."""
+    if kind not in (*WORKLOADS, "Service") or error.reason != Reason.INVALID or not error.causes:
+        return False
+    # The defaults of a rolling update stay when the strategy becomes Recreate.
+    return all(_IMMUTABLE.search(c.message) or c.field == "spec.strategy.rollingUpdate" for c in error.causes)
+
+
+def _removals(converted: ConvertedProject, state: State) -> Plan:
+    """Sort the objects that the file no longer asks for. Pure."""
+    workloads = [workload.document for workload in converted.workloads]
+    desired = {*map(name_of, converted.manifests()), *converted.external, *references(workloads)}
+    services = {service for workload in workloads for service in locations_of(workload)}
+    copies = set(_mounted_at_binds(converted, state))
+    plan = Plan()
+    for name, document in state.owned.items():
+        if name in desired or name[0] == CLAIM or role_of(document):
+            continue
+        if name in copies:
+            plan.unlabelled.append(name)
+        elif _service_of(document) in services:
+            plan.outdated.append(name)
+        else:
+            plan.orphans.append(name)
+    return plan
+
+
+def _mounted_at_binds(converted: ConvertedProject, state: State) -> Iterator[ObjectName]:
+    """The objects that running services have in the place of a file or folder of the host."""
+    binds = {workload.document["metadata"]["name"]: workload.binds for workload in converted.workloads}
+    for workload in state.workloads:
+        pod, targets = workload["spec"]["template"]["spec"], binds.get(workload["metadata"]["name"], ())
+        names = {m["name"] for c in pod["containers"] for m in c.get("volumeMounts", ()) if m["mountPath"] in targets}
+        yield from references([volume for volume in pod.get("volumes", ()) if volume["name"] in names])
+
+
+def _service_of(document: Document) -> str | None:
+    """The service that an object runs, or opens to others."""
+    spec, labels = document.get("spec") or {}, {}
+    if document["kind"] in WORKLOADS:
+        return str(document["metadata"]["name"])
+    if document["kind"] == "Service" and spec.get("clusterIP") != "None":
+        labels = spec.get("selector", {})
+    elif document["kind"] == POLICY:
+        labels = spec.get("podSelector", {}).get("matchLabels", {})
+    elif document["kind"] == "Ingress":
+        labels = document["metadata"]["labels"]
+    return labels.get(naming.SERVICE)
+
+
+def _abandoned_data(converted: ConvertedProject, mounted: Mounted) -> list[Note]:
+    """The mounts that would start without the data that they have now. Pure."""
+    moves: dict[str, tuple[str, str, Location, Location]] = {}
+    # The record also knows the folders of services that do not run at present.
+    for entry in converted.record.entries:
+        recorded = mounted.record.find(entry.paths)
+        if recorded is not None and recorded.location.claim in ("", *mounted.claims):
+            moves[f"{recorded.location} {entry.location}"] = ("", entry.paths[0], recorded.location, entry.location)
+    for workload in converted.workloads:
+        for service, mounts in locations_of(workload.document).items():
+            for target, old in mounted.services.get(service, {}).items():
+                if target in workload.binds:
+                    new = mounts.get(target, Location(Kind.SKIPPED))
+                    moves[f"{old} {new}"] = (service, target, old, new)
+    notes = []
+    for service, where, old, new in moves.values():
+        if old.is_left_for(new):
+            keep = f"--mount PATH={old} keeps it" if old.kind is Kind.NODE else "The earlier path and options keep it"
+            text = f"{where} has its data in {old}, and would get {new}. {keep}; --force-conflicts makes the change"
+            notes.append(Note(service, "volumes", text, Weight.BLOCKS))
+    return notes

@@ -1,0 +1,155 @@
+"""Follows a project's workloads until their new pods serve, and says why they do not."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+
+import msgspec
+
+from kybern import reasons
+from kybern.admin.compose.applying.objects import ObjectName, ProjectClient, format_name, name_of
+from kybern.admin.compose.ownership import Document
+from kybern.api.errors import StatusError
+from kybern.api.types import Pod
+from kybern.errors import UserError
+from kybern.explain.model import Explanation, State
+from kybern.findings import Finding
+
+POLL_INTERVAL = 0.25
+_EXPLAIN_INTERVAL = 3.0
+# By a finding's reason, the seconds after which waiting longer is of no use. Many services crash a few times while
+# their database starts.
+_PATIENCE: Mapping[str, float] = {
+    reasons.IMAGE_MISSING: 5.0,
+    reasons.IMAGE_NAME_INVALID: 5.0,
+    reasons.IMAGE_NOT_ON_NODE: 5.0,
+    reasons.IMAGE_PLATFORM_MISSING: 5.0,
+    reasons.COMMAND_MISSING: 5.0,
+    reasons.COMMAND_DENIED: 5.0,
+    reasons.CRASHES: 90.0,
+    reasons.OUT_OF_MEMORY: 90.0,
+}
+
+
+class RolloutError(UserError):
+    """A service has not reached the state that the apply waits for. `finding` is the cause, if that is known."""
+
+    def __init__(self, message: str, finding: Finding | None, hint: str) -> None:
+        super().__init__(message, hint)
+        self.finding = finding
+
+
+def has_failed(workload: Document) -> bool:
+    """Whether it is a Job that has given up. Pure."""
+    return workload["kind"] == "Job" and not _conditions(workload).isdisjoint(("Failed", "FailureTarget"))
+
+
+def _conditions(workload: Document) -> set[str]:
+    return {each["type"] for each in workload.get("status", {}).get("conditions", ()) if each["status"] == "True"}
+
+
+def _is_observed(workload: Document) -> bool:
+    return bool(workload.get("status", {}).get("observedGeneration", 0) >= workload["metadata"].get("generation", 0))
+
+
+def pending(workload: Document, *, to_complete: bool = False) -> str:
+    """What a workload lacks; empty once all of its pods are new and healthy, or it has completed. Pure."""
+    status = workload.get("status", {})
+    if workload["kind"] == "Job":
+        if "Complete" in _conditions(workload) or (status.get("ready") and not to_complete):
+            return ""
+        return "has failed" if has_failed(workload) else "has not completed"
+    if not _is_observed(workload):
+        return "is not known to the cluster's controllers"
+    wanted, keys = workload["spec"].get("replicas", 1), ("replicas", "updatedReplicas", "readyReplicas")
+    if workload["kind"] == "DaemonSet":
+        wanted = status.get("desiredNumberScheduled", 0)
+        keys = ("currentNumberScheduled", "updatedNumberScheduled", "numberReady")
+    total, updated, ready = (status.get(key, 0) for key in keys)
+    # The count of ready pods includes old ones, so it says something only when those are gone.
+    return "" if total == updated == wanted <= ready else "is not healthy"
+
+
+async def explain(client: ProjectClient, name: ObjectName) -> Explanation | None:
+    """What `kybern why` says about a workload. None if the API does not tell."""
+    query = {"kind": name[0], "name": name[1], "namespace": client.namespace}
+    try:
+        return msgspec.convert(await client.api.get("/kybern/v1/why", query), Explanation)
+    except (StatusError, msgspec.ValidationError):
+        return None
+
+
+class Rollout:
+    """Waits for workloads, each time for at most `timeout` seconds. Methods raise RolloutError and StatusError."""
+
+    def __init__(self, client: ProjectClient, timeout: float, show: Callable[[str], object]) -> None:
+        self._client = client
+        self._timeout = timeout
+        self._show = show
+
+    async def wait(self, names: Sequence[ObjectName], *, to_complete: bool = False, steady_for: float = 0) -> None:
+        """Return when nothing has been pending in these workloads for `steady_for` seconds."""
+        now = asyncio.get_running_loop().time
+        began = explained = unsteady = now()
+        first_seen: dict[tuple[ObjectName, str], float] = {}
+        while True:
+            problems = await self._problems(names, to_complete=to_complete)
+            if not problems and now() - unsteady >= steady_for:
+                return
+            if problems:
+                unsteady = now()
+                self._show(f"waiting for {', '.join(name for _, name in problems)}")
+            if problems and now() - began >= self._timeout:
+                name, problem = next(iter(problems.items()))
+                raise await self._error(name, f"{problem} after {self._timeout:g} s")
+            if now() - explained >= _EXPLAIN_INTERVAL:
+                explained = now()
+                for name, problem in problems.items():
+                    reason = await self._reason(name)
+                    if reason in _PATIENCE and now() - first_seen.setdefault((name, reason), now()) > _PATIENCE[reason]:
+                        raise await self._error(name, problem)
+            await asyncio.sleep(POLL_INTERVAL)
+
+    async def _problems(self, names: Sequence[ObjectName], *, to_complete: bool) -> dict[ObjectName, str]:
+        workloads = {name_of(each): each for each in await self._client.labelled(*{kind for kind, _ in names})}
+        for name in names:
+            if name not in workloads or has_failed(workloads[name]):
+                raise await self._error(name, "has failed" if name in workloads else "was deleted during the apply")
+        return {name: text for name in names if (text := pending(workloads[name], to_complete=to_complete))}
+
+    async def _reason(self, name: ObjectName) -> str:
+        explanation = await explain(self._client, name)
+        if explanation is None or explanation.state is not State.BROKEN or explanation.finding is None:
+            return ""
+        return explanation.finding.reason
+
+    async def _error(self, name: ObjectName, problem: str) -> RolloutError:
+        explanation = await explain(self._client, name)
+        hint = f"`kybern why {format_name(name)} -n {self._client.namespace}` says more"
+        return RolloutError(f"{name[1]} {problem}", explanation.finding if explanation else None, hint)
+
+    async def wait_until_gone(self, name: ObjectName) -> None:
+        """Return when a deleted object no longer exists."""
+        await self._until(name, lambda document: document is None, "is still being removed")
+
+    async def release_stuck_pods(self, name: ObjectName) -> None:
+        """Delete a StatefulSet's outdated pods that are not ready. It would wait for them, and never start the fix."""
+        workload = await self._until(name, lambda each: each is None or _is_observed(each), "is not being updated")
+        if workload is None:
+            return
+        for pod in (msgspec.convert(document, Pod) for document in await self._client.labelled("Pod")):
+            is_own = pod.controller is not None and pod.controller.uid == workload["metadata"]["uid"]
+            is_new = pod.metadata.labels.get("controller-revision-hash") == workload["status"].get("updateRevision")
+            if is_own and not is_new and not pod.ready:
+                await self._client.delete(("Pod", pod.name))
+
+    async def _until(self, name: ObjectName, holds: Callable[[Document | None], bool], problem: str) -> Document | None:
+        now = asyncio.get_running_loop().time
+        deadline = now() + self._timeout
+        while not holds(document := await self._client.find(name)):
+            if now() > deadline:
+                raise await self._error(name, f"{problem} after {self._timeout:g} s")
+            self._show(f"waiting for {format_name(name)}")
+            await asyncio.sleep(POLL_INTERVAL)
+        return document

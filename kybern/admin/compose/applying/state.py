@@ -1,0 +1,87 @@
+"""What the cluster has of a project before an apply, and the ConfigMap that records the project's mounts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name
+from kybern.admin.compose.mounted import Mounted, Record, locations_of
+from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
+from kybern.admin.compose.service.config_objects import content_object
+from kybern.api.helpers.backups.volume_transfers import PROVISIONAL
+from kybern.errors import UserError
+
+_KEY = "mounts.json"
+
+
+@dataclass(frozen=True)
+class State:
+    """A project's objects, and all claims of its namespace by name."""
+
+    project: str
+    owned: Mapping[ObjectName, Document]
+    claims: Mapping[str, Document]
+
+    @property
+    def workloads(self) -> list[Document]:
+        """The objects that run the project's services."""
+        return [document for (kind, _), document in self.owned.items() if kind in WORKLOADS]
+
+    @property
+    def unfinished(self) -> list[str]:
+        """The claims that were created for an import or a restore, and do not have their data."""
+        return [name for name, claim in self.claims.items() if PROVISIONAL in claim["metadata"].get("annotations", ())]
+
+    def mounted(self) -> Mounted:
+        """The project's storage.
+
+        Raises:
+            UserError: when the record is damaged.
+        """
+        sizes = {
+            name: str(claim["spec"]["resources"]["requests"]["storage"])
+            for name, claim in self.claims.items()
+            if claim["metadata"].get("labels", {}).get(naming.PROJECT, self.project) == self.project
+        }
+        services = {name: mounts for workload in self.workloads for name, mounts in locations_of(workload).items()}
+        is_unrecorded = all(role_of(document) != RECORD for document in self.owned.values())
+        return Mounted(sizes, services, record_in(self.owned.get(record_name(self.project))), is_unrecorded)
+
+
+async def read_state(client: ProjectClient) -> State:
+    """Ask the cluster. Raises StatusError."""
+    owned, claims = await asyncio.gather(client.owned(), client.all(CLAIM))
+    return State(client.project, owned, {claim["metadata"]["name"]: claim for claim in claims})
+
+
+def record_name(project: str) -> ObjectName:
+    """The ConfigMap with a project's `Record`. The dots keep its name apart from those that a file can give."""
+    return "ConfigMap", f"compose.{project}.mounts"
+
+
+def record_in(stored: Document | None) -> Record:
+    """The record in a project's ConfigMap, which may not exist.
+
+    Raises:
+        UserError: when it is damaged.
+    """
+    if stored is None:
+        return Record()
+    try:
+        return msgspec.json.decode(stored.get("data", {}).get(_KEY, ""), type=Record)
+    except msgspec.MsgspecError as error:
+        name = format_name(("ConfigMap", stored["metadata"]["name"]))
+        hint = "delete it, and apply with the options for mounts that the first apply had"
+        raise UserError(f"nothing was changed: {name} cannot be read: {error}", hint) from error
+
+
+def record_object(project: str, record: Record) -> Document:
+    """The ConfigMap for a record."""
+    document = content_object(*record_name(project), {_KEY: msgspec.json.format(msgspec.json.encode(record))})
+    document["metadata"]["labels"] = {naming.PROJECT: project, ROLE: RECORD}
+    return document

@@ -1,0 +1,190 @@
+"""Decides what each file or folder of the host becomes. It reads this computer's disk, and changes nothing.
+
+The user's options count first, then what the cluster has, and the local disk last: the disk differs from one computer
+and one day to the next.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path, PurePosixPath
+
+from msgspec.structs import replace
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.mounted import Entry, Kind, Location, spellings
+from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
+from kybern.admin.compose.storage import local_files
+from kybern.admin.compose.storage.model import Bind
+
+_DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
+# A service mounts these to see the machine that it runs on, so a copy would be of no use.
+_SYSTEM_FOLDERS = ("/", "/etc", "/home", "/lib", "/tmp", "/usr", "/var", "/var/lib", "/var/log")  # noqa: S108
+_SYSTEM_TREES = (
+    "/boot", "/dev", "/lib/modules", "/proc", "/run", "/sys", "/usr/lib/modules", "/var/lib/docker",
+    "/var/log/journal", "/var/run",
+)  # fmt: skip
+
+
+class UnmountableError(Exception):
+    """Why the services cannot get a path."""
+
+
+class Source:
+    """One file or folder of the host, with all mounts of it. `decided` has the folders around it already."""
+
+    def __init__(self, binds: Sequence[Bind], decided: Mapping[Path, Entry], inner: Sequence[Path]) -> None:
+        """`inner` has the paths below this one that services may write to."""
+        building = binds[0].pod.building
+        self._binds = binds
+        self._decided = decided
+        self._inner = inner
+        self._path = binds[0].source
+        self._folder = Path(os.path.normpath(building.project.folder))
+        self._settings = building.settings
+        self._mounted = building.settings.mounted
+        self._paths = spellings(self._path, self._folder)
+        self._writable = any(bind.writable for bind in binds)
+        present = (self._mounted.services.get(bind.pod.label, {}).get(bind.target) for bind in binds)
+        self._present = [location for location in present if location is not None]
+        self._recorded = self._mounted.record.find(self._paths)
+
+    def decide(self) -> Entry:
+        """What the path becomes.
+
+        Raises:
+            UnmountableError, OSError: when the services cannot get it.
+        """
+        paths = self._recorded.paths if self._recorded is not None else self._paths
+        is_file = os.path.isfile(self._path)  # noqa: PTH113 - Path.is_file fails below a folder that is closed to us
+        if self._recorded is not None and self._recorded.location.kind is not Kind.FILES:
+            is_file = self._recorded.is_file
+        if (chosen := self._chosen()) is not None:
+            return Entry(paths, chosen, chosen=True, writable=self._writable, is_file=is_file)
+        if self._recorded is not None and self._recorded.chosen:
+            return self._recorded
+        location, node = self._known(), self._settings.folders_on
+        if node and not self._stays_with_folders_on(location):
+            location = self._on_node(node, self._path)
+        return Entry(paths, location or self._from_disk(), writable=self._writable, is_file=is_file)
+
+    def _chosen(self) -> Location | None:
+        if str(self._path) in self._settings.skipped:
+            return Location(Kind.SKIPPED)
+        choice = self._settings.chosen.get(str(self._path))
+        if choice is None:
+            return None
+        if choice == Kind.FILES:
+            return Location(Kind.FILES)
+        if choice == Kind.DATA:
+            known = self._known()
+            return known if known is not None and known.kind is Kind.DATA else self._own_claim()
+        node, _, path = choice.partition(":")
+        return Location(Kind.NODE, node=node, path=path, path_type=self._path_type() or "Directory")
+
+    def _known(self) -> Location | None:
+        """What the cluster has made of the path."""
+        if (entry := self._recorded) is not None:
+            claim_is_gone = entry.location.kind is Kind.DATA and entry.location.claim not in self._mounted.claims
+            now_writable = entry.location.kind is Kind.FILES and self._writable and not entry.writable
+            if not claim_is_gone and not (now_writable and self._path.exists()):
+                return entry.location
+        # Workloads from saved manifests, and those of earlier releases, have no record.
+        for location in self._present:
+            if location.claim == self._claim_name() or location.path == str(self._path):
+                return location
+            if location.kind is Kind.FILES and not self._path.exists():
+                return location
+        runs = all(bind.pod.label in self._mounted.services for bind in self._binds)
+        if runs and not self._present and not self._settings.folders_on and str(self._path) in _DOCKER_SOCKETS:
+            return Location(Kind.SKIPPED) if self._mounted.is_unrecorded else None
+        imported = self._claim_name() in self._mounted.claims and not self._present and not self._path.is_file()
+        return self._own_claim() if imported else None
+
+    def _stays_with_folders_on(self, known: Location | None) -> bool:
+        """Whether --host-folders-on leaves the path alone. The node may not have the project's own configuration."""
+        if known is not None:
+            return known.kind is Kind.FILES or known.node == self._settings.folders_on
+        try:
+            if not self._path.is_relative_to(self._folder) or not self._path.exists() or self._is_written():
+                return False
+            tree = local_files.read_tree(self._path, {})
+        except PermissionError:
+            return False
+        return tree is not None and bool(tree.files) and tree.size <= MAX_CONTENT_BYTES and not self._inner
+
+    def _on_node(self, node: str, path: PurePosixPath | Path) -> Location:
+        return Location(Kind.NODE, node=node, path=str(path), path_type=self._path_type())
+
+    def _path_type(self) -> str:
+        """What has files here must exist on the node, or the service would start on a new, empty folder."""
+        try:
+            if self._path.is_dir():
+                return "Directory" if local_files.has_content(self._path) else ""
+            if str(self._path) in _DOCKER_SOCKETS or self._path.is_socket():
+                return "Socket"
+            return "File" if self._path.is_file() else ""
+        except PermissionError:
+            return "Directory"
+
+    def _from_disk(self) -> Location:
+        path = self._path
+        if str(path) in _DOCKER_SOCKETS:
+            raise UnmountableError("pods have no Docker socket")
+        if self._belongs_to_the_machine():
+            raise UnmountableError("it is a part of this machine's system")
+        if not path.exists():
+            # Docker creates a missing folder. A missing file is a mistake.
+            if path.suffix or path.parent == Path("/etc") or any(PurePosixPath(b.target).suffix for b in self._binds):
+                raise UnmountableError("it does not exist")
+            return self._within_outer() or self._own_claim()
+        if not path.is_file() and not path.is_dir():
+            raise UnmountableError("it is neither a file nor a folder")
+        if self._is_written():
+            return self._within_outer() or self._own_claim()
+        # A service may write to this folder through its mount of the folder around it.
+        if path.is_dir() and (shared := self._within_outer()) and not local_files.is_committed(path):
+            return shared
+        hidden = {str(inner.relative_to(path)): False for inner in self._inner}
+        return Location(Kind.FILES) if local_files.read_tree(path, hidden) is not None else self._own_claim()
+
+    def _belongs_to_the_machine(self) -> bool:
+        path = self._path
+        trees = (tree for tree in _SYSTEM_TREES if not self._folder.is_relative_to(tree))
+        return str(path) in _SYSTEM_FOLDERS or (any(map(path.is_relative_to, trees)) and not path.is_file())
+
+    def _is_written(self) -> bool:
+        """Whether services are taken to write to the path. Few files say `:ro` wherever they could."""
+        if not self._writable:
+            return False
+        if self._path.is_file():
+            return local_files.is_state_file(self._path)
+        return not local_files.is_committed(self._path)
+
+    def _within_outer(self) -> Location | None:
+        """The path's place in a claim or node that has a folder around it, so that both mounts show the same files."""
+        for outer in self._path.parents:
+            entry, relative = self._decided.get(outer), self._path.relative_to(outer)
+            if entry is None or str(outer) in _SYSTEM_FOLDERS or self._path.resolve() != outer.resolve() / relative:
+                continue
+            path = PurePosixPath(entry.location.path, relative)
+            if entry.location.kind is Kind.NODE:
+                return self._on_node(entry.location.node, path)
+            if entry.location.kind is Kind.DATA:
+                return replace(entry.location, path=str(path))
+        return None
+
+    def _claim_name(self) -> str:
+        return naming.label(f"folder-{self._paths[0]}")
+
+    def _own_claim(self) -> Location:
+        name = self._claim_name()
+        others = (
+            entry for entry in (*self._decided.values(), *self._mounted.record.entries) if entry != self._recorded
+        )
+        # `./a/b` and `./a-b` have the same label.
+        if any(entry.location.claim == name and not entry.location.path for entry in others):
+            name = f"{name[:41]}-{hashlib.sha256(os.fsencode(self._paths[0])).hexdigest()[:8]}"
+        return Location(Kind.DATA, claim=name, path=self._path.name if self._path.is_file() else "")

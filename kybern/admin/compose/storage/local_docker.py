@@ -1,0 +1,142 @@
+"""Asks this computer's Docker for its containers and volumes, and reads a volume. Functions block."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import subprocess
+import tempfile
+from collections.abc import Generator, Sequence
+from pathlib import Path
+
+import msgspec
+
+from kybern.admin.compose.storage.model import DockerVolume
+from kybern.errors import UserError
+from kybern.formats.tar import PIECE_BYTES
+from kybern.formatting import sentence
+
+_TIMEOUT = 60.0
+_EMPTY_ARCHIVE = bytes(1024)
+_UNITS = ("B", "kB", "MB", "GB", "TB")
+_FORMAT = (
+    '{"name":{{json .Name}},"running":{{.State.Running}},"labels":{{json .Config.Labels}},"mounts":{{json .Mounts}}}'
+)
+# Docker Desktop's virtual machine has this computer's folders here.
+_DESKTOP_PREFIX = "/host_mnt"
+
+
+class DockerError(UserError):
+    """The `docker` command has failed."""
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether no engine runs, so that no container does either."""
+        return "daemon running" in str(self) or "daemon is running" in str(self)
+
+
+class Mount(msgspec.Struct, frozen=True, rename="pascal"):
+    """A mount as `docker inspect` prints it. Only a volume has a name."""
+
+    name: str = ""
+    source: str = ""
+    destination: str = ""
+    writable: bool = msgspec.field(default=True, name="RW")
+
+
+class Container(msgspec.Struct, frozen=True):
+    """A container, which may be stopped."""
+
+    name: str
+    running: bool
+    labels: dict[str, str] | None
+    mounts: list[Mount] | None
+
+    def service_in(self, project: str) -> str:
+        """The container's service, if Compose has made it for this project."""
+        labels = self.labels or {}
+        is_own = labels.get("com.docker.compose.project") == project
+        is_service = labels.get("com.docker.compose.oneoff") != "True"
+        return labels.get("com.docker.compose.service", "") if is_own and is_service else ""
+
+
+def containers() -> list[Container]:
+    """All containers. Raises DockerError."""
+    while identifiers := _docker("ps", "--all", "--quiet").split():
+        try:
+            lines = _docker("container", "inspect", f"--format={_FORMAT}", *identifiers)
+        except DockerError as error:
+            # A container was removed between the two commands.
+            if "No such container" not in str(error):
+                raise
+        else:
+            return msgspec.json.Decoder(Container).decode_lines(lines)
+    return []
+
+
+def writers(source: Path | DockerVolume, among: Sequence[Container]) -> list[str]:
+    """The names of the running containers that may write to a path or volume."""
+
+    def reaches(mount: Mount) -> bool:
+        if isinstance(source, DockerVolume):
+            return mount.name == source.name
+        mounted, path = Path(mount.source.removeprefix(_DESKTOP_PREFIX)).resolve(), source.resolve()
+        # A container that has the whole machine is a monitor, not the owner of the data.
+        if not mount.source or mounted == Path("/"):
+            return False
+        return mounted.is_relative_to(path) or path.is_relative_to(mounted)
+
+    running = (container for container in among if container.running)
+    return [c.name.lstrip("/") for c in running if any(m.writable and reaches(m) for m in c.mounts or ())]
+
+
+def volume_names() -> set[str]:
+    """The names of all volumes. Raises DockerError."""
+    return set(_docker("volume", "ls", "--quiet").split())
+
+
+def volume_sizes() -> dict[str, int]:
+    """The approximate bytes of the volumes that Docker can measure in time."""
+    try:
+        lines = _docker("system", "df", "--verbose", "--format={{range .Volumes}}{{println .Name .Size}}{{end}}")
+    except DockerError:
+        return {}
+    sizes = re.findall(rf"^(\S+) ([0-9.]+)({'|'.join(_UNITS)})$", lines, re.MULTILINE)
+    return {name: int(float(number) * 1000 ** _UNITS.index(unit)) for name, number, unit in sizes}
+
+
+def archive(volume: DockerVolume) -> Generator[bytes, None, None]:
+    """A volume as a tar archive. It ends without a DockerError only if it is whole.
+
+    The engine reads the files, through a container that is never started. So this needs no root and no registry, and
+    works where the engine runs in a virtual machine.
+    """
+    with contextlib.ExitStack() as stack:
+        image = _docker("import", "-", stdin=_EMPTY_ARCHIVE).strip()
+        stack.callback(_remove, "image", image)
+        container = _docker("create", f"--volume={volume.name}:/data:ro,nocopy", image, "never-started").strip()
+        stack.callback(_remove, "container", container)
+        errors = stack.enter_context(tempfile.TemporaryFile())
+        command = ["docker", "cp", f"{container}:/data/.", "-"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors) as process:
+            while process.stdout is not None and (piece := process.stdout.read(PIECE_BYTES)):
+                yield piece
+        if process.returncode:
+            errors.seek(0)
+            raise DockerError(f"cannot read all of {volume}: {sentence(errors.read().decode(errors='replace'))}")
+
+
+def _remove(kind: str, identifier: str) -> None:
+    with contextlib.suppress(DockerError):
+        _docker(kind, "rm", identifier)
+
+
+def _docker(*arguments: str, stdin: bytes = b"") -> str:
+    command = ["docker", *arguments]
+    try:
+        done = subprocess.run(command, input=stdin, capture_output=True, timeout=_TIMEOUT, check=False)
+    except subprocess.TimeoutExpired:
+        raise DockerError(f"Docker has not answered within {_TIMEOUT:g} s") from None
+    if done.returncode:
+        raise DockerError(sentence(done.stderr.decode(errors="replace"), 600))
+    return done.stdout.decode(errors="replace")

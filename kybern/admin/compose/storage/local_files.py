@@ -1,0 +1,185 @@
+"""Reads the files and folders of this computer that a project mounts. Functions block, and raise OSError."""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import stat
+import subprocess
+import tarfile
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path, PurePosixPath
+
+from kybern.formats.tar import PIECE_BYTES
+
+# Each apply reads all configuration and code. Anything larger is treated as data, and is copied once.
+MAX_TREE_BYTES = 256 << 20
+MAX_TREE_ENTRIES = 50_000
+# People commit these to have an otherwise empty folder in a checkout.
+_PLACEHOLDERS = (".git", ".keep", ".empty", ".placeholder", "readme")
+_LITTER = ("__pycache__", ".DS_Store")
+_STATE_ENDINGS = (".db", ".sqlite", ".sqlite3", ".log", "acme.json")
+_SQLITE_HEADER = b"SQLite format 3\0"
+
+
+@dataclass(frozen=True)
+class Tree:
+    """A file or a folder of configuration or code. Its entries are named from `root`."""
+
+    root: Path
+    entries: Mapping[str, os.stat_result]
+    # The paths at which something else is mounted, and whether that is a file. A runtime cannot create them in a
+    # read-only mount.
+    mount_points: Mapping[str, bool]
+
+    @property
+    def path(self) -> Path:
+        """The file or folder itself."""
+        return self.root if "." in self.entries else self.root / min(self.entries)
+
+    @property
+    def files(self) -> dict[str, os.stat_result]:
+        """The regular files."""
+        return {name: status for name, status in self.entries.items() if stat.S_ISREG(status.st_mode)}
+
+    @property
+    def size(self) -> int:
+        """The bytes of all files."""
+        return sum(status.st_size for status in self.files.values())
+
+    @property
+    def is_private(self) -> bool:
+        """Whether some users of this computer may not read a part of the tree."""
+        return any(not status.st_mode & stat.S_IROTH for status in self.entries.values())
+
+    @cached_property
+    def digest(self) -> str:
+        """A short digest of names, contents and x bits. Times and owners differ between checkouts, and do not count."""
+        digest = hashlib.sha256(ascii(sorted(self.mount_points.items())).encode())
+        for name, status in self.entries.items():
+            content = str((self.root / name).readlink()) if stat.S_ISLNK(status.st_mode) else ""
+            if stat.S_ISREG(status.st_mode):
+                with (self.root / name).open("rb") as file:
+                    content = hashlib.file_digest(file, "sha256").hexdigest()
+            digest.update(ascii((name, stat.S_IFMT(status.st_mode), mode_of(status), content)).encode())
+        return digest.hexdigest()[:10]
+
+    def archive(self) -> Iterator[bytes]:
+        """The tree as a tar archive, in parts of any size."""
+        for name, status in self.entries.items():
+            if stat.S_ISREG(status.st_mode):
+                yield from self._archived_file(name, status)
+            elif stat.S_ISDIR(status.st_mode):
+                yield _header(name, tarfile.DIRTYPE, status)
+            else:
+                yield _header(name, tarfile.SYMTYPE, status, str((self.root / name).readlink()))
+        for name, is_file in self.mount_points.items():
+            point = tarfile.TarInfo(name)
+            point.type = tarfile.REGTYPE if is_file else tarfile.DIRTYPE
+            yield point.tobuf()
+        yield bytes(2 * tarfile.BLOCKSIZE)
+
+    def _archived_file(self, name: str, status: os.stat_result) -> Iterator[bytes]:
+        yield _header(name, tarfile.REGTYPE, status)
+        with (self.root / name).open("rb") as file:
+            yield from iter(lambda: file.read(PIECE_BYTES), b"")
+            if (file.tell(), os.fstat(file.fileno()).st_mtime_ns) != (status.st_size, status.st_mtime_ns):
+                raise OSError(errno.EBUSY, "It has changed during the apply", file.name)
+        yield bytes(-status.st_size % tarfile.BLOCKSIZE)
+
+
+def _header(name: str, kind: bytes, status: os.stat_result, link: str = "") -> bytes:
+    header = tarfile.TarInfo(name)
+    header.type, header.mode, header.mtime, header.linkname = kind, mode_of(status), int(status.st_mtime), link
+    header.size = status.st_size if kind == tarfile.REGTYPE else 0
+    return header.tobuf()
+
+
+def mode_of(status: os.stat_result) -> int:
+    """The mode of a copied file. Copies belong to root, so every user of the container must be able to read them."""
+    return 0o755 if status.st_mode & stat.S_IXUSR else 0o644
+
+
+def read_tree(path: Path, mount_points: Mapping[str, bool]) -> Tree | None:
+    """List a file, or a folder without `.git` and without what the mount points hide. None if it is too large."""
+    if path.is_file():
+        return Tree(path.parent, {path.name: path.stat()}, {}) if path.stat().st_size <= MAX_TREE_BYTES else None
+    entries = {".": path.stat()}
+    size = 0
+    for name, own in _walk(path, {".git", *mount_points}):
+        # Such links often lead out of the folder, as those to a certificate do.
+        follow = stat.S_ISLNK(own.st_mode) and "/" not in name and (path / name).is_file()
+        status = (path / name).stat() if follow else own
+        if stat.S_IFMT(status.st_mode) in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
+            entries[name] = status
+            size += status.st_size
+        if size > MAX_TREE_BYTES or len(entries) > MAX_TREE_ENTRIES:
+            return None
+    return Tree(path, dict(sorted(entries.items())), mount_points)
+
+
+def _walk(root: Path, excluded: Collection[str] = ()) -> Iterator[tuple[str, os.stat_result]]:
+    """Everything below a folder, without following links."""
+    pending = [""]
+    while pending:
+        prefix = pending.pop()
+        with os.scandir(root / prefix) as listing:
+            for entry in listing:
+                if (name := prefix + entry.name) not in excluded:
+                    yield name, entry.stat(follow_symlinks=False)
+                    if entry.is_dir(follow_symlinks=False):
+                        pending.append(f"{name}/")
+
+
+def readable_size(path: Path) -> int:
+    """The bytes of a file or folder, without holes. It fails unless this user may read every file."""
+    size = 0
+    for name, status in _walk(path) if path.is_dir() else [("", path.stat())]:
+        if stat.S_ISREG(status.st_mode):
+            if not os.access(path / name, os.R_OK):
+                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path / name))
+            size += min(status.st_size, status.st_blocks * 512)
+    return size
+
+
+def has_content(path: Path) -> bool:
+    """Whether a path is more than what a fresh checkout has in the place of data."""
+    if path.is_dir():
+        return any(not _is_placeholder(entry.name) or entry.is_dir() for entry in path.iterdir())
+    return path.exists() and path.stat().st_size > 0
+
+
+def _is_placeholder(name: str) -> bool:
+    return name.lower().startswith(_PLACEHOLDERS)
+
+
+def is_state_file(path: Path) -> bool:
+    """Whether a single file is one that a service writes to, such as a database, and not its configuration."""
+    with path.open("rb") as file:
+        head = file.read(len(_SQLITE_HEADER))
+    return head == _SQLITE_HEADER or path.name.endswith(_STATE_ENDINGS)
+
+
+def is_committed(folder: Path) -> bool:
+    """Whether a folder has files and git tracks all of them, so that no service has written there."""
+    tracked = _git_files(folder)
+    if tracked is None or all(map(_is_placeholder, tracked)):
+        return False
+    others = _git_files(folder, "--others", "--directory", "--no-empty-directory")
+    return others is not None and all(name in _LITTER for name in others)
+
+
+def _git_files(folder: Path, *options: str) -> list[str] | None:
+    """The last parts of the paths that `git ls-files` prints. None if git cannot tell."""
+    # A repository's settings can name a program that git would run as its monitor.
+    command = ["git", "-c", "core.fsmonitor=", "ls-files", "-z", *options]
+    try:
+        done = subprocess.run(command, cwd=folder, capture_output=True, check=False)
+    except OSError:
+        return None
+    if done.returncode or done.stderr:
+        return None
+    return [PurePosixPath(os.fsdecode(name)).name for name in done.stdout.split(b"\0") if name]

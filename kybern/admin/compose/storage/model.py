@@ -1,0 +1,51 @@
+"""What a project's services mount, and what has to be copied for them. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from kybern.admin.compose.service.pod_builder import PodBuilder
+from kybern.admin.compose.storage.local_files import Tree
+from kybern.document import Document
+
+
+@dataclass(frozen=True)
+class Bind:
+    """A service mounts a file or folder of the host."""
+
+    pod: PodBuilder
+    source: Path
+    target: str
+    # Fields of the container's volumeMount.
+    options: Document
+
+    @property
+    def writable(self) -> bool:
+        """Whether the service may write there."""
+        return "readOnly" not in self.options
+
+
+@dataclass(frozen=True)
+class DockerVolume:
+    """A volume that this computer's Docker may have."""
+
+    name: str
+
+    def __str__(self) -> str:
+        return f"Docker's volume {self.name}"
+
+
+# What a new claim is filled from. A path is a file or folder of data, which keeps its owners and modes.
+Origin = Path | Tree | DockerVolume
+
+
+@dataclass
+class Storage:
+    """Collects the mounts of all services. What a folder becomes depends on every service that mounts it."""
+
+    binds: list[Bind] = field(default_factory=list)
+    # By claim.
+    origins: dict[str, Origin] = field(default_factory=dict)
+    # The claims whose size the file sets.
+    sized: set[str] = field(default_factory=set)

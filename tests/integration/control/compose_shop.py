@@ -1,0 +1,81 @@
+"""A Compose project with the service `db`, on a real API server with fake nodes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kybern.admin.compose.apply import Applier, ApplyOptions
+from kybern.admin.compose.applying.deleting import delete_project
+from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.mounted import locations_of
+from kybern.admin.compose.notes import Note
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.resources import Resource
+from kybern.cli.util.compose_project import format_notes, user_errors
+from kybern.client.kubeconfig import read_access
+from kybern.client.objects import ObjectsClient
+from kybern.document import Document
+from tests.integration.control.served import ServedWorld, serving
+from tests.integration.rest.serving import serve
+
+
+@dataclass
+class Shop:
+    """The project. `said` has the output of its last apply."""
+
+    world: ServedWorld
+    client: ProjectClient
+    folder: Path
+    said: str = ""
+
+    def line(self, text: str) -> None:
+        self.said += f"{text}\n"
+
+    def notes(self, notes: Sequence[Note]) -> None:
+        self.said += format_notes(notes)
+
+    def progress(self, title: str, done: int = 0, total: int = 0) -> None:
+        pass
+
+    async def apply(self, service: str, rest: str = "", options: ApplyOptions | None = None, **settings: Any) -> None:
+        file, self.said = self.folder / "compose.yaml", ""
+        file.write_text(f"services:\n  db: {{image: a, stop_grace_period: 1s, {service}}}\n{rest}")
+        with user_errors():
+            applier = Applier(self.client, options or ApplyOptions(), self)
+            await applier.apply(load(LoadOptions([file], name="shop")), ConvertOptions(**settings))
+
+    async def roll_back(self) -> None:
+        await Applier(self.client, ApplyOptions(), self).roll_back()
+
+    async def delete(self, *, volumes: bool = True) -> None:
+        await delete_project(self.client, volumes=volumes, report=self.line)
+
+    def read(self, resource: Resource, name: str) -> Document:
+        return self.world.client.read(resource, name, "shop" if resource.namespaced else "") or {}
+
+    def claims(self) -> dict[str, str]:
+        return {target: at.claim for target, at in locations_of(self.read(STATEFUL_SETS, "db"))["db"].items()}
+
+    def has(self, resource: Resource, name: str) -> bool:
+        return bool(document := self.read(resource, name)) and "deletionTimestamp" not in document["metadata"]
+
+
+@contextlib.asynccontextmanager
+async def open_shop(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
+    """The project, before its first apply, on a computer without Docker."""
+    monkeypatch.setenv("PATH", str(folder))
+    async with (
+        serving(1) as world,
+        world.reign("m1"),
+        serve(world.server.handlers, world.server.authenticator, folder) as served,
+        ObjectsClient(read_access([served.kubeconfig()])) as client,
+    ):
+        yield Shop(world, ProjectClient(client, "shop", "shop"), folder)

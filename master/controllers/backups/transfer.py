@@ -19,7 +19,7 @@ from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import RECEIVING, TRANSFER, Directory, Request, Transfer
 from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.replication import Replication
-from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound, path_in
+from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound, path_in, same_node_as
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONER, VOLUME_HOLD
 from kybern.api.syntax.names import FILE_NAME_LENGTH
@@ -330,6 +330,7 @@ class Transfers:
 
         # A pod runs where all of its volumes are.
         siblings = sorted({key for pod in users for key in claims_of(pod)} - {claim.key}, key=lambda k: k not in chosen)
+        siblings += (Key(claim.namespace, name) for name in same_node_as(claim.metadata.annotations))
         preferred = [*filter(None, map(home, siblings)), *([old.node] if old is not None else [])]
         waiting = (pod for pod in caches.pods.all() if not pod.spec.node_name)
         expected = {pod.uid: next(filter(None, map(home, claims_of(pod))), "") for pod in waiting}

@@ -472,5 +472,6 @@ class Agent:
     def _learn_version(self, version: RuntimeVersion) -> None:
         self._version = f"{version.name}://{version.version}"
         self._node.runtime_version = version
+        self.registration.reads_images = version.reads_images
         if version.cgroup_parent and self._allocatable.group is None:
             self._allocatable.group = ParentGroup(version.cgroup_parent)

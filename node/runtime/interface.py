@@ -9,6 +9,7 @@ adopts what runs. Everything but `run_sandbox` and `create_container` is idempot
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
@@ -17,6 +18,9 @@ from typing import Protocol, runtime_checkable
 
 # The size of a pod's user namespace.
 IDS_PER_POD = 65536
+# An image is a tenant's, so what the agent reads of it is bounded.
+MAX_IMAGE_CONFIG_BYTES = 1024 * 1024
+MAX_IMAGE_FILE_BYTES = 1024 * 1024
 
 
 class ContainerRuntimeError(Exception):
@@ -133,6 +137,16 @@ class ContainerResources:
 
 
 @dataclass(frozen=True, slots=True)
+class ProcessLimits:
+    """Limits that Kubernetes does not have."""
+
+    # The soft and the hard limit by name, such as `nofile`; -1 is unlimited.
+    ulimits: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    # Zero is no limit.
+    max_pids: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class ContainerSecurityContext:
     """The container's user and privileges."""
 
@@ -190,6 +204,8 @@ class ContainerConfig:
     cdi_devices: Sequence[str] = ()
     # That of its sandbox. containerd sets HOSTNAME from what comes with each container.
     hostname: str = ""
+    # Only for a runtime whose version says `reads_images`.
+    process_limits: ProcessLimits | None = None
 
     def with_paths(self, mounts: Iterable[Mount], devices: Iterable[Device]) -> ContainerConfig:
         """A copy with more mounts and devices. Of two at one path the first stays: Docker refuses both."""
@@ -258,6 +274,8 @@ class RuntimeVersion:
     recursive_read_only: bool = False
     # The control group above those of new containers, as a path or a slice; empty without one, and before `prepare`.
     cgroup_parent: str = ""
+    # Whether `ImageReader` and `ProcessLimits` work. They need more than the CRI, so CRI-O lacks them.
+    reads_images: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -355,6 +373,31 @@ class ImageExporter(Protocol):
 
     async def export_image(self, reference: str, directory: Path) -> None:
         """Write the files of an image on this node into a directory. Raises ContainerRuntimeError."""
+        ...
+
+
+class ImageFiles(Protocol):
+    """The files of one image. No link leads out of the image. Methods raise ContainerRuntimeError or OSError."""
+
+    async def text(self, path: str) -> str:
+        """The whole lines within the first `MAX_IMAGE_FILE_BYTES` of a regular file; empty if there is no such file."""
+        ...
+
+    async def folder(self, path: str) -> Path | None:
+        """A directory of the node with a folder's files, owners and modes; None if there is no such folder."""
+        ...
+
+
+@runtime_checkable
+class ImageReader(Protocol):
+    """Implemented by runtimes that can look into an image. Methods raise ContainerRuntimeError."""
+
+    async def image_config(self, image_id: str) -> bytes:
+        """An image's OCI configuration as JSON. A result of more than `MAX_IMAGE_CONFIG_BYTES` may be cut short."""
+        ...
+
+    def image_files(self, image_id: str, scratch: Path) -> AbstractAsyncContextManager[ImageFiles]:
+        """Open an image's files. `scratch` is an empty directory, which the caller removes afterwards."""
         ...
 
 

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from kybern.api import quantity
 from kybern.api.errors import StatusError
+from kybern.api.helpers.pods import like_docker
 from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod, PodSpec
 from kybern.api.types.pods import EmptyDirSource, ImageSource, Volume
@@ -182,6 +183,30 @@ class VolumeManager:
         sub_path.pin(volume, part, target, self._mounter, create=not self.persistent.is_read_only(uid, volume))
         return target
 
+    def may_fill(self, pod: Pod, name: str) -> bool:
+        """Whether the node may put an image's files and owners into a volume that is set up.
+
+        These are the volumes that `fsGroup` would hand over to the pod as well. Host paths and NFS shares are not.
+        """
+        on_disk = (v.name for v in pod.spec.volumes if v.empty_dir is not None and not v.empty_dir.medium)
+        return name in on_disk or self.persistent.is_ownable(pod.uid, name)
+
+    @asynccontextmanager
+    async def scratch(self, uid: str) -> AsyncIterator[Path]:
+        """An empty directory that only the agent can enter. A pod has one at a time."""
+        folder = self.pod_dir(uid) / "scratch"
+
+        def remove() -> None:
+            self._mounter.unmount_below(folder)
+            tree.remove(folder)
+
+        await self._blocking(remove)
+        await self._blocking(lambda: folder.mkdir(0o700, parents=True))
+        try:
+            yield folder
+        finally:
+            await self._blocking(remove)
+
     async def tear_down(self, uid: str) -> None:
         """Unmount and remove everything of a pod.
 
@@ -217,8 +242,12 @@ class VolumeManager:
         return below(self.pod_dir(uid) / "volumes", FileName(name))
 
     async def _set_up_one(self, pod: Pod, volume: Volume) -> Path:
+        request = like_docker.of_annotations(pod.metadata.annotations)
         if volume.host_path is not None:
             source = volume.host_path
+            if volume.name in request.devices and not await self.probe(Path(source.path), Path(source.path).exists):
+                # A missing host path is otherwise created as a directory, which would be in the device's way.
+                raise VolumeError(f"this node has no device {source.path}")
             return await self.probe(Path(source.path), lambda: host_path.prepare(Path(source.path), source.type))
         path = self._volume_dir(pod.uid, volume.name)
         if _is_persistent(pod, volume):
@@ -228,7 +257,11 @@ class VolumeManager:
         if volume.empty_dir is not None:
             empty = volume.empty_dir
             group = pod.spec.security_context.fs_group
-            await self._blocking(lambda: self._empty_dir(path, pod.spec, empty, group))
+            if empty.medium == "Memory" and volume.name in request.tmpfs:
+                size = tmpfs_size(pod.spec, empty, self._memory_bytes)
+                await self._blocking(lambda: self._tmpfs(path, size, request.tmpfs[volume.name]))
+            else:
+                await self._blocking(lambda: self._empty_dir(path, pod.spec, empty, group))
             return path
         if not _is_projected(volume):
             raise VolumeError("volumes of this kind are not supported on this node")
@@ -260,6 +293,12 @@ class VolumeManager:
         if in_memory:
             # Secrets never reach a disk.
             self._mounter.mount_tmpfs(path, None, 0o755)
+
+    def _tmpfs(self, path: Path, size: int | None, options: like_docker.TmpfsOptions) -> None:
+        words = ["nosuid", "nodev", "exec" if options.executable else "noexec"]
+        words += [f"mode={options.mode:o}", f"uid={options.uid}", f"gid={options.gid}"]
+        path.mkdir(parents=True, exist_ok=True)
+        self._mounter.mount("tmpfs", path, "tmpfs", words if size is None else [*words, f"size={size}"])
 
     def _empty_dir(self, path: Path, spec: PodSpec, source: EmptyDirSource, group: int | None) -> None:
         # After a reboot the directory exists, but its tmpfs is new.
@@ -305,7 +344,7 @@ def _memory_limit(spec: PodSpec) -> int:
 def _mount_error_for(volume: Volume) -> Iterator[None]:
     try:
         yield
-    except (VolumeError, StatusError, OSError) as error:
+    except (VolumeError, StatusError, OSError, like_docker.InvalidRequestError) as error:
         text = error.strerror or error if isinstance(error, OSError) else error
         raise VolumeError(f'MountVolume.SetUp failed for volume "{volume.name}" : {text}') from error
 

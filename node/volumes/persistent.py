@@ -67,6 +67,8 @@ class MountedVolume:
     read_only: bool = False
     # Where it is shown in `kubelet_layout`; empty if it is not.
     place: str = ""
+    # Whether the node may change the owners of its files, as it does for `fsGroup`.
+    ownable: bool = False
 
 
 class PersistentVolumes:
@@ -119,6 +121,11 @@ class PersistentVolumes:
         """As `MountedVolume.place`, for a volume of a pod."""
         mounted = self._mounted.get(uid, {}).get(name)
         return mounted.place if mounted is not None else ""
+
+    def is_ownable(self, uid: str, name: str) -> bool:
+        """As `MountedVolume.ownable`, for a volume that a pod may write to."""
+        mounted = self._mounted.get(uid, {}).get(name)
+        return mounted is not None and mounted.ownable and not mounted.read_only
 
     def forget(self, uid: str) -> None:
         """The pod is torn down."""
@@ -177,7 +184,7 @@ class PersistentVolumes:
                 return False
             return identity.read(path).identity == expected and host_path.responds(path)
 
-        return MountedVolume(path, intact, place=f"{kubelet_layout.LOCAL}/{volume.name}")
+        return MountedVolume(path, intact, place=f"{kubelet_layout.LOCAL}/{volume.name}", ownable=True)
 
     async def _set_up_host_path(
         self, pod: Pod, claim: StorageObject, volume: StorageObject, path: Path, *, read_only: bool
@@ -200,7 +207,8 @@ class PersistentVolumes:
             await self._placement.check_static(claim, volume, source)
         if local and not read_only:
             await self._apply_fs_group(pod, source)
-        return replace(await self._watched(source), place=f"{kubelet_layout.LOCAL}/{volume.name}" if local else "")
+        place = f"{kubelet_layout.LOCAL}/{volume.name}" if local else ""
+        return replace(await self._watched(source), place=place, ownable=local)
 
     def _mount_device(self, claim: StorageObject, volume: StorageObject, path: Path, *, read_only: bool) -> None:
         """Mount the file system on a `local` volume's device, and make one if the device is blank. Blocks."""
@@ -225,7 +233,7 @@ class PersistentVolumes:
         if owned:
             await self._apply_fs_group(pod, path)
         place = f"{kubelet_layout.CSI_DEVICES}/{volume_spec.name}" if volume_spec.block else ""
-        return replace(await self._watched(path), read_only=volume_spec.read_only, place=place)
+        return replace(await self._watched(path), read_only=volume_spec.read_only, place=place, ownable=owned)
 
     async def _apply_fs_group(self, pod: Pod, path: Path) -> None:
         context = pod.spec.security_context

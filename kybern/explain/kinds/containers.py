@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from kybern import reasons
 from kybern.api import quantity
 from kybern.api.helpers.backups import drills
+from kybern.api.helpers.pods import like_docker
 from kybern.api.types import Container, ContainerStatus, Event, Pod
 from kybern.api.types.pods import Probe, StateTerminated
 from kybern.explain import messages
@@ -270,6 +271,10 @@ def _unready(world: ClusterState, pod: Pod, spec: Container, status: ContainerSt
     probe = spec.startup_probe if spec.startup_probe is not None and not status.started else spec.readiness_probe
     kind = "startup" if probe is not None and probe is spec.startup_probe else "readiness"
     detail = next((e for e in _about(world.events(pod), spec.name) if e.reason == "Unhealthy"), None)
+    if probe is None and detail is not None and like_docker.is_requested(pod):
+        cause = f"The HEALTHCHECK of the image of container {spec.name} fails."
+        hint = "See its output; `healthcheck:` in the Compose file replaces or disables it"
+        return Finding(reasons.READINESS_PROBE_FAILS, cause, Next(hint, _describe(pod)))
     if probe is None or detail is None:
         return None
     why = _probe_result(world, probe, detail)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 from kybern import reasons
+from kybern.api.helpers.pods import like_docker
 from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, UNREACHABLE, WAITING_EVENT
 from kybern.api.printers.pods import summarize
 from kybern.api.resources import NODES
@@ -75,6 +76,8 @@ def _explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
             f"{_state(pod, pod_status.reason)}{restarts} ({pod_status.ready} of {pod_status.total} ready)",
             *findings,
         )
+    if pod.ready and node is not None and like_docker.is_ignored(pod, node):
+        return fine(about, f"is ready, but its node {node.name} ignores the annotation {like_docker.ANNOTATION}")
     if pod.ready:
         return fine(about, f"runs on {pod.spec.node_name} and is ready")
     return _not_yet(world, pod, about, pod_status.reason)

@@ -145,7 +145,7 @@ def _mounts(pod: Pod, spec: ContainerSpec, variables: Mapping[str, str], options
         mounts.append(
             Mount(
                 path,
-                _absolute(volume_mount.mount_path),
+                absolute(volume_mount.mount_path),
                 volume_mount.read_only or volume_mount.name in read_only,
                 _propagation(volume_mount, path),
                 recursive=_recursive(volume_mount, spec, options),
@@ -157,7 +157,7 @@ def _mounts(pod: Pod, spec: ContainerSpec, variables: Mapping[str, str], options
     for target, path in options.files.items():
         by_path.setdefault(target, Mount(path, target, options.security.read_only_root and target != "/etc/hosts"))
     if options.message_file is not None:
-        target = _absolute(spec.termination_message_path)
+        target = absolute(spec.termination_message_path)
         by_path.setdefault(target, Mount(options.message_file, target))
     mounts = list(by_path.values())
     ours = {options.volumes.get(volume.name) for volume in pod.spec.volumes if is_node_written(volume)}
@@ -169,7 +169,7 @@ def _mounts(pod: Pod, spec: ContainerSpec, variables: Mapping[str, str], options
     return mounts
 
 
-def _absolute(path: str) -> str:
+def absolute(path: str) -> str:
     """Kubernetes takes a relative path as one below the root; Docker refuses it."""
     return posixpath.normpath("/" + path.lstrip("/"))
 

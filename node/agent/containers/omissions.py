@@ -41,3 +41,9 @@ def findings_of(container: Container) -> Iterator[Finding]:
     if message := container.labels.get(f"{_LABEL}VariableNotText"):
         step = Next("Mount the value as a file instead", line)
         yield warning(reasons.VARIABLE_NOT_TEXT, f"Container {container.name}: {sentence(message)}.", step, about)
+    if message := container.labels.get(_LABEL + reasons.VOLUME_NOT_KEPT):
+        step = Next("Copy the data out, and name the path under `volumes:` or `tmpfs:` in the Compose file", line)
+        yield warning(reasons.VOLUME_NOT_KEPT, f"Container {container.name}: {sentence(message)}.", step, about)
+    if message := container.labels.get(_LABEL + reasons.UNLIKE_DOCKER):
+        step = Next("Check that the service works without what is missing", line)
+        yield warning(reasons.UNLIKE_DOCKER, f"Container {container.name}: {sentence(message)}.", step, about)

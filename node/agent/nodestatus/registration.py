@@ -18,6 +18,7 @@ from kybern import reasons
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import node_findings, replication
+from kybern.api.helpers.pods import like_docker
 from kybern.api.types import Node
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, SERVING, is_autostarted
@@ -78,6 +79,8 @@ class NodeRegistration:
         self._health = health
         self._thresholds = thresholds.parse("eviction", config.eviction)
         self._runtime_version = runtime_version
+        # As `RuntimeVersion.reads_images`.
+        self.reads_images = True
         self.registered = asyncio.Event()
         # Set by whoever runs a real network.
         self.network_health: Callable[[], NetworkHealth | None] = lambda: None
@@ -264,7 +267,12 @@ class NodeRegistration:
             ],
             **({"images": self.images} if self.images is not None else {}),
             "daemonEndpoints": {"kubeletEndpoint": {"Port": int(config.agent_address.rpartition(":")[2] or 0)}},
-            "declaredFeatures": [*_FEATURES, *[AUTOSTART] * config.network, *[replication.FEATURE] * self.has_drbd()],
+            "declaredFeatures": [
+                *_FEATURES,
+                *[AUTOSTART] * config.network,
+                *[replication.FEATURE] * self.has_drbd(),
+                *[like_docker.FEATURE] * self.reads_images,
+            ],
             "nodeInfo": machine_info.node_info(self._runtime_version(), git_version(KUBERNETES_VERSION)),
             "conditions": conditions_of(
                 self._health(), pressure, before, self._clock.now(), self._thresholds, self.network_health()

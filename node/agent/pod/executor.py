@@ -28,6 +28,7 @@ from node.agent.containers.runtime_classes import handler_of
 from node.agent.containers.security_context import check_apparmor, security_of
 from node.agent.context import NodeContext
 from node.agent.images.manager import MISSING_PULL_SECRET
+from node.agent.like_docker.preparation import Preparer
 from node.agent.nodestatus.machine_info import apparmor
 from node.agent.state.failures import ActionError, truncate_message
 from node.agent.state.model import (
@@ -91,6 +92,7 @@ class ActionExecutor:
         self.kill_times: dict[str, datetime] = {}
         self._refresh_lock = asyncio.Lock()
         self._refreshed_at = 0.0
+        self._like_docker = Preparer(node, pod)
 
     async def recall(self) -> None:
         """Find what an earlier agent has noted."""
@@ -211,6 +213,8 @@ class ActionExecutor:
         async with AsyncExitStack() as stack:
             with self._cancellable(action.key):
                 image = await node.images.ensure(pod, spec, report, await self._images_used())
+                await self._like_docker.report_image(spec, image)
+                await self._like_docker.wait_for_others(spec)
                 await self._refresh_for_start()
                 await stack.enter_async_context(self._start_limit)
                 address = self._address(action.sandbox)
@@ -274,9 +278,11 @@ class ActionExecutor:
             await self._disk_lock.acquire()
         try:
             await self._verify_volumes()
+            prepared = await self._like_docker.prepare(spec, image, self.volumes or {})
+            spec = prepared.spec
             options = RunContainerOptions(
                 env=devices.environment(env),
-                volumes=self.volumes or {},
+                volumes=prepared.volumes,
                 files=await self._files(pod, address),
                 message_file=await self._message_file(pod, spec, action.attempt),
                 limits=limits_of(pod.spec, spec, capacity=node.host.memory_bytes),
@@ -286,7 +292,7 @@ class ActionExecutor:
                 hostname=self._kernel_hostname(pod),
             )
             check_apparmor(options.security, enabled=apparmor())
-            omitted = omissions.of_start(env, options.security)
+            omitted = {**omissions.of_start(env, options.security), **prepared.omitted}
             for reason, text in omitted.items():
                 self.report(reason, text, warning=True, container=spec.name)
             config = await node.blocking(
@@ -294,7 +300,7 @@ class ActionExecutor:
             )
         finally:
             self._disk_lock.release()
-        config = devices.apply(config)
+        config = devices.apply(prepared.apply(config))
         labels = {
             **config.labels,
             **omissions.labels_of(omitted),

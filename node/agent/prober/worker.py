@@ -15,11 +15,13 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
+from kybern.api.helpers.pods import like_docker
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import Probe
 from kybern.clock import Clock
 from kybern.tasks import spawn_supervised
+from node.agent.like_docker.health import with_image_probe
 from node.agent.prober.pauses import Pauses
 from node.agent.slots import Slots
 from node.agent.state.model import PodFacts, ProbeState, container_key, spec_of
@@ -32,6 +34,9 @@ LIVENESS = "liveness"
 READINESS = "readiness"
 # For each pod. Hundreds at once would make the runtime too slow for other pods' probes, and those pods would be killed.
 MAX_PARALLEL_PROBES = 6
+# Docker's default `start_interval`, and for how many seconds it applies to a container that is not ready.
+_START_INTERVAL = 5
+_START_PERIOD = 300
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +142,7 @@ class ProbeManager:
             ):
                 continue
             if (spec := spec_of(facts.pod, name)) is not None:
-                self._containers[name] = self._begin(facts.pod, container, spec)
+                self._containers[name] = self._begin(facts.pod, container, with_image_probe(facts.pod, spec, container))
                 any_started = True
         return any_started
 
@@ -197,10 +202,17 @@ class ProbeManager:
                     and self._apply_result(watched, kind, probe, outcome)
                 ):
                     return
-                await asyncio.sleep(max(1, probe.period_seconds))
+                await asyncio.sleep(max(1, self._period(watched, kind, probe)))
             else:
                 # Nothing else is asked until it has started, and nothing at all while it is paused.
                 await asyncio.sleep(1.0)
+
+    def _period(self, watched: _ContainerProbes, kind: str, probe: Probe) -> int:
+        """Docker's health checks often run minutes apart, and a pod gets no requests until its first check passes."""
+        if kind != READINESS or watched.ready or self._pod is None or not like_docker.is_requested(self._pod):
+            return probe.period_seconds
+        is_starting = self._first_delay(watched.container.started_at, _START_PERIOD) > 0
+        return min(probe.period_seconds, _START_INTERVAL) if is_starting else probe.period_seconds
 
     async def _probe(self, watched: _ContainerProbes, probe: Probe) -> ProbeResult | None:
         """None if the pod is paused, or has failed because it was."""

@@ -19,6 +19,13 @@ class ActionError(Exception):
         self.reason = reason
 
 
+class ConfigError(ActionError):
+    """A container cannot be made as its pod describes it."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__("CreateContainerConfigError", message)
+
+
 MAX_MESSAGE = 4096
 # Seconds before the second try, and at most; containers wait as long as when they crash.
 _CONTAINER_BACKOFF = (10.0, 300.0)

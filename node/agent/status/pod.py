@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from kybern.api.helpers.conditions import transition_time
+from kybern.api.helpers.pods import like_docker
 from kybern.clock import rfc3339
 from node.agent.containers.qos import qos_class
 from node.agent.state import resize
@@ -137,6 +138,9 @@ def _phase(facts: PodFacts, termination: Termination | None) -> str:
         return _running_phase(facts)
     if termination.phase:
         return termination.phase
+    if like_docker.is_requested(facts.pod):
+        # The pod was deleted, and many programs exit with 0 on SIGTERM. A Job would never replace a pod that succeeded.
+        return "Failed"
     return "Succeeded" if _all_succeeded(facts) else "Failed"
 
 

@@ -11,7 +11,12 @@ from typing import TypeVar
 import grpc
 import grpc.aio
 
-from kybern.pb.cri import containerd_events_pb2_grpc, runtime_pb2_grpc
+from kybern.pb.cri import (
+    containerd_containers_pb2_grpc,
+    containerd_content_pb2_grpc,
+    containerd_events_pb2_grpc,
+    runtime_pb2_grpc,
+)
 from kybern.rpc.credentials import DIRECT_OPTIONS, RECONNECT_OPTIONS
 from node.runtime.interface import ContainerRuntimeError
 
@@ -52,6 +57,8 @@ class CriClient:
         self.runtime = runtime_pb2_grpc.RuntimeServiceStub(self._channel)
         self.images = runtime_pb2_grpc.ImageServiceStub(self._channel)
         self.containerd = containerd_events_pb2_grpc.EventsStub(self._channel)
+        self.containers = containerd_containers_pb2_grpc.ContainersStub(self._channel)
+        self.content = containerd_content_pb2_grpc.ContentStub(self._channel)
 
     async def call(self, method: grpc.aio.UnaryUnaryMultiCallable[Q, A], request: Q, *, seconds: float | None) -> A:
         """The answer, within `seconds`.

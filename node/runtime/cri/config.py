@@ -6,6 +6,8 @@ import math
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+import msgspec
+
 from kybern.pb.cri import runtime_pb2 as pb
 from node.runtime.confinement import MASKED_PATHS, READ_ONLY_PATHS, capabilities
 from node.runtime.docker.config import (
@@ -44,7 +46,11 @@ CONTAINER = "io.kubernetes.container.name"
 STDIN_ONCE = "kybern.io/stdin-once"
 # The pod's own stop signal; runtimes from before 2025 know only that of the image.
 STOP_SIGNAL = "kybern.io/stop-signal"
-OWN_LABELS = frozenset({KIND, STDIN_ONCE, STOP_SIGNAL, SHARES, IMAGE, POD_NAME, POD_NAMESPACE, POD_UID, CONTAINER})
+# Holds the `ProcessLimits` until the start, which another agent may carry out.
+PROCESS_LIMITS = "kybern.io/process-limits"
+OWN_LABELS = frozenset(
+    {KIND, STDIN_ONCE, PROCESS_LIMITS, STOP_SIGNAL, SHARES, IMAGE, POD_NAME, POD_NAMESPACE, POD_UID, CONTAINER}
+)
 
 _PROPAGATION = {
     "private": pb.PROPAGATION_PRIVATE,
@@ -134,6 +140,8 @@ def container_config(
         labels[STDIN_ONCE] = "true"
     if config.stop_signal:
         labels[STOP_SIGNAL] = config.stop_signal
+    if config.process_limits is not None:
+        labels[PROCESS_LIMITS] = msgspec.json.encode(config.process_limits).decode()
     return pb.ContainerConfig(
         metadata=pb.ContainerMetadata(name=config.name, attempt=config.attempt),
         image=pb.ImageSpec(image=normalize(config.image_id or config.image), user_specified_image=config.image),

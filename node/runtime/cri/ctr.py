@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 from kybern.command import CommandError, run_async
@@ -42,16 +42,25 @@ async def export_image(socket: Path, reference: str, directory: Path) -> None:
         ContainerRuntimeError: when `ctr` is missing or fails.
     """
     view = directory.with_name(f"{directory.name}.view")
+    async with mounted_image(socket, reference, view):
+        await _run("cp", "--archive", "--reflink=auto", f"{view}/.", str(directory), seconds=_COPY_TIMEOUT)
+
+
+@contextlib.asynccontextmanager
+async def mounted_image(socket: Path, reference: str, view: Path) -> AsyncIterator[None]:
+    """Mount the files of an image read-only on a new directory.
+
+    Raises:
+        ContainerRuntimeError: when `ctr` is missing or fails.
+    """
     unmount = (*_images(socket), "unmount", "--rm", str(view))
-    try:
-        await asyncio.to_thread(view.mkdir)
-    except FileExistsError:
-        # An agent died here.
-        with contextlib.suppress(ContainerRuntimeError):
-            await _run(*unmount)
+    await asyncio.to_thread(view.mkdir, exist_ok=True)
+    # An agent may have died here. `ctr` would mount that agent's snapshot again, which may be of another image.
+    with contextlib.suppress(ContainerRuntimeError):
+        await _run(*unmount)
     await _run(*_images(socket), "mount", reference, str(view))
     try:
-        await _run("cp", "--archive", "--reflink=auto", f"{view}/.", str(directory), seconds=_COPY_TIMEOUT)
+        yield
     finally:
         await _run(*unmount)
     await asyncio.to_thread(view.rmdir)

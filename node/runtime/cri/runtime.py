@@ -15,6 +15,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
 
+import msgspec
 from typing_extensions import override
 
 from kybern.clock import Clock, SystemClock
@@ -24,9 +25,10 @@ from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
 from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, pod_cgroups
 from node.runtime.cri import config as cri_config
-from node.runtime.cri import convert, ctr, log_rotation, setup, streams
+from node.runtime.cri import containerd_api, convert, ctr, log_rotation, setup, streams
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, DeadlineError, UnimplementedError, unavailable_error
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
+from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
     Container,
     ContainerConfig,
@@ -37,8 +39,10 @@ from node.runtime.interface import (
     ExecResult,
     Image,
     ImageExporter,
+    ImageFiles,
     LogOptions,
     PodIdentity,
+    ProcessLimits,
     ProcessStream,
     Runtime,
     RuntimeEvent,
@@ -114,7 +118,9 @@ class CriRuntime(Runtime, ImageExporter):
         recursive = self._settings is not None and self._settings.recursive_read_only
         name, version = response.runtime_name, response.runtime_version
         parent = self._cgroup_parent(self._settings) if self._settings is not None else ""
-        return RuntimeVersion(name, version, setup.cgroup_version(), recursive, parent)
+        return RuntimeVersion(
+            name, version, setup.cgroup_version(), recursive, parent, reads_images=name == "containerd"
+        )
 
     @override
     async def prepare(self) -> None:
@@ -245,6 +251,11 @@ class CriRuntime(Runtime, ImageExporter):
     @override
     async def start_container(self, container_id: str) -> None:
         with _with_reason("RunContainerError"):
+            # The CRI shows only the labels that the agent has set, and none of the image's.
+            if limits := (await self._status(container_id)).labels.get(cri_config.PROCESS_LIMITS):
+                await containerd_api.set_limits(
+                    self._client, container_id, msgspec.json.decode(limits, type=ProcessLimits)
+                )
             request = pb.StartContainerRequest(container_id=container_id)
             try:
                 await self._client.call(self._client.runtime.StartContainer, request, seconds=_START_TIMEOUT)
@@ -368,6 +379,16 @@ class CriRuntime(Runtime, ImageExporter):
                 return
             await asyncio.sleep(_RENAME_INTERVAL)
         raise ContainerRuntimeError(f"containerd does not show the new name {new}", reason="ErrImagePull")
+
+    async def image_config(self, image_id: str) -> bytes:
+        """See `ImageReader`."""
+        return await containerd_api.image_config(self._client, image_id)
+
+    @contextlib.asynccontextmanager
+    async def image_files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:
+        """See `ImageReader`."""
+        async with ctr.mounted_image(self._socket, image_id, scratch / "view"):
+            yield MountedImage(scratch / "view")
 
     @override
     async def export_image(self, reference: str, directory: Path) -> None:

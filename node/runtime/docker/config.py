@@ -226,6 +226,9 @@ def _host_config(
             }
             for device in config.devices
         ]
+    if (process := config.process_limits) is not None:
+        host["Ulimits"] = [{"Name": name, "Soft": soft, "Hard": hard} for name, (soft, hard) in process.ulimits.items()]
+        host["PidsLimit"] = process.max_pids
     if cdi_devices := cdi.requested(config):
         host["DeviceRequests"] = [{"Driver": "cdi", "DeviceIDs": cdi_devices}]
     if security.privileged:

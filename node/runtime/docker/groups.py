@@ -7,10 +7,8 @@ import io
 import tarfile
 
 from node.runtime.docker.http import RESPONSE_TIMEOUT, EngineError, EngineHttp
-from node.runtime.interface import ContainerRuntimeError
+from node.runtime.interface import MAX_IMAGE_FILE_BYTES, ContainerRuntimeError
 
-# The image is a tenant's. Of a longer file only the lines up to here count.
-MAX_FILE_BYTES = 1024 * 1024
 _TAR_OVERHEAD = 16 * 1024
 _MAX_ID = 2**31 - 1
 # Far more than images have, and far fewer than the kernel refuses.
@@ -42,7 +40,7 @@ async def read_file(http: EngineHttp, container_path: str, path: str) -> str:
         return ""
     try:
         async with asyncio.timeout(RESPONSE_TIMEOUT):
-            return first_file(await response.read(MAX_FILE_BYTES + _TAR_OVERHEAD))
+            return first_file(await response.read(MAX_IMAGE_FILE_BYTES + _TAR_OVERHEAD))
     except TimeoutError as error:
         raise ContainerRuntimeError(f"the image's {path} cannot be read", reason="CreateContainerError") from error
     finally:
@@ -58,5 +56,5 @@ def first_file(archive: bytes) -> str:
         return ""
     if entry is None or not entry.isreg():
         return ""
-    data = archive[entry.offset_data :][: min(entry.size, MAX_FILE_BYTES)]
+    data = archive[entry.offset_data :][: min(entry.size, MAX_IMAGE_FILE_BYTES)]
     return (data if len(data) == entry.size else data.rpartition(b"\n")[0]).decode(errors="replace")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -14,10 +15,12 @@ from node.runtime.docker import calls, convert, groups, pull, timeouts
 from node.runtime.docker import config as docker_config
 from node.runtime.docker.client import EngineClient, with_reason
 from node.runtime.docker.containers import Containers
+from node.runtime.docker.image_files import ArchivedImage
 from node.runtime.interface import (
     ContainerConfig,
     ContainerRuntimeError,
     Image,
+    ImageFiles,
 )
 from node.runtime.references import normalize, parse
 from node.runtime.tar import unpack
@@ -89,6 +92,17 @@ class Images:
                     await unpack(response.body(), directory)
                 finally:
                     response.close()
+
+    async def config(self, image_id: str) -> bytes:
+        """See `ImageReader.image_config`."""
+        inspected = await self._client.get(f"/images/{image_id}/json")
+        return json.dumps({"config": inspected.get("Config")}).encode()
+
+    @contextlib.asynccontextmanager
+    async def files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:
+        """See `ImageReader.image_files`."""
+        async with self._files_of(image_id) as path:
+            yield ArchivedImage(self._client.http, path, scratch)
 
     async def with_groups(self, config: ContainerConfig) -> ContainerConfig:
         """The configuration with the groups that its image gives the user; see `groups.py`."""

@@ -9,6 +9,7 @@ import asyncio
 import json
 import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +33,7 @@ from node.runtime.interface import (
     ContainerUsage,
     ExecResult,
     Image,
+    ImageFiles,
     LogOptions,
     PodIdentity,
     ProcessStream,
@@ -234,6 +236,14 @@ class DockerRuntime(Runtime):
     async def rename_image(self, current: str, new: str) -> None:
         """See `ImageRenamer`."""
         await self._images.rename(current, new)
+
+    async def image_config(self, image_id: str) -> bytes:
+        """See `ImageReader`."""
+        return await self._images.config(image_id)
+
+    def image_files(self, image_id: str, scratch: Path) -> AbstractAsyncContextManager[ImageFiles]:
+        """See `ImageReader`."""
+        return self._images.files(image_id, scratch)
 
     async def export_image(self, reference: str, directory: Path) -> None:
         """See `ImageExporter`."""

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import json
 import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
@@ -19,6 +21,7 @@ from pathlib import Path
 from typing_extensions import override
 
 from kybern.clock import Clock
+from node.runtime import image_root
 from node.runtime.events import EventBroadcaster
 from node.runtime.fake.program import Program, program
 from node.runtime.interface import (
@@ -30,6 +33,7 @@ from node.runtime.interface import (
     ContainerUsage,
     ExecResult,
     Image,
+    ImageFiles,
     LogOptions,
     Output,
     ProcessStream,
@@ -67,6 +71,19 @@ class _FakeContainer:
         self.changed = asyncio.Event()
 
 
+@dataclass(frozen=True)
+class _FakeImageFiles:
+    """Implements `ImageFiles` without threads, which virtual time does not wait for."""
+
+    root: Path
+
+    async def text(self, path: str) -> str:
+        return image_root.read_text(self.root, path)
+
+    async def folder(self, path: str) -> Path | None:
+        return image_root.find_folder(self.root, path)
+
+
 class FakeRuntime(Runtime):
     """`node.runtime.interface.Runtime` in memory.
 
@@ -98,6 +115,9 @@ class FakeRuntime(Runtime):
         self._outage: ContainerRuntimeError | None = None
         self._changes = EventBroadcaster()
         self.on_exec = on_exec
+        # By image id, what tests give an image: the `config` of its OCI configuration, and a directory as its files.
+        self.image_configs: dict[str, Mapping[str, object]] = {}
+        self.image_roots: dict[str, Path] = {}
         # The calls so far, as (method, subject).
         self.calls: list[tuple[str, str]] = []
         for reference in images:
@@ -327,6 +347,17 @@ class FakeRuntime(Runtime):
         """There is one file, `reference`, with the name in it."""
         self._enter("export_image", reference)
         (directory / "reference").write_text(reference)
+
+    async def image_config(self, image_id: str) -> bytes:
+        """See `ImageReader`."""
+        self._enter("image_config", image_id)
+        return json.dumps({"config": self.image_configs.get(image_id)}).encode()
+
+    @asynccontextmanager
+    async def image_files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:
+        """See `ImageReader`."""
+        self._enter("image_files", image_id)
+        yield _FakeImageFiles(self.image_roots.get(image_id, scratch))
 
     @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kybern.api.field_errors import Causes, forbidden, invalid, required
-from kybern.api.helpers.pods import apparmor
+from kybern.api.helpers.pods import apparmor, like_docker
 from kybern.api.metadata import copy_json
 from kybern.api.types.pods import MIRROR
 
@@ -24,10 +24,10 @@ _RULE = (
 def validate(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
     """Reject changes of a pod's spec that are not allowed."""
     spec, before = new.get("spec") or {}, old.get("spec") or {}
-    mirrors = [((document.get("metadata") or {}).get("annotations") or {}).get(MIRROR) for document in (new, old)]
-    if mirrors[0] != mirrors[1]:
-        detail = "may not add, change or remove the mirror pod annotation"
-        out.append(forbidden(f"metadata.annotations[{MIRROR}]", detail))
+    for key, name in ((MIRROR, "the mirror pod annotation"), (like_docker.ANNOTATION, "this annotation")):
+        values = [((document.get("metadata") or {}).get("annotations") or {}).get(key) for document in (new, old)]
+        if values[0] != values[1]:
+            out.append(forbidden(f"metadata.annotations[{key}]", f"may not add, change or remove {name}"))
     now, then = (
         apparmor.profile_annotations((document.get("metadata") or {}).get("annotations")) for document in (new, old)
     )

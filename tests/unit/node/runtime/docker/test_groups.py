@@ -6,7 +6,8 @@ import tarfile
 
 import pytest
 
-from node.runtime.docker.groups import MAX_FILE_BYTES, first_file, memberships
+from node.runtime.docker.groups import first_file, memberships
+from node.runtime.interface import MAX_IMAGE_FILE_BYTES
 
 PASSWD = "root:x:0:0::/:/bin/sh\nbroken\napp:x:1000:1000::/:/bin/sh\n"
 GROUP = f"wheel:x:10:root\nstaff:x:50:other,app\nnone:x:60:\napps:x:70:apps\nhuge:x:{2**32}:app\nodd:x:-1:app\n:::\n"
@@ -25,5 +26,5 @@ def archive(data: bytes, kind: bytes = tarfile.REGTYPE) -> bytes:
 
 def test_only_the_whole_lines_of_a_regular_file_are_read() -> None:
     assert first_file(archive(b"a:x:1:app")) == "a:x:1:app"
-    assert first_file(archive(b"a:x:1:app\nb:x:2:" + b"a" * MAX_FILE_BYTES)) == "a:x:1:app"
+    assert first_file(archive(b"a:x:1:app\nb:x:2:" + b"a" * MAX_IMAGE_FILE_BYTES)) == "a:x:1:app"
     assert first_file(archive(b"", tarfile.SYMTYPE)) == first_file(b"") == first_file(b"no archive") == ""

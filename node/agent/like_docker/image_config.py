@@ -1,0 +1,104 @@
+"""Reads `VOLUME`, `EXPOSE` and `HEALTHCHECK` from an image's configuration, which is a tenant's text. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import get_args
+
+import msgspec
+
+from kybern.api.helpers.pods import image_facts
+from kybern.api.helpers.pods.image_facts import ImageFacts, Protocol
+from kybern.api.helpers.pods.like_docker import MAX_SECONDS, HealthOptions
+from kybern.api.types.pods import ExecAction, Probe
+from kybern.struct import Frozen
+from node.agent.containers.config import absolute
+from node.agent.state.failures import ConfigError
+from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES
+
+_NANOSECONDS = 10**9
+# Docker's defaults.
+_HEALTH_SECONDS = 30
+_HEALTH_RETRIES = 3
+_SHELL = ("/bin/sh", "-c")
+_PROTOCOLS: Mapping[str, Protocol] = {name.lower(): name for name in get_args(Protocol)}
+
+
+class _HealthCheck(Frozen, rename="pascal"):
+    test: tuple[str, ...] | None = None
+    # In nanoseconds.
+    interval: int = 0
+    timeout: int = 0
+    retries: int = 0
+
+
+class ImageConfig(Frozen, rename="pascal"):
+    """The fields of an image's configuration that a kubelet ignores."""
+
+    volumes: dict[str, msgspec.Raw] | None = None
+    exposed_ports: dict[str, msgspec.Raw] | None = None
+    healthcheck: _HealthCheck | None = None
+    shell: tuple[str, ...] | None = None
+
+
+class _Document(Frozen):
+    config: ImageConfig | None = None
+
+
+def parse(document: bytes) -> ImageConfig:
+    """Read the result of `ImageReader.image_config`.
+
+    Raises:
+        ConfigError: when the configuration is too long, or not valid.
+    """
+    if len(document) > MAX_IMAGE_CONFIG_BYTES:
+        raise ConfigError(f"the image's configuration must have at most {MAX_IMAGE_CONFIG_BYTES} bytes")
+    try:
+        return msgspec.json.decode(document, type=_Document).config or ImageConfig()
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise ConfigError(f"the image's configuration is not valid: {error}") from error
+
+
+def facts_of(config: ImageConfig) -> ImageFacts:
+    """The facts about an image, with the lowest of its ports if it has many.
+
+    Raises:
+        ConfigError: when the image has too many volumes, or a volume's path is not valid.
+    """
+    volumes = sorted({absolute(path) for path in config.volumes or ()})
+    if len(volumes) > image_facts.MAX_VOLUMES or len(msgspec.json.encode(volumes)) > image_facts.MAX_VOLUMES_LENGTH:
+        raise ConfigError(
+            f"an image may have at most {image_facts.MAX_VOLUMES} VOLUME paths, "
+            f"of at most {image_facts.MAX_VOLUMES_LENGTH} bytes together"
+        )
+    if invalid := [path for path in volumes if path == "/" or not path.isprintable()]:
+        raise ConfigError(f"the image's VOLUME {invalid[0]!r} must be a printable path below /")
+    ports = sorted(set(_ports(config.exposed_ports or ())))[: image_facts.MAX_PORTS]
+    return ImageFacts(tuple(volumes), tuple(ports), probe_of(config, HealthOptions()) is not None)
+
+
+def _ports(exposed: Iterable[str]) -> Iterator[tuple[int, Protocol]]:
+    for number, _, name in (entry.partition("/") for entry in exposed):
+        protocol = _PROTOCOLS.get(name.lower() or "tcp")
+        if protocol is not None and number.isdecimal() and len(number) <= 5 and 0 < int(number) <= 65535:
+            yield int(number), protocol
+
+
+def probe_of(config: ImageConfig, options: HealthOptions) -> Probe | None:
+    """The image's health check as a readiness probe; None if the image has none, or the pod disables it."""
+    check = config.healthcheck or _HealthCheck()
+    kind, *words = check.test or ("NONE",)
+    if options.disabled or kind not in ("CMD", "CMD-SHELL") or not words:
+        return None
+    command = words if kind == "CMD" else [*(config.shell or _SHELL), *words]
+    return Probe(
+        # The prober would expand $(NAME) and $$.
+        exec=ExecAction(command=tuple(word.replace("$", "$$") for word in command)),
+        period_seconds=options.interval or _seconds(check.interval),
+        timeout_seconds=options.timeout or _seconds(check.timeout),
+        failure_threshold=options.retries or (check.retries if check.retries > 0 else _HEALTH_RETRIES),
+    )
+
+
+def _seconds(nanoseconds: int) -> int:
+    return min((nanoseconds - 1) // _NANOSECONDS + 1, MAX_SECONDS) if nanoseconds > 0 else _HEALTH_SECONDS

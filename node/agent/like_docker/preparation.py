@@ -1,0 +1,207 @@
+"""Prepares the start of a container: reads its image, fills its volumes, and says what to add to its configuration."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from kybern import reasons
+from kybern.api.helpers.pods import image_facts, like_docker
+from kybern.api.helpers.pods.like_docker import ContainerRequest, PodRequest
+from kybern.api.syntax.file_names import FileName, below
+from kybern.api.types import Container as ContainerSpec
+from kybern.api.types import Pod
+from kybern.api.types.pods import VolumeMount
+from node.agent.containers.config import absolute
+from node.agent.context import NodeContext
+from node.agent.like_docker import grants, health, image_config, users
+from node.agent.state.failures import ActionError, ConfigError
+from node.agent.state.model import is_live
+from node.agent.views import replaced
+from node.runtime.interface import ContainerConfig, Device, Image, ImageFiles, ImageReader, ProcessLimits
+from node.volumes import filling
+from node.volumes.interface import VolumeError
+
+_POLL_INTERVAL = 0.25
+# How long a start waits for another container's filling before it says so, and tries again.
+_LOCK_TIMEOUT = 60.0
+# A folder of an image may hold many gigabytes.
+_READ_TIMEOUT = 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """A container's spec and volumes as the image and the request complete them, and what a spec cannot say."""
+
+    spec: ContainerSpec
+    volumes: Mapping[str, Path]
+    groups: Sequence[int] = ()
+    devices: Sequence[Device] = ()
+    limits: ProcessLimits | None = None
+    labels: Mapping[str, str] = field(default_factory=dict)
+    # As the result of `omissions.of_start`.
+    omitted: Mapping[str, str] = field(default_factory=dict)
+
+    def apply(self, config: ContainerConfig) -> ContainerConfig:
+        """The configuration with what a spec cannot say."""
+        groups = tuple(dict.fromkeys((*config.security.supplemental_groups, *self.groups)))
+        return replace(
+            config,
+            devices=[*config.devices, *self.devices],
+            security=replace(config.security, supplemental_groups=groups),
+            process_limits=self.limits,
+            labels={**config.labels, **self.labels},
+        )
+
+
+class Preparer:
+    """Works for one pod. Calls of `prepare` must not overlap."""
+
+    def __init__(self, node: NodeContext, pod: Callable[[], Pod]) -> None:
+        self._node = node
+        self._pod = pod
+        # By container and mount path. As in Docker, a restart does not fill a volume that has been emptied.
+        self._filled: set[tuple[str, str]] = set()
+
+    async def wait_for_others(self, spec: ContainerSpec) -> None:
+        """Return once the containers that this container comes after have started, or are ready.
+
+        Raises:
+            ConfigError: when the request is not valid.
+        """
+        for name, state in self._request().containers.get(spec.name, ContainerRequest()).after.items():
+            if name == spec.name or all(other.name != name for other in self._pod().spec.containers):
+                raise ConfigError(f"the container waits for {name!r}, which is no other container of the pod")
+            while not self._has_reached(name, state):  # noqa: ASYNC110 - the worker owns the pod's only event
+                await asyncio.sleep(_POLL_INTERVAL)
+
+    def _has_reached(self, name: str, state: str) -> bool:
+        pod = self._pod()
+        running = {c.id for c in self._node.pleg.seen(pod.uid).containers if c.name == name and is_live(c)}
+        ready = {status.container_id.partition("://")[2] for status in pod.status.container_statuses if status.ready}
+        return bool(running & ready if state == "ready" else running)
+
+    async def report_image(self, spec: ContainerSpec, image: Image) -> None:
+        """End the start of a container that only asks for the facts about its image.
+
+        Raises:
+            ActionError: with the facts as its message, which so becomes the container's status.
+        """
+        request = self._request().containers.get(spec.name, ContainerRequest())
+        if request.inspect_only and (reader := self._reader()) is not None:
+            facts = image_config.facts_of(image_config.parse(await reader.image_config(image.id)))
+            raise ActionError(image_facts.REASON, msgspec.json.encode(facts).decode())
+
+    async def prepare(self, spec: ContainerSpec, image: Image, volumes: Mapping[str, Path]) -> Prepared:
+        """Carry out a container's request. Without a request, nothing is read or changed.
+
+        Raises:
+            ConfigError: when the request or the image breaks a rule, or a volume cannot be filled.
+            ContainerRuntimeError: when the runtime cannot read the image.
+        """
+        pod, of_pod = self._pod(), self._request()
+        if (request := of_pod.containers.get(spec.name)) is None:
+            return Prepared(spec, volumes)
+        if (reader := self._reader()) is None:
+            text = f"this node's runtime cannot read images, so the annotation {like_docker.ANNOTATION} is ignored"
+            return Prepared(spec, volumes, omitted={reasons.UNLIKE_DOCKER: text})
+        limits, devices = grants.process_limits(spec, request), list(grants.devices(pod, spec, of_pod))
+        config = image_config.parse(await reader.image_config(image.id))
+        probe = image_config.probe_of(config, request.health) if spec.readiness_probe is None else None
+        labels = {health.LABEL: health.label_of(probe)}
+        mounts = {absolute(m.mount_path): m for m in spec.volume_mounts if m.name not in of_pod.devices}
+        unmounted = [path for path in image_config.facts_of(config).volumes if path not in mounts]
+        ids = users.Ids()
+        try:
+            # Their paths serve as the names of these volumes, since no volume of a pod can have such a name.
+            own = {path: await self._node.blocking(partial(self._make_folder, spec, path)) for path in unmounted}
+            mounts |= {path: VolumeMount(name=path, mount_path=path) for path in own}
+            volumes = {**volumes, **own}
+            empty = await self._empty_volumes(spec, [*map(absolute, request.fill), *own], mounts, volumes)
+            fillable = [path for path in empty if path in own or self._node.volumes.may_fill(pod, mounts[path].name)]
+            has_names = request.user or request.group or request.groups
+            if fillable or has_names:
+                async with self._files(reader, image) as files:
+                    if has_names:
+                        ids = users.resolve(request, await files.text("/etc/passwd"), await files.text("/etc/group"))
+                    for path in fillable:
+                        await self._fill(path, volumes[mounts[path].name], await files.folder(path))
+                        self._filled.add((spec.name, path))
+        except (OSError, VolumeError) as error:
+            raise ConfigError(f"cannot use the image's files: {str(error) or 'reading them takes too long'}") from error
+        spec = replaced(users.with_ids(pod, spec, ids), volume_mounts=tuple(mounts.values()))
+        omitted = _omitted(unmounted, [path for path in empty if path not in fillable])
+        return Prepared(spec, volumes, ids.groups, devices, limits, labels, omitted)
+
+    def _request(self) -> PodRequest:
+        try:
+            return like_docker.of_annotations(self._pod().metadata.annotations)
+        except like_docker.InvalidRequestError as error:
+            raise ConfigError(str(error)) from error
+
+    def _reader(self) -> ImageReader | None:
+        runtime = self._node.runtime
+        return runtime if isinstance(runtime, ImageReader) and self._node.runtime_version.reads_images else None
+
+    def _make_folder(self, spec: ContainerSpec, path: str) -> Path:
+        """The folder for a VOLUME that the pod does not mount. Unlike the runtime's own, it outlives a restart."""
+        parent = self._node.volumes.pod_dir(self._pod().uid) / "image-volumes"
+        parent.mkdir(0o700, parents=True, exist_ok=True)
+        folder = below(parent, FileName(hashlib.sha256(f"{spec.name}:{path}".encode()).hexdigest()))
+        if not folder.exists():
+            folder.mkdir()
+            folder.chmod(0o777)
+        return folder
+
+    async def _empty_volumes(
+        self, spec: ContainerSpec, paths: Sequence[str], mounts: Mapping[str, VolumeMount], volumes: Mapping[str, Path]
+    ) -> list[str]:
+        """Those of the mount paths whose volumes are still to be filled."""
+        empty = []
+        for path in dict.fromkeys(paths):
+            mount = mounts.get(path)
+            # Somebody may have edited the mounts of a template, and left its annotation as it was.
+            if mount is None or mount.sub_path or mount.sub_path_expr or (spec.name, path) in self._filled:
+                continue
+            folder = volumes.get(mount.name)
+            if folder is not None and await self._node.volumes.probe(folder, partial(filling.is_due, folder)):
+                empty.append(path)
+        return empty
+
+    @asynccontextmanager
+    async def _files(self, reader: ImageReader, image: Image) -> AsyncIterator[ImageFiles]:
+        async with (
+            self._node.volumes.scratch(self._pod().uid) as scratch,
+            reader.image_files(image.id, scratch) as files,
+            asyncio.timeout(_READ_TIMEOUT),
+        ):
+            yield files
+
+    async def _fill(self, path: str, volume: Path, source: Path | None) -> None:
+        deadline = self._node.clock.monotonic() + _LOCK_TIMEOUT
+        try:
+            # The container for which the volume was filled may lock it too, for as long as that container runs.
+            while not await self._node.blocking(lambda: filling.fill(volume, source) or not filling.is_due(volume)):
+                if self._node.clock.monotonic() > deadline:
+                    raise ConfigError(f"the volume at {path} is still being filled for another container")
+                await asyncio.sleep(_POLL_INTERVAL)
+        except OSError as error:
+            raise ConfigError(f"cannot fill the volume at {path} from the image: {error}") from error
+
+
+def _omitted(unmounted: Sequence[str], unfilled: Sequence[str]) -> dict[str, str]:
+    omitted: dict[str, str] = {}
+    if unmounted:
+        paths = ", ".join(unmounted)[:500]
+        omitted[reasons.VOLUME_NOT_KEPT] = f"the image's VOLUME {paths} has no claim, and is deleted with the pod"
+    if unfilled:
+        paths = ", ".join(unfilled)[:500]
+        omitted[reasons.UNLIKE_DOCKER] = f"the volume at {paths} is of a kind that is not filled from the image"
+    return omitted

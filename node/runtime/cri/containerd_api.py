@@ -1,0 +1,50 @@
+"""What the CRI has no field for, done through containerd's own services: image configurations and process limits."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from kybern.pb.cri import containerd_containers_pb2 as containers_pb
+from kybern.pb.cri.containerd_content_pb2 import ReadContentRequest
+from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient
+from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES, ProcessLimits
+
+_NAMESPACE = (("containerd-namespace", "k8s.io"),)
+_RLIM_INFINITY = 2**64 - 1
+
+
+async def image_config(client: CriClient, image_id: str) -> bytes:
+    """See `ImageReader.image_config`."""
+    request = ReadContentRequest(digest=image_id, size=MAX_IMAGE_CONFIG_BYTES + 1)
+    with client.translate_errors():
+        pieces = client.content.Read(request, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)
+        return b"".join([piece.data async for piece in pieces])
+
+
+async def set_limits(client: CriClient, container_id: str, limits: ProcessLimits) -> None:
+    """Write limits into the specification of a container that has not started.
+
+    Raises:
+        ContainerRuntimeError: when containerd refuses.
+    """
+    with client.translate_errors():
+        get = containers_pb.GetContainerRequest(id=container_id)
+        record = (await client.containers.Get(get, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)).container
+        spec = json.loads(record.spec.value)
+        _add_limits(spec, limits)
+        record.spec.value = json.dumps(spec).encode()
+        mask = containers_pb.FieldMask(paths=["spec"])
+        update = containers_pb.UpdateContainerRequest(container=record, update_mask=mask)
+        await client.containers.Update(update, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)
+
+
+def _add_limits(spec: dict[str, Any], limits: ProcessLimits) -> None:
+    rlimits = {entry["type"]: entry for entry in spec["process"].get("rlimits") or ()}
+    for name, values in limits.ulimits.items():
+        kind = f"RLIMIT_{name.upper()}"
+        soft, hard = (_RLIM_INFINITY if value < 0 else value for value in values)
+        rlimits[kind] = {"type": kind, "soft": soft, "hard": hard}
+    spec["process"]["rlimits"] = list(rlimits.values())
+    if limits.max_pids:
+        spec["linux"].setdefault("resources", {})["pids"] = {"limit": limits.max_pids}

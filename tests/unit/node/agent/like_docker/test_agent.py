@@ -1,0 +1,205 @@
+"""An agent runs containers as Docker does if their pod asks for it, and only then."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.helpers.pods import image_facts, like_docker
+from node.runtime.interface import ContainerConfig, Device, ProcessLimits
+from tests.unit.node.agent.bench import Bench, container, pod, scenario
+
+CONFIG = {
+    "Volumes": {"/srv/": {}},
+    "ExposedPorts": {"80/tcp": {}, "53/udp": {}, "99999": {}},
+    "Healthcheck": {"Test": ["CMD-SHELL", "check"], "Interval": 120 * 10**9},
+}
+MOUNT = [{"name": "v", "mountPath": "/srv"}]
+MEMLOCK = {"ulimits": {"memlock": {"soft": -1, "hard": -1}}}
+
+
+def start(node: Bench, config: dict[str, Any] = CONFIG) -> None:
+    root = node.config.data_dir / "image"
+    for folder in ("etc", "srv"):
+        (root / folder).mkdir(parents=True)
+    (root / "etc/passwd").write_text("toor:x:0:0::/:\napp:x:999:998::/:\nhuge:x:4294967296:1::/:\n")
+    (root / "etc/group").write_text("video:x:44:\nstaff:x:50:\n")
+    (root / "srv/app.conf").write_text("setting")
+    (root / "outside").symlink_to(node.config.data_dir)
+    (root / "above").symlink_to("../..")
+    image = node.runtime.add_image("busybox:1")
+    node.runtime.image_configs[image.id], node.runtime.image_roots[image.id] = config, root
+    node.start()
+
+
+def ask(node: Bench, request: dict[str, Any], *containers: dict[str, Any], of_pod: Any = None, **spec: Any) -> None:
+    document = pod("p", *containers, **spec)
+    text = json.dumps({"containers": {"main": request}, **(of_pod or {})})
+    document["metadata"]["annotations"] = {like_docker.ANNOTATION: text}
+    node.client.put(resources.PODS, document)
+
+
+async def config_of(node: Bench) -> ContainerConfig:
+    await node.running("p")
+    [running] = await node.containers("p")
+    return node.runtime.config(running.id)
+
+
+async def folder_at(node: Bench, path: str) -> Path:
+    return next(mount.host_path for mount in (await config_of(node)).mounts if mount.container_path == path)
+
+
+async def waiting(node: Bench) -> dict[str, str]:
+    await node.until(lambda: "message" in node.entry("p").get("state", {}).get("waiting", {}))
+    assert not await node.containers("p", running=False)
+    return dict(node.entry("p")["state"]["waiting"])
+
+
+def test_the_image_of_an_ordinary_pod_is_not_read(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        start(node)
+        node.pod("p", containers=[container(volumeMounts=MOUNT)], volumes=[{"name": "v", "emptyDir": {}}])
+        assert not list((await folder_at(node, "/srv")).iterdir())
+        assert not node.prober.asked
+        assert not {"image_config", "image_files"} & {method for method, _ in node.runtime.calls}
+        assert like_docker.FEATURE in node.node().status.declared_features
+
+    scenario(tmp_path, steps)
+
+
+def test_an_unmounted_image_volume_is_filled_outlives_a_crash_and_is_reported(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        start(node)
+        ask(node, {})
+        folder = await folder_at(node, "/srv")
+        (folder / "app.conf").rename(folder / "row")
+        node.runtime.finish((await node.containers("p"))[0].id, 1)
+        await node.until(lambda: node.entry("p")["restartCount"] == 1 and node.entry("p")["ready"])
+        assert [file.name for file in (await folder_at(node, "/srv")).iterdir()] == ["row"]
+        assert "VolumeNotKept" in node.reasons("p")
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize(
+    ("kind", "path", "files"),
+    [("emptyDir", "/srv", ["app.conf"]), ("hostPath", "/srv", []), ("emptyDir", "/outside", []),
+     ("emptyDir", "/above/srv", ["app.conf"])],
+)  # fmt: skip
+def test_only_the_pods_own_volumes_are_filled_and_only_from_the_image(tmp_path: Path, kind, path, files) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        volume = {"name": "v", kind: {"path": str(tmp_path / "host")} if kind == "hostPath" else {}}
+        ask(node, {"fill": [path]}, container(volumeMounts=[{"name": "v", "mountPath": path}]), volumes=[volume])
+        assert [file.name for file in (await folder_at(node, path)).iterdir()] == files
+        await asyncio.sleep(2)
+        assert ("UnlikeDocker" in node.reasons("p")) == (kind == "hostPath")
+
+    scenario(tmp_path, steps)
+
+
+def test_the_images_healthcheck_decides_readiness_also_after_the_agents_restart(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        start(node)
+        node.prober.bad.add("main")
+        ask(node, {})
+        await node.running("p")
+        await node.stop()
+        node.start()
+        await asyncio.sleep(10)
+        assert not node.entry("p")["ready"]
+        node.prober.bad.clear()
+        assert await node.until(lambda: node.entry("p")["ready"]) < 6
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize(
+    ("names", "context", "user"),
+    [({"user": "app"}, {"runAsNonRoot": True}, "999:998"), ({"user": "app", "group": "staff"}, {}, "999:50"),
+     ({"user": "toor"}, {"runAsUser": 7, "runAsGroup": 8}, "7:8")],
+)  # fmt: skip
+def test_users_and_groups_by_name(tmp_path: Path, names, context, user) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        ask(node, {**names, "groups": ["video"]}, securityContext=context)
+        security = (await config_of(node)).security
+        assert (security.user, security.supplemental_groups) == (user, (44,))
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize(
+    ("asked", "of_pod", "config", "message"),
+    [
+        ({"user": "toor"}, {}, {}, "breaks non-root policy"),
+        ({"user": "huge"}, {}, {}, "must be from 0 to"),
+        ({"user": "ap"}, {}, {}, "no entry for 'ap'"),
+        (MEMLOCK, {}, {}, "needs IPC_LOCK"),
+        ({}, {"devices": {"v": "rw"}}, {}, "must be a hostPath volume"),
+        ({}, {"tmpfs": {"v": {"uid": "0,suid"}}}, {}, "Expected `int`"),
+        ({"privileged": True}, {}, {}, "unknown field `privileged`"),
+        ({"after": {"main": "ready"}}, {}, {}, "no other container"),
+        ({}, {}, {"Volumes": {f"/{n}": {} for n in range(33)}}, "at most 32 VOLUME"),
+        ({}, {}, {"Volumes": {"/..": {}}}, "below /"),
+        ({}, {}, {"Healthcheck": {"Test": 1}}, "configuration is not valid"),
+    ],
+)
+def test_a_request_or_an_image_that_breaks_a_rule_starts_nothing(
+    tmp_path: Path, asked, of_pod, config, message
+) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, config)
+        main = container(volumeMounts=MOUNT, securityContext={"runAsNonRoot": True})
+        ask(node, asked, main, of_pod=of_pod, volumes=[{"name": "v", "emptyDir": {}}])
+        assert message in (await waiting(node))["message"]
+
+    scenario(tmp_path, steps)
+
+
+def test_ulimits_devices_and_tmpfs_options_reach_the_runtime(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        mounts = [*MOUNT, {"name": "d", "mountPath": "/dev/mine"}]
+        main = container(volumeMounts=mounts, securityContext={"capabilities": {"add": ["IPC_LOCK"]}})
+        memory = {"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Ki"}}
+        of_pod = {"devices": {"d": "r"}, "tmpfs": {"v": {"mode": 0o700, "uid": 5}}}
+        ask(node, MEMLOCK, main, of_pod=of_pod, volumes=[memory, {"name": "d", "hostPath": {"path": "/dev/null"}}])
+        config = await config_of(node)
+        assert config.process_limits == ProcessLimits({"memlock": (-1, -1)})
+        assert config.devices == [Device(Path("/dev/null"), "/dev/mine", permissions="r")]
+        assert "/dev/mine" not in [mount.container_path for mount in config.mounts]
+        options = node.mounter.sources[await folder_at(node, "/srv")][2:]
+        assert ",".join(options) == "nosuid,nodev,noexec,mode=700,uid=5,gid=0,size=1024"
+
+    scenario(tmp_path, steps)
+
+
+def test_an_inspection_reports_the_image_and_runs_nothing(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        start(node)
+        ask(node, {"inspectOnly": True})
+        state = await waiting(node)
+        facts = {"volumes": ["/srv"], "ports": [[53, "UDP"], [80, "TCP"]], "hasHealthCheck": True}
+        assert (state["reason"], json.loads(state["message"])) == (image_facts.REASON, facts)
+
+    scenario(tmp_path, steps)
+
+
+def test_a_container_waits_until_the_container_before_it_is_ready(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        node.prober.bad.add("vpn")
+        vpn = container("vpn", readinessProbe={"exec": {"command": ["true"]}})
+        ask(node, {"after": {"vpn": "ready"}}, container(), vpn)
+        await asyncio.sleep(20)
+        assert [running.name for running in await node.containers("p")] == ["vpn"]
+        node.prober.bad.clear()
+        await node.until(lambda: node.entry("p")["ready"])
+
+    scenario(tmp_path, steps)

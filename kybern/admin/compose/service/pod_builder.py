@@ -5,16 +5,21 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 import msgspec
 
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.mounted import Mounted
 from kybern.admin.compose.notes import Notes, Remark
 from kybern.admin.compose.project import Project
+from kybern.api.helpers.pods.image_facts import ImageFacts
+from kybern.api.helpers.pods.like_docker import ContainerRequest, DevicePermissions, TmpfsOptions
 from kybern.api.syntax import names
 from kybern.document import Document
+from kybern.struct import replace
 
 # The API's object size limit, minus overhead.
 MAX_CONTENT_BYTES = 1_000_000
@@ -34,6 +39,8 @@ class ConvertOptions:
     mounted: Mounted = field(default_factory=Mounted)
     # By absolute path of the host, what the user wants it to become: `data`, `files` or `NODE:PATH`.
     chosen: Mapping[str, str] = field(default_factory=dict)
+    # What nodes have reported about the images, by the DNS label of the service.
+    images: Mapping[str, InspectedImage] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -95,12 +102,44 @@ class PodBuilder:
     awaited: bool = False
     # Metadata for the workload object but not its pods.
     outer: dict[str, str] = field(default_factory=dict)
+    # What it asks of its node, for the container and by the names of volumes.
+    request: ContainerRequest = field(default_factory=ContainerRequest)
+    tmpfs: dict[str, TmpfsOptions] = field(default_factory=dict)
+    devices: dict[str, DevicePermissions] = field(default_factory=dict)
+    # The paths of its own anonymous volumes.
+    anonymous: list[str] = field(default_factory=list)
+    # The services that share its network, and so run in its pod.
+    guests: list[PodBuilder] = field(default_factory=list)
     _contents: list[bytes] = field(default_factory=list)
 
     @property
     def label(self) -> str:
         """The DNS label of the service."""
         return self.building.labels[self.service]
+
+    @property
+    def definition(self) -> Mapping[str, Any]:
+        """The service as the file has it, with the fields that were read already."""
+        return self.building.project.services[self.service]
+
+    @property
+    def image(self) -> ImageFacts | None:
+        """What a node has last reported about the service's image; None if no node has."""
+        inspected = self.building.settings.images.get(self.label)
+        return inspected.facts if inspected is not None else None
+
+    def ask(self, **fields: object) -> None:
+        """Set fields of the container's request to its node."""
+        self.request = replace(self.request, **fields)
+
+    def fill(self, path: str) -> None:
+        """Ask the node to copy the image's files into the volume at a path, if that volume is empty."""
+        self.ask(fill=(*self.request.fill, path))
+
+    def unused_volume_name(self, name: str) -> str:
+        """A name for a volume that no other mount shares."""
+        used = {volume["name"] for volume in self.spec.get("volumes", ())}
+        return next(n for n in (name, *(f"{name}-{number + 2}" for number in range(len(used)))) if n not in used)
 
     def note(self, name: str, text: str) -> None:
         """Note that a field is converted differently or not at all."""

@@ -1,0 +1,38 @@
+"""What nodes have reported about a project's images. Each workload records it in an annotation. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from kybern.api.helpers.pods.image_facts import ImageFacts
+from kybern.struct import Frozen
+
+ANNOTATION = "compose.kybern.io/inspected-images"
+
+
+class InspectedImage(Frozen):
+    """The facts about an image. `reference` ends with the digest if the image was built."""
+
+    reference: str
+    facts: ImageFacts
+
+
+def recorded(objects: Iterable[Mapping[str, Any]]) -> dict[str, InspectedImage]:
+    """The records in a project's objects, by the DNS label of the service."""
+    images: dict[str, InspectedImage] = {}
+    for document in objects:
+        text = (document["metadata"].get("annotations") or {}).get(ANNOTATION, "{}")
+        # An image whose record somebody has damaged is inspected again.
+        with suppress(msgspec.DecodeError, RecursionError):
+            images |= msgspec.json.decode(text, type=dict[str, InspectedImage])
+    return images
+
+
+def annotations_of(images: Mapping[str, InspectedImage], services: Iterable[str]) -> dict[str, str]:
+    """The annotation for a workload that runs these services; empty if nothing is known of their images."""
+    records = {label: images[label] for label in services if label in images}
+    return {ANNOTATION: msgspec.json.encode(records, order="deterministic").decode()} if records else {}

@@ -19,6 +19,7 @@ jobs:
         # Every suite that needs no outside input, and no program but those installed below.
         suite:
           - more-cases
+          - tenants
           - workloads
           - requests
           - mutants

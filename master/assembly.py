@@ -5,29 +5,39 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import AsyncExitStack, closing
+from functools import partial
 from typing import Any
 
+import msgspec
+
 from kybern import daemon
+from kybern.api.helpers.administration import JOINING_PATH, JoinTarget
+from kybern.api.helpers.credentials import REVOCATIONS_PATH
 from kybern.client.encrypted import EncryptedStore, Keyring
 from kybern.client.etcd import EtcdClient
+from kybern.client.revocations import RevocationFollower
 from kybern.client.settings import SettingsFollower
 from kybern.clock import SystemClock
 from kybern.config import authentication, encryption
 from kybern.config.models import MasterConfig
 from kybern.rpc.agents import AgentDialer
+from kybern.rpc.revocations import RevokedCertificates
 from master.alerts.parts import MasterParts
 from master.alerts.switch import AlertSwitch
 from master.apiserver.audit import AuditLog
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
+from master.auth.revocation import RevocationGuard
 from master.auth.service_account_tokens import load_signing_key
 from master.control_plane_status import CONTROL_PLANE
 from master.health.monitor import HealthMonitor
 from master.health.peers import Peers
 from master.images.service import ImageService
 from master.rest.forwarding import MAIN, Processes
+from master.rest.router import StatusPage
 from master.rest.server import RestServer
+from master.rest.snapshots import SnapshotHandler
 from master.storage.cache.cacher import STALE_AFTER
 from master.tunnels import Tunnels, other_masters
 
@@ -57,7 +67,10 @@ class Api:
         stack.push_async_callback(self.tunnels.close)
         dialer = self.dialer = AgentDialer(config.client_tls, self.tunnels.open)
         self.images = ImageService(config, server.settings, store, server.lookup, clock, dialer)
-        self.peers = Peers(config, store, server, in_main=not main)
+        keys = config.tls.cert.parent
+        self.revoked = RevokedCertificates(exempt=keys / "admin.crt")
+        self._revocations = RevocationFollower(own, self.revoked, keys / "revocations.copy", saves=not main)
+        self.peers = Peers(config, store, server, self.revoked, in_main=not main)
         self.health = HealthMonitor(server, self.peers.gather)
 
         def follows_store() -> bool:
@@ -72,19 +85,34 @@ class Api:
             if not server.cacher.fresh_within(STALE_AFTER):
                 await store.revision()
 
+        pages: dict[str, StatusPage] = {
+            CONTROL_PLANE: self.health.control_plane,
+            REVOCATIONS_PATH: self.peers.revocations,
+            JOINING_PATH: partial(_join_target, config),
+        }
         self.rest = RestServer(
             server.handlers, server.authenticator, config, server.ready,
             ask_store=ask_store, lookup=server.lookup, client=own, audit=self.audit,
             definitions=server.definitions, settings=server.settings, images=self.images,
-            pages={CONTROL_PLANE: self.health.control_plane}, processes=processes,
-            dialer=dialer, monitor=self.health, alerts=self.alerts,
+            pages=pages, processes=processes, dialer=dialer, monitor=self.health, alerts=self.alerts,
+            guard=RevocationGuard(self.revoked, server.lookup),
+            snapshots=SnapshotHandler(server.handlers, store.snapshot),
         )  # fmt: skip
         server.webhooks.post = self.rest.webhooks.post
 
     def parts(self) -> list[Part]:
         """What must run for it to answer."""
-        parts = [self.server.run(), after(self.server.synced, self.follower.run())]
+        parts = [
+            self.server.run(),
+            after(self.server.synced, self._revocations.run()),
+            after(self.server.synced, self.follower.run()),
+        ]
         return [*parts, self.rest.extensions.run()] if self.rest.extensions is not None else parts
+
+
+async def _join_target(config: MasterConfig) -> bytes:
+    address = config.join_address if config.issuing_dir is not None else ""
+    return msgspec.json.encode(JoinTarget(address, await asyncio.to_thread(config.tls.ca.read_text)))
 
 
 async def after(wait: Callable[[], Awaitable[object]], part: Part) -> None:

@@ -28,6 +28,7 @@ from kybern.pki import KeyPair
 from kybern.rpc.agents import AgentDialer
 from kybern.rpc.machine import SERVICE_NAME as MACHINE_SERVICE
 from kybern.rpc.machine import MachineService
+from kybern.rpc.registration import all_of
 from kybern.rpc.tunnels import TunnelClient
 from kybern.tasks import supervise
 from kybern.version import version
@@ -39,6 +40,7 @@ from master.apiserver.grpc.server import grpc_server
 from master.apiserver.local_client import LocalClient
 from master.assembly import Api, after, until_stopped
 from master.auth import users
+from master.auth.revocation import replace_revoked_admin
 from master.controllers.autoscaling.metrics_client import no_metrics_api
 from master.controllers.main import check_controllers
 from master.controllers.network.acme.dns01.library import report_while_missing
@@ -136,7 +138,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     bootstrap = BootstrapController(own, store, config.cluster, store.learn_members)
     joining = JoinServer(config, own, SystemClock(), server.settings)
     further = [*joining.services, IMAGES_SERVICE, TUNNELS_SERVICE, ALERTS_SERVICE, HEALTH_SERVICE, MACHINE_SERVICE]
-    guard = guard_for(config.client_tls)
+    guard = all_of(guard_for(config.client_tls), api.revoked.admit)
     rpc = grpc_server(server.handlers, config.grpc_address, config.tls, further, api.audit, rest.queues, guard)
     images.serve(rpc)
     api.tunnels.serve(rpc)
@@ -167,6 +169,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
         process.ready(f"REST on {config.rest_address}, gRPC on {config.grpc_address}")
 
     keep_address = partial(_keep_virtual_address, config, own, store, server.ready, rest, joining)
+    replace_admin = partial(replace_revoked_admin, api.revoked, joining.issue_admin, SystemClock())
     keep_backups = partial(_keep_backups, config, api)
     parts: list[Coroutine[Any, Any, None]] = [
         *api.parts(),
@@ -176,6 +179,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
         after(server.synced, bootstrap.run()),
         ClusterAuthenticationTrustController(own, config.client_tls, server.lookup).run(),
         joining.run(),
+        supervise("replacing the revoked admin.kubeconfig", replace_admin),
         api.alerts.run(follower.synced.wait),
         after(server.synced, supervise("pushed images", images.run)),
         after(follower.synced.wait, restart_on_change(server.settings, ["virtual_address"], keep_address)),

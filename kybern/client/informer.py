@@ -59,7 +59,10 @@ class Informer(Generic[T]):
         labels: str = "",
         fields: str = "",
         backoff: Backoff | None = None,
+        may_be_forbidden: bool = False,
     ) -> None:
+        """With `may_be_forbidden`, a refusal is no finding; the informer still keeps asking."""
+        self._may_be_forbidden = may_be_forbidden
         self.kind = kind
         self.revision = 0
         # Whether the last failure was that the API server does not know the kind.
@@ -163,7 +166,8 @@ class Informer(Generic[T]):
             except Exception as error:
                 log.exception("%s: listing or watching failed", self.kind)
                 self.error, relist = error, True
-            if self.error is not None:
+            forbidden = isinstance(self.error, StatusError) and self.error.reason == Reason.FORBIDDEN
+            if self.error is not None and not (forbidden and self._may_be_forbidden):
                 report_stale_cache(self.kind.resource, self.error)
             wait = self._backoff.next()
             log.info("%s: %s; trying again in %.1f s", self.kind, self.error, wait)

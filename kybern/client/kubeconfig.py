@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -32,6 +32,10 @@ class Access:
     insecure: bool = False
     # Whether to ignore `HTTPS_PROXY`.
     direct: bool = False
+    # The name of the kubeconfig's cluster entry.
+    cluster: str = ""
+    # Name and URL of each master that has a context of its own. They are tried when `server` is down.
+    masters: tuple[tuple[str, str], ...] = ()
 
 
 def default_files(fallback: Path | None = None) -> list[Path]:
@@ -75,7 +79,35 @@ def read_access(files: Sequence[Path], context: str = "") -> Access:
         key=_bytes(user_file, user, "client-key"),
         token=_token(user_file, user),
         insecure=bool(cluster.get("insecure-skip-tls-verify")),
+        cluster=str(chosen.get("cluster", "")),
+        masters=tuple(_masters(dict(configs)[cluster_file], chosen, cluster)),
     )
+
+
+def _masters(
+    document: Mapping[str, Any], context: Mapping[str, Any], cluster: Mapping[str, Any]
+) -> Iterator[tuple[str, str]]:
+    """The masters in the contexts that Kybern writes beside a cluster's: `CLUSTER/MASTER` and `USER@CLUSTER-MASTER`.
+
+    The same CA would not be enough, since a drill has the original's.
+    """
+    name, user = context.get("cluster"), context.get("user")
+    clusters = dict(_entries(document, "clusters", "cluster"))
+    for title, other in _entries(document, "contexts", "context"):
+        entry = str(other.get("cluster"))
+        master = entry[len(f"{name}/") :]
+        is_beside = title == entry == f"{name}/{master}" or title == f"{user}@{entry}" == f"{user}@{name}-{master}"
+        target = clusters.get(entry, {})
+        same_ca = target.get("certificate-authority-data") == cluster.get("certificate-authority-data")
+        # A name with a dot is no master's. The port of `ssh.tunnel` may lead to another cluster by now.
+        if is_beside and same_ca and other.get("user") == user and "." not in master and target.get("server"):
+            yield master, str(target["server"]).rstrip("/")
+
+
+def _entries(document: Mapping[str, Any], plural: str, singular: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    for entry in document.get(plural) or ():
+        if isinstance(entry, dict) and isinstance(entry.get(singular), dict):
+            yield str(entry.get("name")), entry[singular]
 
 
 _Files = Sequence[tuple[Path, Mapping[str, Any]]]
@@ -94,9 +126,9 @@ def _read(file: Path) -> Mapping[str, Any]:
 def _named(configs: _Files, plural: str, singular: str, name: str) -> tuple[Path, Mapping[str, Any]]:
     """The entry of that name, and the file that it is in."""
     for file, document in configs:
-        for entry in document.get(plural) or ():
-            if isinstance(entry, dict) and entry.get("name") == name and isinstance(entry.get(singular), dict):
-                return file, entry[singular]
+        for title, entry in _entries(document, plural, singular):
+            if title == name:
+                return file, entry
     raise KubeconfigError(f"{configs[0][0]}: there is no {singular} {name!r}")
 
 

@@ -24,16 +24,30 @@ class ObjectsClient(Api):
         """Get one object as JSON."""
         return await self.ask("GET", path(resource, namespace, name), {})
 
-    async def list(self, resource: Resource, namespace: str = "", *, labels: str = "") -> ListResult:
-        """List the objects that match `labels`, page by page; in all namespaces if none is given."""
+    async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
+        """List the objects that match the selectors, page by page; in all namespaces if none is given."""
         items: list[bytes] = []
         query = {"limit": str(_PAGE), **({"labelSelector": labels} if labels else {})}
+        query |= {"fieldSelector": fields} if fields else {}
         while True:
             page = msgspec.json.decode(await self.ask("GET", path(resource, namespace), query), type=_Page)
             items += map(bytes, page.items or ())
             if not page.metadata.next:
                 return ListResult(items, int(page.metadata.version or 0))
             query["continue"] = page.metadata.next
+
+    async def create(
+        self,
+        resource: Resource,
+        document: Mapping[str, Any],
+        namespace: str = "",
+        *,
+        name: str = "",
+        subresource: str = "",
+    ) -> bytes:
+        """Create an object, or post to a subresource of the object `name`; returns the result."""
+        where = f"{path(resource, namespace, name)}/{subresource}" if subresource else path(resource, namespace)
+        return await self.ask("POST", where, {"fieldManager": "kybern"}, msgspec.json.encode(document))
 
     async def patch(
         self,

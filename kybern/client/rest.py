@@ -10,6 +10,7 @@ import contextlib
 import json
 import os
 import ssl
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator, Mapping
 from typing import Any, Self
 
@@ -27,6 +28,8 @@ _REQUEST_TIMEOUT = 60.0
 _STALL_TIMEOUT = 300.0
 # Seconds for which a request is repeated while the server is not synced.
 _NOT_SYNCED_TIMEOUT = 10.0
+# With these errors, nothing has been sent.
+_NOT_CONNECTED = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.ClientHttpProxyError)
 
 
 def context_of(access: Access) -> ssl.SSLContext:
@@ -59,12 +62,22 @@ def _file(data: bytes) -> Iterator[str]:
 
 
 class Api:
-    """A client for one API server. Each request opens a connection, unless made within `async with`."""
+    """A client for a cluster's API. Each request opens a connection, unless made within `async with`.
+
+    When a server takes no connection or is not synced, the kubeconfig's next master is tried. A request that may
+    have had an effect is never sent twice.
+    """
 
     def __init__(self, access: Access) -> None:
         self._access = access
+        self._servers = deque(dict.fromkeys([access.server, *(url for _, url in access.masters)]))
         self._context = context_of(access)
         self._session: aiohttp.ClientSession | None = None
+
+    @property
+    def server(self) -> str:
+        """The URL that is asked first: that of the last server which has answered."""
+        return self._servers[0]
 
     async def __aenter__(self) -> Self:
         self._session = aiohttp.ClientSession()
@@ -125,7 +138,7 @@ class Api:
             async with asyncio.timeout(_STALL_TIMEOUT) as stall:
                 return await self._request("PUT", path, query, watched(stall), "application/octet-stream", None)
         except TimeoutError:
-            raise errors.unavailable(f"the API at {self._access.server} has stopped taking the upload") from None
+            raise errors.unavailable(f"the API at {self.server} has stopped taking the upload") from None
 
     async def stream(self, path: str, query: Mapping[str, str], silence: float) -> AsyncGenerator[bytes, None]:
         """GET an answer of any length, piece by piece. It may pause for `silence` seconds.
@@ -135,8 +148,6 @@ class Api:
         """
         timeout = aiohttp.ClientTimeout(connect=_CONNECT_TIMEOUT, sock_read=silence)
         async with self._answer("GET", path, query, None, "application/json", timeout) as answer:
-            if answer.status >= 300:
-                _checked(answer.status, await answer.read())
             async for data in answer.content.iter_any():
                 yield data
 
@@ -163,11 +174,42 @@ class Api:
         media_type: str,
         timeout: aiohttp.ClientTimeout,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """The successful answer of the first server that can give one."""
+        failures: list[errors.StatusError] = []
+        for server in list(self._servers):
+            async with contextlib.AsyncExitStack() as stack:
+                try:
+                    exchange = self._exchange(server, method, path, query, body, media_type, timeout)
+                    answer = await stack.enter_async_context(exchange)
+                except errors.StatusError as error:
+                    # A stream that has been read cannot be sent again.
+                    refused = error.not_synced and not isinstance(body, AsyncIterable)
+                    if not (refused or isinstance(error.__cause__, _NOT_CONNECTED)):
+                        raise
+                    failures.append(error)
+                    if self.server == server:
+                        self._servers.rotate(-1)
+                else:
+                    yield answer
+                    return
+        raise _summary(failures)
+
+    @contextlib.asynccontextmanager
+    async def _exchange(
+        self,
+        server: str,
+        method: str,
+        path: str,
+        query: Mapping[str, str],
+        body: bytes | AsyncIterable[bytes] | None,
+        media_type: str,
+        timeout: aiohttp.ClientTimeout,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
         access = self._access
         headers = {"Accept": "application/json", "Content-Type": media_type}
         if access.token:
             headers["Authorization"] = f"Bearer {access.token}"
-        url = URL(access.server + path).with_query(query)
+        url = URL(server + path).with_query(query)
         proxy = None if access.direct else proxy_for(url, os.environ)
         session = self._session or aiohttp.ClientSession()
         try:
@@ -181,18 +223,29 @@ class Api:
                 ssl=self._context,
                 server_hostname=access.server_name or None,
             ) as answer:
+                if answer.status >= 300:
+                    _checked(answer.status, await answer.read())
                 yield answer
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             route = f" through the proxy {URL(proxy).host} (HTTPS_PROXY; NO_PROXY exempts it)" if proxy else ""
-            raise errors.unavailable(
-                f"the API at {access.server} cannot be reached{route}: {_error_text(error)}"
-            ) from error
+            raise errors.unavailable(f"the API at {server} cannot be reached{route}: {_error_text(error)}") from error
         finally:
             if session is not self._session:
                 await session.close()
 
 
+def _summary(failures: list[errors.StatusError]) -> errors.StatusError:
+    """One error for all servers. A server that is not synced is worth asking again, so its error wins."""
+    if len(failures) == 1:
+        return failures[0]
+    all_of_them = errors.unavailable("; ".join(failure.message for failure in failures))
+    return next((failure for failure in failures if failure.not_synced), all_of_them)
+
+
 def _error_text(error: Exception) -> str:
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
+        reason = getattr(error.certificate_error, "verify_message", error.certificate_error)
+        return f"the kubeconfig does not trust its certificate ({reason})"
     if isinstance(error, aiohttp.ClientConnectorError) and error.os_error.errno:
         return os.strerror(error.os_error.errno).lower()
     if isinstance(error, aiohttp.ClientPayloadError):
@@ -206,6 +259,8 @@ def _checked(status: int, body: bytes) -> bytes:
     except ValueError:
         document = {"message": " ".join(body.decode(errors="replace").split())[:300]}
         status = max(status, 500)
+    if status == 401 and isinstance(document, dict) and document.get("message") == "Unauthorized":
+        raise errors.unauthorized("Unauthorized: the kubeconfig's credential is unknown, has expired or was removed")
     if status >= 300:
         raise errors.from_document(document if isinstance(document, dict) else {}, status)
     return body

@@ -30,7 +30,8 @@ def load(path: Path, kind: type[T]) -> T:
     except OSError as error:
         reason = error.strerror or str(error)
         raise StartupError(
-            f"cannot read the configuration {path}: {reason}; `kybern init` or `kybern join` writes it"
+            f"cannot read the configuration {path}: {reason}; "
+            "it exists only on a master or a node, where `kybern init` or `kybern join` writes it"
         ) from error
     try:
         return parse(data, kind, path.parent)

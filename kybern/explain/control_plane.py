@@ -81,6 +81,8 @@ class MasterReport(View):
     certificates: tuple[Certificate, ...] = ()
     # The cluster settings in force there.
     settings: Document | None = None
+    # The revocations that it enforces; None from a version that knows none.
+    revocations: dict[str, str] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,16 +10,18 @@ from __future__ import annotations
 import bz2
 import hashlib
 import io
+import os
 import platform
 import sys
 import tarfile
 import tempfile
 import zipfile
+from collections.abc import Callable
 from pathlib import Path
 
 import zstandard
 
-from kybern.backups.restic_program import MIN_VERSION, version_of
+from kybern.backups.restic_program import MIN_VERSION, find, version_of
 from kybern.errors import UserError
 from kybern.host.download import download
 
@@ -50,6 +52,25 @@ def ensure_restic(folder: Path = Path(sys.prefix) / "bin") -> Path:
                 raise UserError("the downloaded restic does not run here", hint.removeprefix("or "))
             program.replace(target)
     return target
+
+
+def provide_restic(tell: Callable[[str], None]) -> None:
+    """Fetch restic for a command that reads backups, unless this computer has one. A pipx installation has none.
+
+    Raises:
+        UserError: when it cannot be installed.
+    """
+    if platform.system() != "Linux":
+        raise UserError("backups can be read only on Linux", "run this in a Linux container, or with sudo on a master")
+    folder = Path(sys.prefix) / "bin"
+    try:
+        find(folder.parent)
+    except UserError as missing:
+        if not os.access(folder, os.W_OK):
+            hint = f"put restic {VERSION} on your PATH, or install Kybern with pipx"
+            raise UserError(f"{missing}, and {folder} cannot be written", hint) from missing
+        tell(f"Downloading restic {VERSION} into {folder}.")
+        ensure_restic(folder)
 
 
 def _checked(url: str, sha256: str, hint: str) -> bytes:

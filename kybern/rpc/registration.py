@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 from typing import Any
 
 import grpc
@@ -15,6 +16,16 @@ import grpc.aio
 Context = grpc.aio.ServicerContext[Any, Any]
 # Aborts the call if its certificate is not allowed.
 Admit = Callable[[Context], Awaitable[None]]
+
+
+def all_of(*checks: Admit | None) -> Admit:
+    """A check that admits the calls which each of these admits."""
+
+    async def admit(context: Context) -> None:
+        for check in filter(None, checks):
+            await check(context)
+
+    return admit
 
 
 class GenericServices:
@@ -68,8 +79,9 @@ def _guarded(behaviour: Callable[[Any, Context], Any], admit: Admit) -> Callable
 
         async def answers(request: Any, context: Context) -> AsyncIterator[Any]:
             await admit(context)
-            async for answer in behaviour(request, context):
-                yield answer
+            async with aclosing(behaviour(request, context)) as stream:
+                async for answer in stream:
+                    yield answer
 
         return answers
 

@@ -12,6 +12,8 @@ from master.interface import User
 
 # The placeholder resource for non-resource URLs such as `/metrics`.
 NO_RESOURCE = Resource("", "", "", "")
+# Only a rule for all resources of all groups matches it.
+EVERY_RESOURCE = Resource("*", "", "", "*", namespaced=False)
 
 
 @dataclass(frozen=True, slots=True)

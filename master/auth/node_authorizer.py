@@ -13,6 +13,7 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.helpers import replication
+from kybern.api.helpers.credentials import REVOCATIONS, REVOCATIONS_NAMESPACE
 from kybern.api.helpers.ingress_annotations import auth_secret
 from kybern.api.kinds.certificates import POD_CERTIFICATE_REQUESTS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
@@ -27,6 +28,7 @@ from master.auth.attributes import ALLOWED, NO_OPINION, AccessRequest, Authoriza
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 
+_FOLLOWED_BY_ALL_NODES = ((settings.NAMESPACE, settings.NAME), (REVOCATIONS_NAMESPACE, REVOCATIONS))
 NODE_LEASES = "kube-node-lease"
 
 _READ = frozenset({"get", "list", "watch"})
@@ -139,7 +141,7 @@ class NodeAuthorizer:
         name = access.name or access.selected_name
         if not name or not access.namespace:
             return no_opinion("can only read individual resources of this type")
-        if (access.resource, access.namespace, name) == (resources.CONFIG_MAPS, settings.NAMESPACE, settings.NAME):
+        if access.resource == resources.CONFIG_MAPS and (access.namespace, name) in _FOLLOWED_BY_ALL_NODES:
             return ALLOWED
         return self._related(node, access.namespace, (access.resource.plural, name))
 

@@ -16,6 +16,7 @@ from typing_extensions import override
 
 from kybern import pki, reasons
 from kybern.api import errors, resources
+from kybern.api.helpers.credentials import RevocationStatus
 from kybern.api.types import Lease
 from kybern.api.types.base import decode
 from kybern.bootstrap import health_checks
@@ -31,10 +32,12 @@ from kybern.pb.v1 import health_pb2_grpc
 from kybern.problems import problems
 from kybern.rpc.credentials import peer_identity
 from kybern.rpc.errors import abort
+from kybern.rpc.revocations import RevokedCertificates
 from kybern.rpc.server import RpcServer
 from kybern.struct import replace
 from kybern.version import version
 from master.apiserver.server import ApiServer
+from master.auth.revocation import enforced
 from master.storage import keys
 
 SERVICE_NAME = pb.DESCRIPTOR.services_by_name["MasterHealth"].full_name
@@ -45,7 +48,16 @@ _X509_V_ERR_CERT_HAS_EXPIRED = 10
 class Peers(health_pb2_grpc.MasterHealthServicer):
     """Asks only when it is asked. In an API worker, `in_main` is false: its own master is asked like the others."""
 
-    def __init__(self, config: MasterConfig, store: StoreClient, server: ApiServer, *, in_main: bool = True) -> None:
+    def __init__(
+        self,
+        config: MasterConfig,
+        store: StoreClient,
+        server: ApiServer,
+        revoked: RevokedCertificates,
+        *,
+        in_main: bool = True,
+    ) -> None:
+        self._revoked = revoked
         self._config = config
         self._store = store
         self._server = server
@@ -76,6 +88,19 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         asked = self._members, self._hosts()
         plane = await self._ask()
         return plane if asked == (self._members, self._hosts()) else await self._ask()
+
+    async def revocations(self) -> bytes:
+        """The `RevocationStatus` as JSON."""
+        plane = await self.gather()
+        answers = {name: report.revocations for name, report in plane.masters.items() if report is not None}
+        status = RevocationStatus(
+            now=self._server.clock.now(),
+            members=tuple(self._members if self._config.name in self._members else plane.masters),
+            enforced={name: revocations for name, revocations in answers.items() if revocations is not None},
+            silent=tuple(name for name in plane.masters if name not in answers),
+            outdated=tuple(name for name, revocations in answers.items() if revocations is None),
+        )
+        return msgspec.json.encode(status)
 
     def _hosts(self) -> dict[str, str]:
         """Each master has a member of the store with its name, unless the store is an outside etcd."""
@@ -171,11 +196,17 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
                 f"Master {self._config.name} cannot read its certificates: {str(error) or 'its disk does not answer'}."
             )
             findings.append(
-                Finding(reasons.CERTIFICATE_UNREADABLE, cause, Next("Issue them again", "sudo kybern certs renew"))
+                Finding(
+                    reasons.CERTIFICATE_UNREADABLE,
+                    cause,
+                    Next(f"Issue them again on {self._config.name}", "sudo kybern certs renew"),
+                )
             )
         settings = msgspec.json.decode(msgspec.json.encode(self._server.settings.current))
         ready = self._server.ready()
-        return MasterReport(self._config.name, ready, version(), tuple(findings), tuple(certificates), settings)
+        return MasterReport(
+            self._config.name, ready, version(), tuple(findings), tuple(certificates), settings, enforced(self._revoked)
+        )
 
 
 _NO_REPORT = MasterReport("", ready=False)

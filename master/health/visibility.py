@@ -8,7 +8,7 @@ from functools import cache
 from kybern.api.resources import PODS, Registry
 from kybern.findings import Finding, HealthReport, Next, Ref
 from kybern.struct import replace
-from master.auth.attributes import AccessRequest
+from master.auth.attributes import EVERY_RESOURCE, AccessRequest
 from master.auth.authorizer import Authorizer, privileged
 from master.control_plane_status import CONTROL_PLANE
 from master.interface import User
@@ -23,7 +23,8 @@ async def visible(findings: Iterable[Finding], user: User, authorizer: Authorize
     Raises:
         StatusError: 503 when the user's roles cannot be known without the store.
     """
-    if privileged(user):
+    # An administrator needs the findings most when the store is gone, so the cached roles count.
+    if privileged(user) or authorizer.roles.decide(AccessRequest(user, "*", EVERY_RESOURCE)).allowed:
         return HealthReport(tuple(findings), complete=True)
     await authorizer.catch_up()
     kinds = {resource.kind: resource for resource in reversed(list(registry.stored()))}

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 from aiohttp import web
 
 from kybern.api.errors import unauthorized
 from master.apiserver.request_info import RequestInfo
+from master.auth.revocation import RevocationGuard
 from master.interface import ANONYMOUS, Authenticator, User
 from master.rest.forwarding import FORWARDED_USER
 from master.rest.http.upgrades import websocket_token
@@ -17,17 +20,25 @@ _IMPERSONATE_PREFIX = "impersonate-"
 class RequestAuthenticator:
     """Asks the authenticator, and remembers what certificates say: they do not change."""
 
-    def __init__(self, authenticator: Authenticator) -> None:
+    def __init__(self, authenticator: Authenticator, guard: RevocationGuard | None = None) -> None:
+        self._guard = guard
         self._authenticator = authenticator
         self._users_by_certificate: dict[bytes, User] = {}
 
-    async def user(self, request: web.BaseRequest, info: RequestInfo) -> User:
+    async def user(self, request: web.BaseRequest, info: RequestInfo, lifetime: ExitStack) -> User:
         """The effective user of a request, also recorded in `info`; ANONYMOUS without credentials.
+
+        Until `lifetime` is closed, revoking the credentials closes the request's connection.
 
         Raises:
             StatusError: 401 for invalid credentials; 403 when the impersonation is not allowed.
         """
-        user = info.user = await self._authenticate(request)
+        transport = request.transport
+        tls = transport.get_extra_info("ssl_object") if transport is not None else None
+        der = (tls.getpeercert(True) if tls is not None else None) or b""
+        user = info.user = await self._authenticate(request, der)
+        if self._guard is not None and transport is not None:
+            lifetime.callback(self._guard.admit(user, der, transport.abort))
         if any(name[: len(_IMPERSONATE_PREFIX)].lower() == _IMPERSONATE_PREFIX for name in request.headers):
             info.user = await self._authenticator.impersonated(user, request.headers.items())
             info.impersonator = user
@@ -37,13 +48,10 @@ class RequestAuthenticator:
         """The token issuer's discovery document or key set at `path`; None for any other path."""
         return self._authenticator.published(path)
 
-    async def _authenticate(self, request: web.BaseRequest) -> User:
+    async def _authenticate(self, request: web.BaseRequest, der: bytes) -> User:
         forwarded: User | None = request.get(FORWARDED_USER)
         if forwarded is not None:
             return forwarded
-        transport = request.transport
-        tls = transport.get_extra_info("ssl_object") if transport is not None else None
-        der = tls.getpeercert(True) if tls is not None else None
         if der:
             return self._users_by_certificate.get(der) or self._remember(der)
         header = request.headers.get("Authorization")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from contextlib import ExitStack
 from functools import cache
 from typing import Any
 
@@ -14,6 +15,7 @@ from multidict import MultiMapping
 from kybern import findings
 from kybern.api import errors
 from kybern.api.errors import StatusError
+from kybern.api.helpers.administration import SNAPSHOT_PATH
 from kybern.api.helpers.alerts import ALERTS_PATH, ALERTS_TEST_PATH
 from kybern.api.helpers.backups.volume_backups import LIST_PATH
 from kybern.api.helpers.backups.volume_transfers import IMPORT_PATH
@@ -46,6 +48,7 @@ from master.rest.http.uploads import Uploads
 from master.rest.logs.handler import WorkloadLogHandler
 from master.rest.metrics import Metrics, render_findings
 from master.rest.objects import ObjectHandler, ResourceRequest
+from master.rest.snapshots import SnapshotHandler
 from master.rest.streaming.proxy import ProxyHandler
 from master.rest.volume_backups import BackupListHandler
 from master.rest.volume_imports import ImportHandler
@@ -96,7 +99,9 @@ class Router:
         alerts: AlertSwitch | None = None,
         logs: WorkloadLogHandler | None = None,
         trash: TrashHandler | None = None,
+        snapshots: SnapshotHandler | None = None,
     ) -> None:
+        self._snapshots = snapshots
         self._trash = trash
         self._monitor = monitor
         self._alerts = alerts
@@ -146,7 +151,8 @@ class Router:
 
     async def _respond(self, request: web.BaseRequest, info: RequestInfo) -> web.StreamResponse:
         try:
-            return await self._dispatch(request, info)
+            with ExitStack() as lifetime:
+                return await self._dispatch(request, info, lifetime)
         except StatusError as error:
             return respond_error(error)
         except web.HTTPRequestEntityTooLarge:
@@ -162,12 +168,12 @@ class Router:
                 raise ConnectionResetError("the response had already started") from None
             return respond_error(errors.internal("the request could not be handled; the server's log says why"))
 
-    async def _dispatch(self, request: web.BaseRequest, info: RequestInfo) -> web.StreamResponse:
+    async def _dispatch(self, request: web.BaseRequest, info: RequestInfo, lifetime: ExitStack) -> web.StreamResponse:
         path = paths.parse(request.rel_url.raw_path)
         if not self._health.ready() and not self._needs_no_cache(path):
             raise errors.not_synced("it is starting, or has lost the store")
         # Even on public paths, invalid credentials get a 401.
-        user = await self._authenticator.user(request, info)
+        user = await self._authenticator.user(request, info, lifetime)
         if user is not ANONYMOUS and self._extension(request) is None:
             await self._catch_up(request, path)
         extension = self._extension(request)
@@ -321,6 +327,9 @@ class Router:
             return web.Response(body=await self._all_metrics(request), headers={"Content-Type": Metrics.media_type})
         if self._images is not None and f"{path}/".startswith(f"{IMAGES}/"):
             return await self._images()(request, path, info)
+        if path == SNAPSHOT_PATH and self._snapshots is not None:
+            _only_get(request)
+            return await self._snapshots.handle(request, user)
         if path in self._pages:
             _only_get(request)
             await self._handlers.visit(user, "get", path)

@@ -26,6 +26,7 @@ from master.apiserver.audit import AuditLog
 from master.apiserver.crd_handler import CrdHandler
 from master.apiserver.flowcontrol.classifier import FlowClassifier
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
+from master.auth.revocation import RevocationGuard
 from master.health.monitor import HealthMonitor
 from master.images.service import ImageService
 from master.interface import Authenticator, Handlers
@@ -42,6 +43,7 @@ from master.rest.http.connection import HttpServer, Sessions
 from master.rest.logs.handler import WorkloadLogHandler
 from master.rest.objects import ObjectHandler
 from master.rest.router import PathHandler, Router, StatusPage
+from master.rest.snapshots import SnapshotHandler
 from master.rest.streaming.logs import LogHandler
 from master.rest.streaming.node_client import NodeAgents
 from master.rest.streaming.portforward import PortForwardHandler
@@ -101,6 +103,8 @@ class RestServer:
         dialer: AgentDialer | None = None,
         monitor: HealthMonitor | None = None,
         alerts: AlertSwitch | None = None,
+        guard: RevocationGuard | None = None,
+        snapshots: SnapshotHandler | None = None,
     ) -> None:
         dialer = dialer or AgentDialer(config.client_tls)
         self._processes = processes
@@ -134,7 +138,7 @@ class RestServer:
             monitor.agents = OwnAgents(handlers, self.nodes, explain)
         router = Router(
             handlers,
-            RequestAuthenticator(authenticator),
+            RequestAuthenticator(authenticator, guard),
             ObjectHandler(handlers, clock),
             WatchHandler(handlers, self._sessions, clock),
             DiscoveryHandler(lambda: handlers.registry, config.rest_address, clock, self.extensions),
@@ -153,6 +157,7 @@ class RestServer:
             processes,
             monitor=monitor,
             alerts=alerts,
+            snapshots=snapshots,
             logs=WorkloadLogHandler(handlers, self.nodes, self._sessions, clock),
             trash=TrashHandler(handlers, client, dialer) if client is not None else None,
             imports=ImportHandler(handlers, client, dialer) if client is not None else None,

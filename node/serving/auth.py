@@ -8,11 +8,13 @@ import json
 
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.credentials import USER_PREFIX
 from kybern.api.resources import Resource
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.document import Document
 from kybern.pki import identity_of_der
+from kybern.rpc.revocations import REVOKED, RevokedCertificates
 
 _TOKENS = Resource("authentication.k8s.io", "v1", "TokenReview", "tokenreviews", namespaced=False)
 _ACCESS = Resource("authorization.k8s.io", "v1", "SubjectAccessReview", "subjectaccessreviews", namespaced=False)
@@ -26,6 +28,8 @@ _SUBRESOURCES = {
 }
 # Seconds for which the API's yes and no are remembered.
 ALLOWED_TTL, DENIED_TTL = 120.0, 10.0
+# A person's token is checked again sooner, so that `kybern user remove` takes effect here too.
+USER_TTL = 2.0
 _MAX_CACHE_ENTRIES = 1024
 # Strangers must not use up this node's share of the API.
 _MAX_PARALLEL_REVIEWS = 4
@@ -35,7 +39,8 @@ _REVIEW_TIMEOUT = 8.0
 class DelegatingAuth:
     """Decides about requests to one node."""
 
-    def __init__(self, client: Client, node: str, clock: Clock) -> None:
+    def __init__(self, client: Client, node: str, clock: Clock, revoked: RevokedCertificates) -> None:
+        self._revoked = revoked
         self._client = client
         self._node = node
         self._clock = clock
@@ -64,6 +69,8 @@ class DelegatingAuth:
         raise StatusError(403, Reason.FORBIDDEN, text)
 
     async def _user(self, certificate: bytes | None, authorization: str) -> Document:
+        if certificate and self._revoked.refuses(certificate):
+            raise errors.unauthorized(REVOKED)
         if certificate and (identity := identity_of_der(certificate)).name:
             return {"user": identity.name, "groups": [*identity.groups, "system:authenticated"]}
         scheme, _, token = authorization.strip().partition(" ")
@@ -87,5 +94,7 @@ class DelegatingAuth:
         if len(self._cache) >= _MAX_CACHE_ENTRIES:
             del self._cache[next(iter(self._cache))]
         ttl = ALLOWED_TTL if status.get("allowed") or status.get("authenticated") else DENIED_TTL
+        if status.get("user", {}).get("username", "").startswith(USER_PREFIX):
+            ttl = USER_TTL
         self._cache[key] = (self._clock.monotonic() + ttl, status)
         return status

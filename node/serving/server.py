@@ -17,6 +17,7 @@ from kybern.api.errors import StatusError
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.models import Tls
+from kybern.rpc.revocations import RevokedCertificates
 from kybern.rpc.server import ABSTRACT_SOCKET_PREFIX, HANDSHAKE_TIMEOUT
 from kybern.tls import server_context
 from node.images.service import BlobService
@@ -48,18 +49,22 @@ async def serving(
     *,
     freebind: bool = False,
     blobs: BlobService | None = None,
+    revoked: RevokedCertificates | None = None,
 ) -> AsyncIterator[Served]:
     """Serve for as long as the block lasts. With `freebind`, the host need not have the address yet.
 
     Raises:
         StartupError: when the address or the certificate cannot be used.
     """
+    revoked = revoked or RevokedCertificates()
     # Abstract sockets leave no files behind, and nobody can take a random name first.
     grpc, https = (f"kybern-node-{secrets.token_hex(16)}" for _ in range(2))
     context = server_context(tls, verify=ssl.CERT_OPTIONAL, minimum=ssl.TLSVersion.TLSv1_2, protocols=["http/1.1"])
-    agent = NodeAgentServer(ABSTRACT_SOCKET_PREFIX + grpc, tls, runtime, clock=clock, name=node, blobs=blobs)
+    agent = NodeAgentServer(
+        ABSTRACT_SOCKET_PREFIX + grpc, tls, runtime, clock=clock, name=node, blobs=blobs, guard=revoked.admit
+    )
     agent.service.pages.add("pods", partial(_pods, client, node))
-    handler = partial(_handle, agent.service.pages, DelegatingAuth(client, node, clock))
+    handler = partial(_handle, agent.service.pages, DelegatingAuth(client, node, clock, revoked))
     pages = web.Server(handler, access_log=None, keepalive_timeout=_IDLE_TIMEOUT)
     port = Multiplexer(address, f"\0{grpc}", f"\0{https}", freebind=freebind)
     tunnels = TunnelOpener(tls, f"\0{grpc}")

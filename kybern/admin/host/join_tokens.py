@@ -7,12 +7,17 @@ import contextlib
 from collections.abc import AsyncIterator
 from datetime import timedelta
 from pathlib import Path
+from typing import TYPE_CHECKING, TypeAlias
+
+import msgspec
+from cryptography import x509
 
 from kybern.admin.host.cluster_status import credentials
 from kybern.admin.host.discovery import JOIN_PORT, fingerprint
 from kybern.admin.host.masters import grpc_addresses
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.administration import JOINING_PATH, JoinTarget, too_old
 from kybern.bootstrap import tokens
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.cluster_file import Layout
@@ -22,6 +27,12 @@ from kybern.client.grpc import GrpcClient
 from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.pki import load_certificates, utc_now
+
+if TYPE_CHECKING:
+    from kybern.client.objects import ObjectsClient
+
+# A master's own keys work over gRPC, and a kubeconfig over REST.
+AdminClient: TypeAlias = "GrpcClient | ObjectsClient"
 
 # A second apart.
 _MAX_RETRIES = 20
@@ -57,10 +68,34 @@ def join_command(folder: Path, join_token: Token) -> str:
     """The command to run on the joining host."""
     file = read_cluster(folder)
     address = file.members.get(local_master_name(folder)) or next(iter(file.members.values()))
-    port = f":{file.ports.join}" if file.ports.join != JOIN_PORT else ""
-    ca = fingerprint(load_certificates(Layout(folder, folder).cert("ca"))[0])
+    ca = load_certificates(Layout(folder, folder).cert("ca"))[0]
+    return _command(f"{address}:{file.ports.join}", ca, join_token)
+
+
+async def invite(api: ObjectsClient, join_token: Token) -> str:
+    """Store a token with a kubeconfig's rights. Returns the command to run on the joining host.
+
+    Raises:
+        UserError: when the master that answers does not say where machines join.
+        StatusError: when the API refuses.
+    """
+    try:
+        target = msgspec.convert(await api.get(JOINING_PATH, {}), JoinTarget)
+    except StatusError as error:
+        # Legacy (0.2.0): its masters do not say where machines join.
+        if error.code != 404:
+            raise
+        raise too_old(api.server) from error
+    if not target.address:
+        raise UserError(f"no machine can join through the master at {api.server}", "--context chooses another master")
+    await api.create(resources.SECRETS, tokens.to_secret(join_token), tokens.NAMESPACE)
+    return _command(target.address, x509.load_pem_x509_certificate(target.authority.encode()), join_token)
+
+
+def _command(address: str, ca: x509.Certificate, join_token: Token) -> str:
+    master = address.removesuffix(f":{JOIN_PORT}")
     kind = "master" if join_token.masters else "node"
-    return f"sudo kybern join {kind} --master {address}{port} --token {join_token.text} --ca {ca}"
+    return f"sudo kybern join {kind} --master {master} --token {join_token.text} --ca {fingerprint(ca)}"
 
 
 def describe_validity(join_token: Token) -> str:
@@ -70,12 +105,15 @@ def describe_validity(join_token: Token) -> str:
 
 
 @contextlib.asynccontextmanager
-async def api_client(folder: Path) -> AsyncIterator[GrpcClient]:
-    """The API as the administrator; a refusal says what to do.
+async def api_client(folder: Path, rest: ObjectsClient | None = None) -> AsyncIterator[AdminClient]:
+    """The API through `rest`, or else as the administrator with this master's keys.
 
     Raises:
-        UserError: when the API refuses or does not answer.
+        UserError: when the API refuses this master's keys or does not answer.
     """
+    if rest is not None:
+        yield rest
+        return
     addresses, layout = grpc_addresses(folder), Layout(folder, folder)
     # The administrator's certificate, where there is one: a master's own may not touch Secrets.
     tls = layout.tls("admin", "ca") if layout.key("admin").exists() else credentials(folder)[0]

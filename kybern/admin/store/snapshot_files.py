@@ -5,13 +5,22 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from kybern import atomic_file
+from kybern.api.errors import StatusError
+from kybern.api.helpers.administration import SNAPSHOT_PATH, too_old
 from kybern.errors import UserError
 from kybern.formats import snapshots
 from kybern.formats.snapshots import Backup, InvalidSnapshotError
+
+if TYPE_CHECKING:
+    from kybern.client.rest import Api
+
+# Seconds without a byte.
+_SILENCE_TIMEOUT = 300.0
 
 
 class SnapshotInfo(msgspec.Struct, frozen=True):
@@ -45,6 +54,25 @@ def writing(path: Path) -> Iterator[Callable[[bytes], object]]:
             yield file.write
     except OSError as error:
         raise UserError(f"cannot write {path}: {error.strerror or error}") from error
+
+
+async def download(api: Api, write: Callable[[bytes], object]) -> str:
+    """Stream a snapshot from the API into `write`; returns the master's URL.
+
+    Raises:
+        UserError: when the master is too old.
+        StatusError: when it refuses, or its answer breaks off.
+    """
+    try:
+        async with contextlib.aclosing(api.stream(SNAPSHOT_PATH, {}, _SILENCE_TIMEOUT)) as chunks:
+            async for chunk in chunks:
+                write(chunk)
+    except StatusError as error:
+        # Legacy (0.2.0): its masters serve no snapshots.
+        if error.code != 404:
+            raise
+        raise too_old(api.server) from error
+    return api.server
 
 
 def verify(path: Path) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Sequence
@@ -13,10 +14,12 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.store import etcd_admin, snapshot_files
 from kybern.admin.store.etcd_admin import MemberRow, StatusRow, StoreEndpoints
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.console import run_with_spinner as _run
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, access_unless_on_master, call_api, rest_client
 from kybern.cli.util.tables import Output, OutputOption, format_size, render
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig, Tls
@@ -36,6 +39,8 @@ store.add_typer(member, name="member")
 store.add_typer(snapshot, name="snapshot")
 store.add_typer(alarm, name="alarm")
 
+_CONFIG_FILE = CONFIG_DIR / "store.yaml"
+
 MemberArgument = Annotated[str, typer.Argument(metavar="MEMBER", help="Name or number of a member.")]
 BumpOption = Annotated[
     int | None,
@@ -53,6 +58,8 @@ class _Connection:
 
     config: Path
     access: Callable[[], StoreEndpoints]
+    # Whether any of the options was given.
+    explicit: bool
 
 
 @store.callback()
@@ -64,7 +71,7 @@ def connect(
             envvar="KYBERN_STORE_CONFIG",
             help="A member's configuration, for its members' addresses and its certificate.",
         ),
-    ] = Path("/etc/kybern/store.yaml"),
+    ] = _CONFIG_FILE,
     endpoints: Annotated[
         str, typer.Option(metavar="HOST:PORT,...", help="Members to ask, instead of the configuration's.")
     ] = "",
@@ -90,7 +97,7 @@ def connect(
         client_context(tls)
         return StoreEndpoints(addresses, tls, partial=not flag_addresses)
 
-    context.obj = _Connection(config, access)
+    context.obj = _Connection(config, access, config != _CONFIG_FILE or any((endpoints, cacert, cert, key)))
 
 
 @store.command()
@@ -193,11 +200,24 @@ def snapshot_save(
         bool,
         typer.Option("--without-leader", help="If there is no leader, save one member's state, which may be stale."),
     ] = False,
+    kubeconfig: KubeconfigOption = None,
+    kube_context: ContextOption = "",
 ) -> None:
-    """Save a snapshot of the whole state. It holds the cluster's secrets: keep it safe."""
-    access = _endpoints(context)
+    """Save a snapshot of the whole state. It holds the cluster's secrets: keep it safe.
+
+    On a master it comes from the store. Elsewhere it comes through the API, with an administrator's kubeconfig.
+    """
+    from_store = _connection(context).explicit or without_leader
+    names_kubeconfig = kubeconfig is not None or bool(kube_context)
+    if from_store and names_kubeconfig:
+        raise UserError("--kubeconfig and --context cannot be combined with --without-leader or the store's options")
+    from_store = from_store or (os.access(_CONFIG_FILE, os.R_OK) and not names_kubeconfig)
+    access = None if from_store else access_unless_on_master(kubeconfig, kube_context, CONFIG_DIR)
     with snapshot_files.writing(file) as write:
-        address = _run("saving", etcd_admin.save_snapshot(access, write, leaderless=without_leader))
+        if access is not None:
+            address = call_api(snapshot_files.download(rest_client(access), write), "saving")
+        else:
+            address = _run("saving", etcd_admin.save_snapshot(_endpoints(context), write, leaderless=without_leader))
     typer.echo(f"{file}: {format_size(file.stat().st_size)} from {address}, its checksum is right")
 
 
@@ -272,6 +292,7 @@ def snapshot_restore(
     arguments += ["--mark-compacted"] if mark_compacted else []
     arguments += [f"--token={token}"] if token else []
     _run_store_command("restore", context, bump_revision, [*arguments, "--", str(file)])
+    typer.echo("Credentials that were removed after this snapshot work again. Check them with `kybern user list`.")
 
 
 @store.command()

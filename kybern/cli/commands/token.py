@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from typing import Annotated
 
 import msgspec
@@ -10,6 +9,7 @@ import typer
 
 from kybern.admin.host.join_tokens import (
     api_client,
+    invite,
     join_command,
     new_token,
     store_token,
@@ -19,10 +19,10 @@ from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.bootstrap import tokens
 from kybern.bootstrap.tokens import Token
-from kybern.cli.util.console import run_with_spinner
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, access_unless_on_master, call_api, rest_client
+from kybern.cli.util.lifetimes import parse_ttl
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, render
-from kybern.duration import parse_duration
 from kybern.errors import UserError
 from kybern.pki import utc_now
 
@@ -43,20 +43,31 @@ def create(
     ttl: Annotated[
         str, typer.Option(metavar="TIME", help="How long it is valid: 30m, 12h, 7d. Default: 24h; 2h for masters.")
     ] = "",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
     """Create a token, and print the command to run on the machine that joins."""
     join_token = new_token(master=master, ttl=parse_ttl(ttl) if ttl else None)
-    run_with_spinner("asking a master", store_token(folder.absolute(), join_token))
+    if access := access_unless_on_master(kubeconfig, context, folder):
+        typer.echo(call_api(invite(rest_client(access), join_token)))
+        return
+    call_api(store_token(folder.absolute(), join_token))
     typer.echo(join_command(folder.absolute(), join_token))
 
 
 @token.command("list")
-def show(output: OutputOption = "table", folder: ReadOnlyFolderOption = CONFIG_DIR) -> None:
+def show(
+    output: OutputOption = "table",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
     """List the valid tokens, without their secret part."""
+    access = access_unless_on_master(kubeconfig, context, folder)
 
-    async def call_api() -> list[Token]:
-        async with api_client(folder.absolute()) as client:
+    async def valid_tokens() -> list[Token]:
+        async with api_client(folder.absolute(), rest_client(access) if access else None) as client:
             kind = f"type={tokens.SECRET_TYPE}"
             secrets = await client.list(resources.SECRETS, tokens.NAMESPACE, fields=kind)
             decoded = (tokens.from_secret(msgspec.json.decode(item)) for item in secrets.items)
@@ -64,7 +75,7 @@ def show(output: OutputOption = "table", folder: ReadOnlyFolderOption = CONFIG_D
 
     rows = [
         TokenRow(t.id, "masters and nodes" if t.masters else "nodes", t.expires.isoformat() if t.expires else "")
-        for t in run_with_spinner("asking a master", call_api())
+        for t in call_api(valid_tokens())
     ]
     if output == "json":
         typer.echo(msgspec.json.encode(rows).decode())
@@ -75,34 +86,25 @@ def show(output: OutputOption = "table", folder: ReadOnlyFolderOption = CONFIG_D
 @token.command("delete")
 def delete(
     identifier: Annotated[str, typer.Argument(metavar="ID", help="The token, or its first six characters.")],
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
     """Delete a token; it stops working at once."""
     name = identifier.partition(".")[0]
+    unknown = UserError(f"there is no token {name}", "`kybern token list` shows them")
+    if not name.isalnum():
+        raise unknown
+    access = access_unless_on_master(kubeconfig, context, folder)
 
-    async def call_api() -> None:
-        async with api_client(folder.absolute()) as client:
-            await client.delete(resources.SECRETS, tokens.PREFIX + name, tokens.NAMESPACE)
+    async def delete_secret() -> None:
+        try:
+            async with api_client(folder.absolute(), rest_client(access) if access else None) as client:
+                await client.delete(resources.SECRETS, tokens.PREFIX + name, tokens.NAMESPACE)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+            raise unknown from error
 
-    try:
-        run_with_spinner("asking a master", call_api())
-    except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
-            raise
-        raise UserError(f"there is no token {name}", "`kybern token list` shows them") from error
+    call_api(delete_secret())
     typer.echo(f"deleted the token {name}")
-
-
-def parse_ttl(text: str) -> timedelta:
-    """A time such as `12h`.
-
-    Raises:
-        UserError: when it is malformed, or more than a year.
-    """
-    try:
-        seconds = parse_duration(text)
-    except ValueError:
-        raise UserError(f"--ttl {text}: must be a number with s, m, h or d, such as 12h or 1h30m") from None
-    if not 1 <= seconds <= timedelta(days=365).total_seconds():
-        raise UserError(f"--ttl {text}: a token is valid for a second at least and a year at most")
-    return timedelta(seconds=seconds)

@@ -110,7 +110,7 @@ def report_for(access: Access) -> HealthReport:
     """
     from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which a host can do without
 
-    step = Next("On a master, ask every daemon; or try another master with --context", "sudo kybern status")
+    step = Next("Run `sudo kybern status` on a master, or ask the machines over SSH", "kybern cluster status")
     try:
         return msgspec.convert(run_with_spinner("checking the cluster", Api(access).get(PATH, {})), HealthReport)
     except KubeconfigError as error:

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-from collections.abc import Mapping, Sequence
+import os
+from collections.abc import Coroutine, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import msgspec
 import typer
 from yarl import URL
 
 from kybern.admin.host.masters import current_cluster
+from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
 from kybern.client.kubeconfig import Access, KubeconfigError, default_files, read_access
 from kybern.errors import UserError
+
+if TYPE_CHECKING:
+    from kybern.client.objects import ObjectsClient
 
 T = TypeVar("T")
 
@@ -51,6 +56,48 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
     return access
 
 
+def access_unless_on_master(kubeconfig: Path | None, context: str, folder: Path) -> Access | None:
+    """For commands that work with a master's own keys too: None to use those, or else the chosen kubeconfig.
+
+    Raises:
+        UserError: there is neither.
+    """
+    has_keys = folder != CONFIG_DIR or os.access(folder / "pki/master-client.key", os.R_OK)
+    if has_keys and kubeconfig is None and not context:
+        return None
+    try:
+        return load_access(kubeconfig, context, folder)
+    except UserError as error:
+        raise UserError(str(error), "use an administrator's kubeconfig, or run this with sudo on a master") from error
+
+
+def rest_client(access: Access) -> ObjectsClient:
+    """A client for a kubeconfig.
+
+    Raises:
+        UserError: its certificates cannot be used.
+    """
+    from kybern.client.objects import ObjectsClient  # noqa: PLC0415 - half a second, which most commands can do without
+
+    try:
+        return ObjectsClient(access)
+    except KubeconfigError as error:
+        raise UserError(str(error)) from error
+
+
+def call_api(work: Coroutine[Any, Any, T], title: str = "asking a master") -> T:
+    """Run a coroutine that calls the API.
+
+    Raises:
+        UserError: the API refuses, or cannot be reached.
+    """
+    try:
+        return run_with_spinner(title, work)
+    except StatusError as error:
+        hint = "`kybern cluster status` asks the machines over SSH" if error.code == 503 else ""
+        raise UserError(error.message or f"the API answers with {error.code}", hint) from error
+
+
 def kind_and_name(arguments: Sequence[str]) -> tuple[str, str]:
     """The two parts of `KIND/NAME` or `KIND NAME`.
 
@@ -70,15 +117,8 @@ def api_get(access: Access, title: str, path: str, query: Mapping[str, str], res
     Raises:
         UserError: it refuses, or cannot be reached.
     """
-    from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which most commands can do without
-
     try:
-        return msgspec.convert(run_with_spinner(title, Api(access).get(path, query)), response_type)
-    except KubeconfigError as error:
-        raise UserError(str(error)) from error
-    except StatusError as error:
-        hint = "`kubectl config get-contexts` lists contexts that lead to other masters" if error.code == 503 else ""
-        raise UserError(error.message or f"the API answers with {error.code}", hint) from error
+        return msgspec.convert(call_api(rest_client(access).get(path, query), title), response_type)
     except msgspec.ValidationError as error:
         raise UserError(
             f"unexpected response from the API at {access.server}: {error}", "is it a Kybern cluster?"

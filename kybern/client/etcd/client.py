@@ -46,7 +46,7 @@ from kybern.client.store import (
     WatchBatch,
 )
 from kybern.config.models import Tls
-from kybern.pb.etcd import cluster_pb2, kv_pb2, lease_pb2
+from kybern.pb.etcd import cluster_pb2, kv_pb2, kv_pb2_grpc, lease_pb2, maintenance_pb2, maintenance_pb2_grpc
 
 A = TypeVar("A")
 R = TypeVar("R", bound=Message)
@@ -181,6 +181,28 @@ class EtcdClient(StoreClient):
         urls = [url for member in voting for url in member.clientURLs if url.startswith("https://")]
         self._endpoints.learn([url.removeprefix("https://") for url in urls])
         return {m.name: m.clientURLs[0].removeprefix("https://") for m in answer.members if m.name and m.clientURLs}
+
+    async def snapshot(self) -> AsyncGenerator[bytes, None]:
+        """A snapshot file in pieces. It has every write that was acknowledged before this call.
+
+        Raises:
+            StoreUnavailableError: when there is no leader, or the member stops sending.
+            StoreRefusedError: when the request is rejected.
+        """
+
+        async def caught_up(endpoint: Endpoint) -> Endpoint:
+            await kv_pb2_grpc.KVStub(endpoint.channel).Range(_REVISION, metadata=REQUIRE_LEADER, timeout=self._timeout)
+            return endpoint
+
+        member = await self._attempts(caught_up, repeatable=True)
+        call = maintenance_pb2_grpc.MaintenanceStub(member.channel).Snapshot(maintenance_pb2.SnapshotRequest())
+        try:
+            async for chunk in call:
+                yield chunk.blob
+        except grpc.aio.AioRpcError as error:
+            raise StoreUnavailableError(f"{member.address}: {details(error)}") from error
+        finally:
+            call.cancel()
 
     @override
     async def close(self) -> None:

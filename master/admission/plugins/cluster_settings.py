@@ -1,4 +1,4 @@
-"""Guards the ConfigMaps of the cluster-wide settings and of reboots, whichever client writes them."""
+"""Guards the ConfigMaps of the cluster-wide settings, reboots and revocations, whichever client writes them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import msgspec
 from kybern import linux
 from kybern.api import errors, resources
 from kybern.api.errors import Cause, Reason, StatusError
-from kybern.api.helpers import machines, reboots
+from kybern.api.helpers import credentials, machines, reboots
 from kybern.api.resources import Resource
 from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice, Node
@@ -30,7 +30,7 @@ SETTINGS = Resource("kybern.io", "v1", "Settings", "settings", namespaced=False)
 
 
 class ClusterSettings:
-    """Many add-ons may write every ConfigMap, and these two reach every host: a change needs a right of its own."""
+    """Many add-ons may write every ConfigMap, and these reach every host: a change needs a right of its own."""
 
     def __init__(self, lookup: Lookup, authorizer: Authorizer, base: Cluster) -> None:
         self._lookup = lookup
@@ -43,7 +43,7 @@ class ClusterSettings:
             return
         metadata = (request.document or request.old or {}).get("metadata") or {}
         name = metadata.get("name", request.name)
-        if name not in (settings.NAME, reboots.NAME):
+        if name not in (settings.NAME, reboots.NAME, credentials.REVOCATIONS):
             return
         try:
             await self._authorizer.check(AccessRequest(request.user, "update", SETTINGS, "", "", ""))
@@ -52,7 +52,9 @@ class ClusterSettings:
                 raise
             message = f'User "{request.user.name}" cannot update resource "settings" in API group "kybern.io"'
             raise StatusError(403, Reason.FORBIDDEN, f'configmaps "{name}" is forbidden: {message}') from None
-        if name == reboots.NAME:
+        if name == credentials.REVOCATIONS:
+            _check_revocations(request.document or {})
+        if name != settings.NAME:
             return
         await self._lookup.catch_up()
         nodes, masters = list(self._lookup.all(resources.NODES)), api_slices(self._lookup)
@@ -83,6 +85,16 @@ class ClusterSettings:
             owners: dict[ip.Address, str] = dict.fromkeys(linux.gateways() if masters else (), "the masters' router")
             owners |= machines.owners((msgspec.json.decode(node.raw, type=Node) for node in nodes), masters)
             changes.check_addresses(before, after, owners)
+
+
+def _check_revocations(document: Document) -> None:
+    for key, text in (document.get("data") or {}).items():
+        try:
+            credentials.parse_time(text)
+        except ValueError as error:
+            raise errors.invalid(
+                "ConfigMap", "", credentials.REVOCATIONS, [Cause(f"data[{key}]", str(error))]
+            ) from error
 
 
 def _stored(document: Document) -> Document:

@@ -1,0 +1,97 @@
+"""Runs `kybern user` on a master over SSH: for this computer's own credential, and for a machine that has left.
+
+`access` are the options with which a command there reaches the API.
+"""
+
+from __future__ import annotations
+
+import getpass
+import re
+import secrets
+import shlex
+import socket
+from collections.abc import Sequence
+from datetime import timedelta
+
+import msgspec
+import yaml
+
+from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.users.accounts import VALID, User
+from kybern.admin.users.tokens import claims_of
+from kybern.pki import utc_now
+
+# A third of a token's lifetime, as for the machines' certificates.
+_MIN_TIME_LEFT = timedelta(days=122)
+_MAX_NAME_PREFIX_LENGTH = 40
+# Legacy (0.2.0): it has no `kybern user`, and a script that begins with this prints nothing there.
+_IF_SUPPORTED = "kybern user --help >/dev/null 2>&1 || exit 0; "
+
+
+async def laptop_token(master: Shell, access: Sequence[str], present: str, report: Report) -> str:
+    """The token for this computer: `present` while that is good, or a new one. Empty if only the shared key will do.
+
+    Raises:
+        HostError: when the master gives none.
+    """
+    output = await master.ask(_IF_SUPPORTED + _command(access, "list", "--output=json"))
+    if not output.strip():
+        if not present:
+            report("This computer gets the shared key. After an upgrade, `kybern cluster up` gives it its own.")
+        return present
+    claims = claims_of(present)
+    try:
+        users = msgspec.json.decode(output, type=list[User])
+    except msgspec.MsgspecError as error:
+        raise HostError(f"{master.name}: unexpected output of `kybern user list`: {error}") from error
+    user = next((user for user in users if claims is not None and user.uid == claims.uid), None)
+    if claims is None or user is None:
+        name = new_name(_login(), socket.gethostname())
+        token = await _issue(master, access, "add", name, "--role=cluster-admin", "--all-namespaces")
+        report(f"This computer is the user {name}.")
+        return token
+    if user.state == VALID and user.key_id == claims.key_id and claims.expires - utc_now() > _MIN_TIME_LEFT:
+        return present
+    return await _issue(master, access, "renew", user.name)
+
+
+def new_name(login: str, host: str) -> str:
+    """A user's name such as `ada-thinkpad-3f9a`. The end is random, since two computers may have the same name."""
+    prefix = f"{login}-{host.partition('.')[0]}".lower()[:_MAX_NAME_PREFIX_LENGTH]
+    return "-".join([*re.findall("[a-z0-9]+", prefix), secrets.token_hex(2)])
+
+
+async def revoke_machine(master: Shell, access: Sequence[str], name: str, report: Report) -> bool:
+    """Revoke a removed machine's certificates. Returns whether that has worked; the removal goes on either way."""
+    try:
+        output = await master.ask(f"{_IF_SUPPORTED}{_command(access, 'remove', '--machine', '--yes', name)}")
+        problem = "" if output.strip() else f"The version on {master.name} cannot revoke certificates."
+    except HostError as error:
+        output, problem = "", str(error)
+    for line in (problem or output).splitlines():
+        report(line)
+    if problem:
+        report(f"The certificates of {name} may still work. Later, run: kybern user remove --machine {name}")
+    return not problem
+
+
+async def _issue(master: Shell, access: Sequence[str], *arguments: str) -> str:
+    # Not with `Shell.change`, whose output goes into the machine's journal.
+    output = await master.ask(_command(access, *arguments, "--out=-"))
+    try:
+        return str(yaml.safe_load(output)["users"][0]["user"]["token"])
+    except (yaml.YAMLError, LookupError, TypeError):
+        # Without the cause, which may quote the token.
+        raise HostError(f"{master.name}: `kybern user {arguments[0]}` has printed no kubeconfig") from None
+
+
+def _command(access: Sequence[str], *arguments: str) -> str:
+    return shlex.join(["kybern", "user", *arguments, *access])
+
+
+def _login() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):
+        # A container may run with a user id that has no name.
+        return ""

@@ -1,0 +1,237 @@
+"""Adds, lists and removes users. A user is a ServiceAccount with role bindings, and the credential is its token.
+
+All coroutines raise StatusError when the API refuses or does not answer.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator, Sequence
+from datetime import datetime, timedelta
+
+import msgspec
+
+from kybern.admin.users import tokens
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.credentials import USER_PREFIX, USERS_NAMESPACE
+from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS
+from kybern.api.resources import NAMESPACES, SERVICE_ACCOUNTS, Resource
+from kybern.api.syntax import names
+from kybern.api.types import Object, decode
+from kybern.api.types.rbac import BindingSubject, RoleBinding
+from kybern.bootstrap.certificates import ADMIN_USER
+from kybern.client.objects import ObjectsClient
+from kybern.clock import rfc3339
+from kybern.errors import UserError
+
+# Annotations of a user's account: when its last token expires, and which key has signed that token.
+EXPIRES = "kybern.io/token-expires"
+KEY_ID = "kybern.io/token-key"
+VALID = "valid"
+# Every namespace has this account.
+DEFAULT_ACCOUNT = "default"
+_POD_SECURITY = "pod-security.kubernetes.io/enforce"
+_ROLES_THAT_RUN_PODS = ("edit", "admin", "cluster-admin")
+
+
+class Right(msgspec.Struct, frozen=True):
+    """A role that a binding gives to a user. Without a namespace it counts in the whole cluster."""
+
+    role: str
+    namespace: str
+    binding: str
+
+    def __str__(self) -> str:
+        return f"{self.role} in {self.namespace or 'all namespaces'}"
+
+
+class User(msgspec.Struct, frozen=True):
+    """A listed user."""
+
+    name: str
+    rights: list[Right]
+    state: str
+    expires: str = ""
+    uid: str = ""
+    key_id: str = ""
+
+
+@contextlib.contextmanager
+def ignoring(reason: Reason) -> Iterator[None]:
+    """Leave the block in silence if the API refuses for this reason."""
+    try:
+        yield
+    except StatusError as error:
+        if error.reason != reason:
+            raise
+
+
+def check_name(name: str) -> None:
+    """Check a user's name.
+
+    Raises:
+        UserError: when it is not valid, or reserved.
+    """
+    if problems := names.label(name):
+        raise UserError(f"NAME {name!r}: {problems[0]}")
+    if name in (DEFAULT_ACCOUNT, ADMIN_USER):
+        raise UserError(f"NAME {name!r}: that name is reserved")
+
+
+async def add(api: ObjectsClient, name: str, role: str, namespaces: Sequence[str]) -> list[str]:
+    """Create a user with a role in these namespaces, or in all if there are none. Returns warnings.
+
+    Raises:
+        UserError: when the user exists, or the role or a namespace does not.
+    """
+    if not role or names.path_segment(role) or await _find(api, CLUSTER_ROLES, role) is None:
+        raise UserError(f"--role {role}: there is no such ClusterRole", "try view, edit, admin or cluster-admin")
+    places = []
+    for namespace in dict.fromkeys(namespaces):
+        if names.label(namespace) or (place := await _find(api, NAMESPACES, namespace)) is None:
+            raise UserError(f"--namespace {namespace}: there is no such namespace", "create it first")
+        places.append(place)
+    if await _find(api, SERVICE_ACCOUNTS, name) is not None:
+        raise UserError(f"there is a user {name} already", f"`kybern user renew {name}` writes another kubeconfig")
+    # An interrupted removal or a restored namespace may have left the bindings of an earlier user of this name.
+    await _unbind(api, name)
+    with ignoring(Reason.ALREADY_EXISTS):
+        await api.create(NAMESPACES, {"metadata": {"name": USERS_NAMESPACE}})
+    await api.create(SERVICE_ACCOUNTS, {"metadata": {"name": name}}, USERS_NAMESPACE)
+    binding = {
+        "metadata": {"name": _binding_name(name)},
+        "roleRef": {"apiGroup": CLUSTER_ROLES.group, "kind": CLUSTER_ROLES.kind, "name": role},
+        "subjects": [{"kind": "ServiceAccount", "namespace": USERS_NAMESPACE, "name": name}],
+    }
+    try:
+        for namespace in [place.name for place in places] or [""]:
+            await api.create(_binding_resource(namespace), binding, namespace)
+    except StatusError:
+        with contextlib.suppress(StatusError):
+            await remove(api, name)
+        raise
+    return warnings_about(name, role, places)
+
+
+def warnings_about(name: str, role: str, namespaces: Sequence[Object]) -> list[str]:
+    """Where a role gives more than its name suggests. Pure."""
+    if role not in _ROLES_THAT_RUN_PODS or (role == "cluster-admin" and not namespaces):
+        return []
+    if not namespaces or any(namespace.name in ("kube-system", USERS_NAMESPACE) for namespace in namespaces):
+        return [f"With {role} in kube-system or {USERS_NAMESPACE}, {name} can become an administrator."]
+    return [
+        f"The namespace {namespace.name} has no Pod Security level, so {name}'s pods can take over a node."
+        for namespace in namespaces
+        if namespace.metadata.labels.get(_POD_SECURITY) not in ("baseline", "restricted")
+    ]
+
+
+async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> tuple[str, datetime]:
+    """A new token for a user, and when it expires. Earlier tokens stay valid.
+
+    Raises:
+        UserError: when there is no such user.
+    """
+    if (account := await _find(api, SERVICE_ACCOUNTS, name)) is None:
+        raise _no_such_user(name)
+    token = await tokens.request_token(api, USERS_NAMESPACE, name, lifetime)
+    if (claims := tokens.claims_of(token)) is None:
+        raise UserError(f"the API at {api.server} has answered with an unknown kind of token")
+    noted = account.metadata.annotations
+    earlier = noted.get(EXPIRES, "") if noted.get(KEY_ID) == claims.key_id else ""
+    annotations = {EXPIRES: max(earlier, rfc3339(claims.expires)), KEY_ID: claims.key_id}
+    await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"annotations": annotations}}, USERS_NAMESPACE)
+    return token, claims.expires
+
+
+async def listed(api: ObjectsClient, now: datetime) -> list[User]:
+    """All users, by name."""
+    accounts = [decode(item, Object) for item in (await api.list(SERVICE_ACCOUNTS, USERS_NAMESPACE)).items]
+    keys = [key["kid"] for key in (await api.get("/openid/v1/jwks", {}))["keys"]]
+    bindings = await _bindings(api)
+    return [user_of(account, bindings, keys, now) for account in accounts if account.name != DEFAULT_ACCOUNT]
+
+
+def user_of(account: Object, bindings: Sequence[RoleBinding], keys: Collection[str], now: datetime) -> User:
+    """An account as a user. `keys` are those whose tokens the masters accept. Pure."""
+    expires, key_id = (account.metadata.annotations.get(key, "") for key in (EXPIRES, KEY_ID))
+    if not expires:
+        state = "no kubeconfig"
+    elif key_id not in keys:
+        state = "key replaced"
+    else:
+        state = VALID if rfc3339(now) < expires else "expired"
+    return User(account.name, _rights(account.name, bindings), state, expires, account.uid, key_id)
+
+
+async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
+    """The rights of a user, also of one whose removal was interrupted.
+
+    Raises:
+        UserError: when there is no such user.
+    """
+    rights = _rights(name, await _bindings(api))
+    is_bound = any(right.binding == _binding_name(name) for right in rights)
+    if not is_bound and await _find(api, SERVICE_ACCOUNTS, name) is None:
+        raise _no_such_user(name)
+    return rights
+
+
+async def remove(api: ObjectsClient, name: str) -> list[Right]:
+    """Delete a user, which ends all of the user's tokens. Returns the rights in bindings that `add` did not make."""
+    await delete_account(api, USERS_NAMESPACE, name)
+    return await _unbind(api, name)
+
+
+async def delete_account(api: ObjectsClient, namespace: str, name: str) -> None:
+    """Delete a service account at once. A finalizer would keep the account, and so its tokens, alive."""
+    with ignoring(Reason.NOT_FOUND):
+        await api.delete(SERVICE_ACCOUNTS, name, namespace)
+        await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"finalizers": None}}, namespace)
+
+
+async def _unbind(api: ObjectsClient, name: str) -> list[Right]:
+    kept = []
+    for right in _rights(name, await _bindings(api)):
+        if right.binding == _binding_name(name):
+            with ignoring(Reason.NOT_FOUND):
+                await api.delete(_binding_resource(right.namespace), right.binding, right.namespace)
+        else:
+            kept.append(right)
+    return kept
+
+
+def _rights(name: str, bindings: Sequence[RoleBinding]) -> list[Right]:
+    subjects = (BindingSubject("ServiceAccount", name, USERS_NAMESPACE), BindingSubject("User", USER_PREFIX + name))
+    return [
+        Right(binding.role_ref.name, binding.namespace, binding.name)
+        for binding in bindings
+        if any(subject in subjects for subject in binding.subjects)
+    ]
+
+
+async def _bindings(api: ObjectsClient) -> list[RoleBinding]:
+    lists = [await api.list(resource) for resource in (CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS)]
+    return [decode(item, RoleBinding) for result in lists for item in result.items]
+
+
+async def _find(api: ObjectsClient, resource: Resource, name: str) -> Object | None:
+    """An object without a namespace, or in that of the users."""
+    try:
+        return decode(await api.read(resource, name, USERS_NAMESPACE), Object)
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise
+        return None
+
+
+def _binding_name(user: str) -> str:
+    return f"kybern-user:{user}"
+
+
+def _binding_resource(namespace: str) -> Resource:
+    return ROLE_BINDINGS if namespace else CLUSTER_ROLE_BINDINGS
+
+
+def _no_such_user(name: str) -> UserError:
+    return UserError(f"there is no user {name}", "`kybern user list` shows the users")

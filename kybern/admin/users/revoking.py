@@ -1,0 +1,164 @@
+"""Revokes the shared key and the certificates of machines, and finds out which daemons enforce that.
+
+All coroutines raise StatusError when the API refuses or does not answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+
+import msgspec
+
+from kybern import pki
+from kybern.admin.users import accounts, dashboard
+from kybern.admin.users.accounts import Right, User, ignoring
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.credentials import (
+    REVOCATIONS,
+    REVOCATIONS_NAMESPACE,
+    REVOCATIONS_PATH,
+    RevocationStatus,
+    key_of,
+)
+from kybern.api.resources import CONFIG_MAPS, NODES
+from kybern.api.types import ConfigMap, decode
+from kybern.bootstrap.certificates import ADMIN_USER
+from kybern.client.objects import ObjectsClient
+from kybern.clock import rfc3339
+from kybern.errors import UserError
+from kybern.formatting import several
+
+# Makes a client from the kubeconfig as it is now. A master rewrites its own when the shared key is revoked.
+Connect = Callable[[], ObjectsClient]
+
+_CONFIRMATION_TIMEOUT = 30.0
+# Certificates are dated to the second. After this wait, a new certificate is younger than the revocation.
+_POLL_INTERVAL = 1.0
+
+
+async def shared_key(api: ObjectsClient) -> User:
+    """The shared key as a row among the users."""
+    revoked = (await _stored(api)).get(ADMIN_USER)
+    state = f"copies from before {revoked} are revoked" if revoked else "valid (the shared key)"
+    return User(ADMIN_USER, [Right("cluster-admin", "", "cluster-admin")], state)
+
+
+async def revoke_shared_key(connect: Connect) -> list[str]:
+    """Revoke every copy of admin.kubeconfig, and the dashboard's tokens made with one. Returns warnings.
+
+    Raises:
+        UserError: when a master is too old, or does not confirm it.
+    """
+    api = connect()
+    warnings = await _revoke(connect, [ADMIN_USER], await _status_of_capable(api))
+    await accounts.delete_account(connect(), dashboard.NAMESPACE, dashboard.ADMIN_ACCOUNT)
+    return warnings
+
+
+async def revoke_machine(connect: Connect, name: str) -> list[str]:
+    """Revoke the certificates that a machine has as a node and as a master. Returns warnings.
+
+    Raises:
+        UserError: when it is still a master, or a master is too old or does not confirm it.
+    """
+    status = await _status_of_capable(connect())
+    if name in status.members:
+        raise UserError(f"{name} is still a master; nothing was changed", f"run `kybern cluster remove {name}`")
+    return await _revoke(connect, [pki.NODE_USER_PREFIX + name, pki.MASTER_USER_PREFIX + name], status)
+
+
+async def warnings_after_removal(api: ObjectsClient) -> list[str]:
+    """Where the open sessions of a removed user may go on."""
+    status = await _status(api)
+    if status is None or status.outdated:
+        return ["Masters of an older version refuse new requests, but do not end open watches and shells."]
+    return [
+        f"The master {name} does not answer. If it runs, shells through it may stay open." for name in status.silent
+    ]
+
+
+async def _revoke(connect: Connect, users: Sequence[str], status: RevocationStatus) -> list[str]:
+    api = connect()
+    stored, other_nodes = await _stored(api), await _nodes_of_other_versions(api)
+    # A master whose clock is behind must not bring certificates back.
+    revocations = {key: max(rfc3339(status.now), stored.get(key, "")) for key in map(key_of, users)}
+    with ignoring(Reason.ALREADY_EXISTS):
+        await api.create(CONFIG_MAPS, {"metadata": {"name": REVOCATIONS}}, REVOCATIONS_NAMESPACE)
+    await api.patch(CONFIG_MAPS, REVOCATIONS, {"data": revocations}, REVOCATIONS_NAMESPACE)
+    status = await _confirmed(connect, revocations, status)
+    warnings = [
+        f"The master {name} does not answer. The revocation counts there once it is back with this version."
+        for name in status.silent
+        if name in status.members
+    ]
+    if other_nodes := [name for name in other_nodes if pki.NODE_USER_PREFIX + name not in users]:
+        warnings.append(
+            f"These nodes run another version, and their port 10250 may not enforce it: {several(other_nodes)}."
+        )
+    return warnings
+
+
+async def _confirmed(connect: Connect, revocations: Mapping[str, str], status: RevocationStatus) -> RevocationStatus:
+    """Wait until every master that answers enforces the revocations."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + _CONFIRMATION_TIMEOUT
+    while True:
+        await asyncio.sleep(_POLL_INTERVAL)
+        # The caller's own key may be revoked, and not yet replaced.
+        with contextlib.suppress(StatusError):
+            status = await _status(connect()) or status
+        if not (pending := not_enforcing(status, revocations)):
+            return status
+        if loop.time() > deadline:
+            raise UserError(
+                f"the revocation is stored, but is not in force on {', '.join(pending)}",
+                "`kybern status` says what is wrong there; then run this again",
+            )
+
+
+def not_enforcing(status: RevocationStatus, revocations: Mapping[str, str]) -> list[str]:
+    """The masters that answer, and lack one of the revocations. Pure."""
+    return [
+        name
+        for name in status.members
+        if name not in status.silent
+        and any(status.enforced.get(name, {}).get(key, "") < time for key, time in revocations.items())
+    ]
+
+
+async def _status(api: ObjectsClient) -> RevocationStatus | None:
+    try:
+        return msgspec.convert(await api.get(REVOCATIONS_PATH, {}), RevocationStatus)
+    except StatusError as error:
+        # Legacy (0.2.0): its masters know no revocations.
+        if error.code != 404:
+            raise
+        return None
+
+
+async def _status_of_capable(api: ObjectsClient) -> RevocationStatus:
+    status = await _status(api)
+    outdated = [api.server] if status is None else [name for name in status.outdated if name in status.members]
+    if status is None or outdated:
+        raise UserError(
+            f"nothing was revoked, because the version on {', '.join(outdated)} cannot refuse a certificate",
+            "run `kybern cluster upgrade` first",
+        )
+    return status
+
+
+async def _stored(api: ObjectsClient) -> dict[str, str]:
+    result = await api.list(CONFIG_MAPS, REVOCATIONS_NAMESPACE, fields=f"metadata.name={REVOCATIONS}")
+    return decode(result.items[0], ConfigMap).data if result.items else {}
+
+
+async def _nodes_of_other_versions(api: ObjectsClient) -> list[str]:
+    version = (await api.get("/version", {}))["gitVersion"]
+    nodes = [msgspec.json.decode(item) for item in (await api.list(NODES)).items]
+    return [
+        node["metadata"]["name"]
+        for node in nodes
+        if node.get("status", {}).get("nodeInfo", {}).get("kubeletVersion") != version
+    ]

@@ -1,0 +1,74 @@
+"""Requests service account tokens, reads them, and puts one into a kubeconfig."""
+
+from __future__ import annotations
+
+import base64
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+import jwt
+import msgspec
+import yaml
+
+from kybern.admin.host.join_tokens import AdminClient
+from kybern.api import resources
+from kybern.client.kubeconfig import Access
+
+
+@dataclass(frozen=True, slots=True)
+class Claims:
+    """What a service account token says about itself. Only a master can verify it."""
+
+    namespace: str
+    name: str
+    uid: str
+    expires: datetime
+    # Names the key that has signed it.
+    key_id: str
+
+
+def claims_of(token: str) -> Claims | None:
+    """The claims of a service account token; None for any other text."""
+    try:
+        payload = jwt.decode(token, options={"verify_signature": False})
+        subject = payload["kubernetes.io"]
+        account = subject["serviceaccount"]
+        expires = datetime.fromtimestamp(payload["exp"], UTC)
+        key_id = jwt.get_unverified_header(token)["kid"]
+        return Claims(subject["namespace"], account["name"], account["uid"], expires, key_id)
+    except (jwt.PyJWTError, LookupError, TypeError, ValueError, OverflowError):
+        return None
+
+
+async def request_token(client: AdminClient, namespace: str, name: str, lifetime: timedelta) -> str:
+    """A new token of a service account.
+
+    Raises:
+        StatusError: when the API refuses.
+    """
+    request = {"spec": {"expirationSeconds": int(lifetime.total_seconds())}}
+    response = await client.create(resources.SERVICE_ACCOUNTS, request, namespace, name=name, subresource="token")
+    return str(msgspec.json.decode(response)["status"]["token"])
+
+
+def kubeconfig_for(name: str, token: str, namespace: str, access: Access) -> str:
+    """A kubeconfig with a user's token, and with the masters and the CA of `access`."""
+    cluster = access.cluster.partition("/")[0]
+    user = f"{name}@{cluster}"
+    servers = {cluster: access.server, **{f"{cluster}/{master}": url for master, url in access.masters}}
+    trust = {
+        "certificate-authority-data": base64.b64encode(access.authority).decode(),
+        "tls-server-name": access.server_name,
+    }
+    given = {field: value for field, value in trust.items() if value}
+    document = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "current-context": cluster,
+        "clusters": [{"name": entry, "cluster": {"server": url, **given}} for entry, url in servers.items()],
+        "contexts": [
+            {"name": entry, "context": {"cluster": entry, "user": user, "namespace": namespace}} for entry in servers
+        ],
+        "users": [{"name": user, "user": {"token": token}}],
+    }
+    return yaml.safe_dump(document, sort_keys=False)

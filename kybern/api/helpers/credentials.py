@@ -1,0 +1,57 @@
+"""Where the API keeps users and revoked certificates, and what masters say about the revocations. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+
+from kybern.api.types.base import View
+
+# Each ServiceAccount in this namespace is a person, a laptop or a CI job.
+USERS_NAMESPACE = "kybern-users"
+USER_PREFIX = f"system:serviceaccount:{USERS_NAMESPACE}:"
+
+# The ConfigMap of revocations. A key names a user, whose certificates issued up to the key's time are revoked.
+REVOCATIONS_NAMESPACE = "kube-system"
+REVOCATIONS = "kybern-revocations"
+REVOCATIONS_PATH = "/kybern/v1/revocations"
+
+
+class RevocationStatus(View):
+    """The answer at `REVOCATIONS_PATH`."""
+
+    # The masters' clocks date the certificates, so a laptop's clock must not date a revocation.
+    now: datetime
+    # The names of the cluster's masters.
+    members: tuple[str, ...]
+    # The revocations that each answering master enforces.
+    enforced: dict[str, dict[str, str]]
+    # The masters that do not answer, and those whose version knows no revocations.
+    silent: tuple[str, ...]
+    outdated: tuple[str, ...]
+
+
+def key_of(user: str) -> str:
+    """The key for a certificate's user. The keys of a ConfigMap cannot have colons."""
+    return user.replace(":", ".")
+
+
+def parse_time(text: str) -> datetime:
+    """The time of a revocation.
+
+    Raises:
+        ValueError: when it is malformed.
+    """
+    try:
+        return datetime.strptime(text, "%Y-%m-%dT%H:%M:%SZ").replace(tzinfo=UTC)
+    except ValueError:
+        raise ValueError("must be a time such as 2030-01-31T12:00:00Z") from None
+
+
+def is_revoked(revocations: Mapping[str, str], user: str, issued: datetime) -> bool:
+    """Whether a certificate is revoked. A time that cannot be read revokes all certificates of its user."""
+    text = revocations.get(key_of(user))
+    try:
+        return text is not None and issued <= parse_time(text)
+    except ValueError:
+        return True

@@ -1,0 +1,212 @@
+"""`kybern user`: a credential for each person or CI job, and taking credentials back."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import os
+from datetime import timedelta
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from kybern import atomic_file, pki
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.users import accounts, revoking, tokens
+from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.bootstrap.certificates import ADMIN_USER, KUBECONFIG_FILE
+from kybern.bootstrap.cluster_file import check_name
+from kybern.cli.util.confirmation import YesOption, confirm
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, call_api, load_access, rest_client
+from kybern.cli.util.lifetimes import parse_ttl
+from kybern.cli.util.options import ForceOption, ReadOnlyFolderOption
+from kybern.cli.util.tables import OutputOption, render
+from kybern.client.kubeconfig import Access, default_files
+from kybern.client.objects import ObjectsClient
+from kybern.config.validation import MAX_NODE_NAME_LENGTH
+from kybern.errors import UserError
+from kybern.formatting import printable
+
+user = typer.Typer(help="Give people and CI jobs access, and take it back.", no_args_is_help=True)
+
+NameArgument = Annotated[str, typer.Argument(help="Name of the person or job, such as ada or ci.")]
+OutOption = Annotated[
+    str, typer.Option("--out", metavar="FILE", help="Where the kubeconfig goes; - prints it. Default: NAME.kubeconfig.")
+]
+TtlOption = Annotated[str, typer.Option(metavar="TIME", help="How long the kubeconfig is valid: 10m to 365d.")]
+
+_MIN_LIFETIME = timedelta(minutes=10)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Order:
+    """The kubeconfig that is asked for. Without a file, it is printed."""
+
+    name: str
+    lifetime: timedelta
+    file: Path | None
+
+
+@user.command("add")
+def add(
+    name: NameArgument,
+    role: Annotated[str, typer.Option(help="view, edit, admin, cluster-admin, or another ClusterRole.")],
+    namespaces: Annotated[
+        list[str] | None, typer.Option("--namespace", "-n", help="A namespace in which the role counts. Repeatable.")
+    ] = None,
+    everywhere: Annotated[
+        bool, typer.Option("--all-namespaces", "-A", help="The role counts in the whole cluster.")
+    ] = False,
+    ttl: TtlOption = "365d",
+    out: OutOption = "",
+    force: ForceOption = False,
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Add a user with a role, and write the user's kubeconfig."""
+    if everywhere == bool(namespaces):
+        raise UserError("give either --namespace or --all-namespaces")
+    order = _check_order(name, ttl, out, force=force)
+    access = load_access(kubeconfig, context, folder)
+    warnings = call_api(accounts.add(rest_client(access), name, role, namespaces or ()))
+    _write_kubeconfig(order, access)
+    for warning in warnings:
+        typer.echo(f"warning: {warning}", err=True)
+
+
+@user.command("renew")
+def renew(
+    name: NameArgument,
+    ttl: TtlOption = "365d",
+    out: OutOption = "",
+    force: ForceOption = False,
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Write another kubeconfig for a user.
+
+    The earlier kubeconfigs stay valid. To end one that is lost, remove the user and add the user again.
+    """
+    _write_kubeconfig(_check_order(name, ttl, out, force=force), load_access(kubeconfig, context, folder))
+
+
+@user.command("list")
+def show(
+    output: OutputOption = "table",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """List the users, their roles, and when their kubeconfigs expire."""
+    api = rest_client(load_access(kubeconfig, context, folder))
+    users = [*call_api(accounts.listed(api, pki.utc_now())), call_api(revoking.shared_key(api))]
+    if output == "json":
+        typer.echo(msgspec.json.encode(users).decode())
+        return
+    rows = [(row.name, _roles(row.rights), printable(row.expires[:10]) or "-", row.state) for row in users]
+    typer.echo(render([("NAME", "ROLES", "EXPIRES", "STATE"), *rows]))
+
+
+@user.command("remove")
+def remove(
+    name: Annotated[str, typer.Argument(help=f"A user, or {ADMIN_USER} for the shared key.")],
+    machine: Annotated[
+        bool, typer.Option("--machine", help="NAME is a machine that has left. Revoke its certificates.")
+    ] = False,
+    yes: YesOption = False,
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """End a user's access within seconds, open watches and shells too.
+
+    Removing kubernetes-admin revokes all copies of admin.kubeconfig. Each master then writes itself a new one.
+    """
+
+    def connect() -> ObjectsClient:
+        return rest_client(load_access(kubeconfig, context, folder))
+
+    access = load_access(kubeconfig, context, folder)
+    if machine:
+        check_name("NAME", name, MAX_NODE_NAME_LENGTH)
+        _ask(f"The machine {name} will be refused until it joins again.", name, yes=yes)
+        warnings = call_api(revoking.revoke_machine(connect, name))
+        typer.echo(f"Revoked the certificates of {name}.")
+    elif name == ADMIN_USER:
+        _check_survives_shared_key(access, kubeconfig, folder)
+        _ask("All copies of admin.kubeconfig will stop working, on laptops and in CI.", name, yes=yes)
+        warnings = call_api(revoking.revoke_shared_key(connect))
+        typer.echo("Revoked the shared key. Root on a master has a new admin.kubeconfig.")
+    else:
+        warnings = _remove_user(access, name, yes=yes)
+    for warning in warnings:
+        typer.echo(printable(f"warning: {warning}"))
+
+
+def _remove_user(access: Access, name: str, *, yes: bool) -> list[str]:
+    accounts.check_name(name)
+    if (own := tokens.claims_of(access.token)) is not None and (own.namespace, own.name) == (USERS_NAMESPACE, name):
+        raise UserError(f"you are {name}; nothing was changed", "another administrator, or root on a master, can do it")
+    api = rest_client(access)
+    rights = call_api(accounts.rights_of(api, name))
+    _ask(f"All kubeconfigs of {name} ({_roles(rights)}) will stop working.", name, yes=yes)
+    kept = call_api(accounts.remove(api, name))
+    typer.echo(f"Removed {name}.")
+    warnings = [f"The binding {right.binding} stays, and would give a new user {name} {right}." for right in kept]
+    if any(right.role == "cluster-admin" and not right.namespace for right in rights):
+        warnings.append(f"{name} was an administrator. SSH keys, and credentials that {name} made or read, still work.")
+    return [*warnings, *call_api(revoking.warnings_after_removal(api))]
+
+
+def _check_survives_shared_key(access: Access, kubeconfig: Path | None, folder: Path) -> None:
+    """Refuse to lock the caller out. Only a master's own kubeconfig gets a new key."""
+    own = folder / KUBECONFIG_FILE
+    with contextlib.suppress(ValueError):
+        is_shared_key = pki.identity_of_pem(access.certificate).name == ADMIN_USER
+        if is_shared_key and (kubeconfig or default_files(own)[0]).resolve() != own.resolve():
+            raise UserError(
+                "your kubeconfig has the shared key, so you would be locked out; nothing was changed",
+                "first get a credential of your own, with `kybern cluster up` or `kybern user add`",
+            )
+
+
+def _ask(at_stake: str, name: str, *, yes: bool) -> None:
+    if not yes:
+        typer.echo(at_stake, err=True)
+    confirm(name, yes=yes)
+
+
+def _check_order(name: str, ttl: str, out: str, *, force: bool) -> _Order:
+    accounts.check_name(name)
+    if (lifetime := parse_ttl(ttl)) < _MIN_LIFETIME:
+        raise UserError(f"--ttl {ttl}: must be from 10m to 365d")
+    if out == "-":
+        return _Order(name, lifetime, None)
+    file = Path(out or f"{name}.kubeconfig")
+    if file.exists() and not (force and file.is_file()):
+        raise UserError(f"{file} exists already", "choose another --out; --force replaces a regular file")
+    if not (file.parent.is_dir() and os.access(file.parent, os.W_OK)):
+        raise UserError(f"{file} cannot be written; nothing was changed", "choose another --out")
+    return _Order(name, lifetime, file)
+
+
+def _write_kubeconfig(order: _Order, access: Access) -> None:
+    api = rest_client(access)
+    rights = call_api(accounts.rights_of(api, order.name))
+    token, expires = call_api(accounts.issue(api, order.name, order.lifetime))
+    namespace = next((right.namespace for right in rights if right.namespace), "default")
+    # kubectl tries only one server, so it gets one that has just answered.
+    text = tokens.kubeconfig_for(order.name, token, namespace, dataclasses.replace(access, server=api.server))
+    if order.file is None:
+        typer.echo(text, nl=False)
+        return
+    atomic_file.write(order.file, text.encode(), mode=0o600)
+    typer.echo(f"Wrote {order.file} for {order.name}: {_roles(rights)}, until {expires:%Y-%m-%d}.")
+
+
+def _roles(rights: list[accounts.Right]) -> str:
+    return printable(", ".join(map(str, rights))) or "no role"

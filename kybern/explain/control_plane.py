@@ -58,7 +58,7 @@ _MAX_MISSED_BACKUPS = 2
 # Seconds between two masters' clocks.
 _SKEW_WARNING, _SKEW_CRITICAL = 5.0, 60.0
 _WARNING = Severity.WARNING
-_MEMBERS = Next("See each member", "sudo kybern store status")
+_MEMBERS = Next("On a master, see each member", "sudo kybern store status")
 
 
 class Certificate(View):
@@ -194,11 +194,13 @@ def _spare(plane: ControlPlane) -> Iterator[Finding]:
     """One master is a choice. Two are a mistake: they stop twice as often."""
     if len(plane.members) == 2:
         cause = "The cluster has two masters and needs both: it stops if either fails."
-        step = Next("Add a third; this prints the command for it", "sudo kybern token create --master")
+        step = Next(
+            "Add a third with `kybern cluster add`, or with the line that this prints", "kybern token create --master"
+        )
         yield Finding(NO_SPARE_MASTER, cause, step, CLUSTER, severity=_WARNING)
     for number, name in plane.learners.items():
         cause = f"{name} has begun to join the store and has no vote. Until it has, no other master can join."
-        step = Next("Unless it is joining now, remove it", f"sudo kybern store member remove {number}")
+        step = Next("Unless it is joining now, remove it, on a master", f"sudo kybern store member remove {number}")
         yield Finding(STORE_LEARNER, cause, step, Ref(STORE_MEMBER, name), severity=_WARNING)
 
 
@@ -216,7 +218,7 @@ def _disk(name: str, status: StoreStatus, *, alone: bool) -> Iterator[Finding]:
         rejoin = "sudo systemctl stop kybern-store && sudo kybern store join && sudo systemctl start kybern-store"
         step = Next(f"If the other members are well, let {name} get a copy from them. On {name}", rejoin)
         if alone:
-            text = "The only copy is in its memory. Do not stop it before you have saved that, to restore it"
+            text = f"The only copy is in its memory. Do not stop it before you have saved that, on {name}"
             step = Next(text, "sudo kybern store snapshot save FILE")
         yield Finding(STORE_DATA_GONE, cause, step, about)
     elif _disk_fault(status):
@@ -332,7 +334,7 @@ def settings_differ(about: Ref, names: Sequence[str]) -> list[Finding]:
         return []
     kind = about.kind.lower()
     cause = f"{about.kind} {about.name} differs from the cluster in {', '.join(names)}."
-    text = f"Restart it; if that does not help, correct its {kind}.yaml or use `kybern config set`"
+    text = f"Restart it on {about.name}; if that does not help, correct its {kind}.yaml or use `kybern config set`"
     return [Finding(SETTINGS_DIFFER, cause, Next(text, f"sudo systemctl restart kybern-{kind}"), about, (), _WARNING)]
 
 
@@ -343,7 +345,7 @@ def version_skew(versions: Iterable[str]) -> list[Finding]:
         return []
     each = ", ".join(f"{number} on {version}" for version, number in counts.most_common())
     cause = f"An upgrade has not reached every machine: the daemons run different versions ({each})."
-    step = Next("Finish it, on a master", "sudo kybern upgrade SOURCE")
+    step = Next("Finish it with `kybern cluster upgrade`, or on a master", "sudo kybern upgrade SOURCE")
     return [Finding(VERSION_SKEW, cause, step, CLUSTER, severity=_WARNING)]
 
 

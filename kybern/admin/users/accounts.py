@@ -126,8 +126,8 @@ def warnings_about(name: str, role: str, namespaces: Sequence[Object]) -> list[s
     ]
 
 
-async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> tuple[str, datetime]:
-    """A new token for a user, and when it expires. Earlier tokens stay valid.
+async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> str:
+    """A new token for a user. Earlier tokens stay valid.
 
     Raises:
         UserError: when there is no such user.
@@ -141,7 +141,7 @@ async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> tuple[str
     earlier = noted.get(EXPIRES, "") if noted.get(KEY_ID) == claims.key_id else ""
     annotations = {EXPIRES: max(earlier, rfc3339(claims.expires)), KEY_ID: claims.key_id}
     await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"annotations": annotations}}, USERS_NAMESPACE)
-    return token, claims.expires
+    return token
 
 
 async def listed(api: ObjectsClient, now: datetime) -> list[User]:

@@ -26,6 +26,7 @@ from kybern.cli.util.tables import OutputOption, render
 from kybern.client.kubeconfig import Access, default_files
 from kybern.client.objects import ObjectsClient
 from kybern.config.validation import MAX_NODE_NAME_LENGTH
+from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.formatting import printable
 
@@ -197,7 +198,7 @@ def _check_order(name: str, ttl: str, out: str, *, force: bool) -> _Order:
 def _write_kubeconfig(order: _Order, access: Access) -> None:
     api = rest_client(access)
     rights = call_api(accounts.rights_of(api, order.name))
-    token, expires = call_api(accounts.issue(api, order.name, order.lifetime))
+    token = call_api(accounts.issue(api, order.name, order.lifetime))
     namespace = next((right.namespace for right in rights if right.namespace), "default")
     # kubectl tries only one server, so it gets one that has just answered.
     text = tokens.kubeconfig_for(order.name, token, namespace, dataclasses.replace(access, server=api.server))
@@ -205,7 +206,8 @@ def _write_kubeconfig(order: _Order, access: Access) -> None:
         typer.echo(text, nl=False)
         return
     atomic_file.write(order.file, text.encode(), mode=0o600)
-    typer.echo(f"Wrote {order.file} for {order.name}: {_roles(rights)}, until {expires:%Y-%m-%d}.")
+    lifetime = format_age(order.lifetime.total_seconds())
+    typer.echo(f"Wrote {order.file} for {order.name}: {_roles(rights)}, valid for {lifetime}.")
 
 
 def _roles(rights: list[accounts.Right]) -> str:

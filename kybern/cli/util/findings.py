@@ -65,7 +65,11 @@ async def status_of_host(folder: Path) -> ClusterStatus:
 def _without_report(code: int | None) -> Finding:
     if code == 404:
         # No fault of a cluster that is being upgraded.
-        finding = not_checked(CLUSTER, _TOO_OLD, Next("Upgrade them", "sudo kybern upgrade SOURCE"))
+        finding = not_checked(
+            CLUSTER,
+            _TOO_OLD,
+            Next("Upgrade them with `kybern cluster upgrade`, or on a master", "sudo kybern upgrade SOURCE"),
+        )
         return replace(finding, severity=Severity.WARNING)
     why = "no master answers" if code is None else f"the masters answer with the status {code}"
     step = Next("On a master, see why it does not serve", "journalctl -u kybern-master")

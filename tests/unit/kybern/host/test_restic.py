@@ -37,3 +37,15 @@ def test_arm64_gets_restics_release_if_it_matches_its_checksum(tmp_path, monkeyp
     assert not (tmp_path / "prefix").exists()
     (tmp_path / name).write_bytes(packed)
     assert restic.ensure_restic(tmp_path / "prefix/bin") == restic_program.find(tmp_path / "prefix")
+
+
+def test_a_laptop_without_restic_fetches_it_once(tmp_path, monkeypatch):
+    (tmp_path / "bin").mkdir()
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.setattr("sys.prefix", str(tmp_path))
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    monkeypatch.setattr(restic, "_from_package", lambda _: program(restic.VERSION))
+    lines: list[str] = []
+    restic.provide_restic(lines.append)
+    restic.provide_restic(lines.append)
+    assert (len(lines), restic_program.find(tmp_path)) == (1, tmp_path / "bin/restic")

@@ -1,0 +1,128 @@
+"""Users' states, revoking with masters that are old or down, and a laptop's own credential."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+from unittest.mock import AsyncMock
+
+import msgspec
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from kybern.admin.fleet import credentials
+from kybern.admin.fleet.shell import HostError
+from kybern.admin.users import accounts, restored, revoking, tokens
+from kybern.api import errors, resources
+from kybern.api.helpers.credentials import REVOCATIONS, REVOCATIONS_PATH, USERS_NAMESPACE
+from kybern.api.syntax import names
+from kybern.api.types import Object
+from kybern.backups.new_cluster import NewCluster
+from kybern.client.encrypted import Keyring
+from kybern.client.interface import ListResult
+from kybern.clock import SystemClock, run_virtual
+from kybern.errors import UserError
+from kybern.pki import utc_now
+from master.auth.service_account_tokens import BoundObject, TokenSigner, TokenSubject
+
+TIME = "2020-01-01T00:00:00Z"
+REVOKED = {"kubernetes-admin": TIME}
+
+
+def masters(**status: Any) -> Any:
+    """The API of m1 and m2. Without a status, it is of a version that has none."""
+
+    async def get(path, _query):
+        if path != REVOCATIONS_PATH:
+            return {"gitVersion": "new"}
+        if not status:
+            raise errors.no_such_path()
+        return {"now": TIME, "members": ["m1", "m2"], "enforced": {}, "silent": [], "outdated": [], **status}
+
+    async def listed(resource, *_, **__):
+        old_node = b'{"metadata": {"name": "n1"}, "status": {"nodeInfo": {"kubeletVersion": "old"}}}'
+        return ListResult([old_node] if resource == resources.NODES else [], 1)
+
+    return AsyncMock(get=get, list=listed, server="https://m1")
+
+
+@pytest.mark.parametrize("status", [{}, {"outdated": ["m2"]}])
+def test_nothing_is_revoked_while_a_master_could_not_enforce_it(status):
+    api = masters(**status)
+    with pytest.raises(UserError, match="nothing was revoked"):
+        run_virtual(revoking.revoke_shared_key(lambda: api))
+    assert not api.method_calls
+    assert "do not end open watches" in run_virtual(revoking.warnings_after_removal(api))[0]
+
+
+def test_a_master_that_does_not_confirm_is_an_error():
+    api = masters(enforced={"m1": REVOKED, "m2": {}})
+    with pytest.raises(UserError, match="not in force on m2"):
+        run_virtual(revoking.revoke_shared_key(lambda: api))
+
+
+def test_silent_masters_and_nodes_of_another_version_are_named():
+    api = masters(enforced={"m1": REVOKED}, silent=["m2"])
+    master, node = run_virtual(revoking.revoke_shared_key(lambda: api))
+    assert "m2 does not answer" in master
+    assert node.endswith(": n1.")
+
+
+@pytest.mark.parametrize(
+    ("expires", "key", "state"),
+    [("2999", "a", "valid"), (TIME, "a", "expired"), ("2999", "old", "key replaced"), ("", "", "no kubeconfig")],
+)
+def test_the_state_of_a_user(expires, key, state):
+    metadata = {"name": "ada", "annotations": {accounts.EXPIRES: expires, accounts.KEY_ID: key}}
+    assert accounts.user_of(msgspec.convert({"metadata": metadata}, Object), [], ["a"], utc_now()).state == state
+
+
+def test_a_restore_names_the_credentials_that_it_brings_back():
+    keys = {
+        f"/registry/serviceaccounts/{namespace}/{name}".encode(): msgspec.json.encode(
+            {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"namespace": namespace, "name": name}}
+        )
+        for namespace, name in ((USERS_NAMESPACE, "ada"), (USERS_NAMESPACE, "default"), ("shop", "web"))
+    }
+    cluster = NewCluster(keys, Keyring(()), utc_now())
+    users, shared_key, _ = restored.notes_on_credentials(cluster)
+    assert users.endswith(": ada")
+    assert shared_key.startswith("all copies")
+    cluster.put_system(resources.CONFIG_MAPS, REVOCATIONS, REVOKED)
+    assert TIME in restored.notes_on_credentials(cluster)[1]
+
+
+@pytest.mark.parametrize(
+    ("days", "stored", "command"),
+    [
+        (300, {}, "user list"),
+        (30, {}, "user renew ada"),
+        (300, {"state": "key replaced"}, "user renew ada"),
+        (300, {"key_id": "newer"}, "user renew ada"),
+        (300, {"uid": "of another ada"}, "user add"),
+    ],
+)
+async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
+    signer = TokenSigner(ec.generate_private_key(ec.SECP256R1()), "issuer", SystemClock())
+    subject = TokenSubject(USERS_NAMESPACE, BoundObject("ada", "1"))
+    present, _ = signer.sign(subject, (), int(timedelta(days=days).total_seconds()))
+    claims = tokens.claims_of(present)
+    assert claims is not None
+    user = {"name": "ada", "rights": [], "state": "valid", "uid": "1", "key_id": claims.key_id, **stored}
+    master = AsyncMock()
+    master.ask.side_effect = [msgspec.json.encode([user]).decode(), "users: [{user: {token: new}}]"]
+    assert await credentials.laptop_token(master, [], present, print) == (present if command == "user list" else "new")
+    assert command in master.ask.call_args.args[0]
+
+
+@pytest.mark.parametrize("answer", ["", HostError("m1: nothing was revoked")])
+async def test_a_removal_says_when_the_certificates_still_work(answer):
+    master, lines = AsyncMock(), list[str]()
+    master.ask.side_effect = [answer]
+    assert not await credentials.revoke_machine(master, [], "n1", lines.append)
+    assert lines[-1].endswith("kybern user remove --machine n1")
+
+
+@pytest.mark.parametrize(("login", "host"), [("Ada L.", "Ada's_Mac.local"), ("", "李"), ("a" * 99, "b")])
+def test_any_computer_gets_a_valid_name(login, host):
+    assert not names.label(credentials.new_name(login, host))

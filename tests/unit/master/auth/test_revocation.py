@@ -1,0 +1,76 @@
+"""Revoked certificates: across a restart, with wrong clocks, and for root on a master."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from kybern import pki
+from kybern.api import resources
+from kybern.api.helpers.credentials import REVOCATIONS
+from kybern.bootstrap.certificates import ADMIN_USER
+from kybern.client.fake import FakeClient
+from kybern.client.revocations import RevocationFollower
+from kybern.clock import rfc3339, run_virtual
+from kybern.rpc.revocations import RevokedCertificates
+from master.auth.revocation import date_after, enforced
+
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+CA = pki.new_ca("ca", NOW)
+REVOKED = {ADMIN_USER: rfc3339(NOW)}
+
+
+def certificate(issued=NOW, user=ADMIN_USER):
+    return pki.issue(CA, pki.Identity(user), issued).cert_pem
+
+
+@contextlib.asynccontextmanager
+async def running(work):
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(work)
+        yield
+        task.cancel()
+
+
+@pytest.mark.parametrize("time", [rfc3339(NOW), "9999-12-31T23:59:59Z", "damaged"])
+def test_a_master_accepts_its_own_admin_certificate_whatever_is_stored(tmp_path, time):
+    (tmp_path / "admin.crt").write_bytes(own := certificate())
+    revoked = RevokedCertificates(tmp_path / "admin.crt")
+    revoked.update({ADMIN_USER: time})
+    assert [revoked.refuses(one) for one in (own, certificate(), certificate(user="ada"))] == [False, True, False]
+    assert enforced(revoked) == {}
+    assert date_after(time, NOW) < NOW + timedelta(minutes=5)
+
+
+@pytest.mark.parametrize("seconds_behind", [0, 200])
+def test_calls_with_the_masters_own_key_end_once_that_is_replaced(tmp_path, seconds_behind):
+    (file := tmp_path / "admin.crt").write_bytes(own := certificate())
+    revoked, ended = RevokedCertificates(file), list[str]()
+
+    async def scenario():
+        async with running(revoked.calls.run()):
+            revoked.track(own, lambda: ended.append("open"))
+            revoked.track(own, lambda: ended.append("over"))()
+            revoked.track(certificate(user="ada"), lambda: ended.append("ada"))
+            revoked.update(REVOKED)
+            await asyncio.sleep(30)
+            assert not ended
+            file.write_bytes(certificate(date_after(rfc3339(NOW), NOW - timedelta(seconds=seconds_behind))))
+            await asyncio.sleep(3)
+
+    run_virtual(scenario())
+    assert ended == ["open"]
+    assert enforced(revoked) == REVOKED
+
+
+async def test_revocations_outlast_a_start_without_the_api(tmp_path):
+    client, saved = FakeClient(), tmp_path / "saved"
+    client.put(resources.CONFIG_MAPS, {"metadata": {"name": REVOCATIONS, "namespace": "kube-system"}, "data": REVOKED})
+    async with running(RevocationFollower(client, RevokedCertificates(), saved).run()):
+        while not saved.exists():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    RevocationFollower(FakeClient(), restarted := RevokedCertificates(), saved)
+    assert restarted.refuses(certificate())

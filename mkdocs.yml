@@ -100,6 +100,7 @@ nav:
           - reference/settings.md
           - reference/store.md
           - reference/security.md
+          - reference/credentials.md
       - Upgrades:
           - reference/upgrade.md
           - reference/upgrade-from-0.2.md

@@ -17,9 +17,11 @@ from kybern.api.types import Pod
 from kybern.client import kinds
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client
+from kybern.client.revocations import RevocationFollower
 from kybern.client.settings import SettingsFollower
 from kybern.clock import Clock, SystemClock
 from kybern.config.addresses import split
+from kybern.config.agent_files import REVOCATIONS_FILE
 from kybern.config.live import LiveSettings
 from kybern.config.loading import load
 from kybern.config.models import CriRuntime as CriConfig
@@ -29,6 +31,7 @@ from kybern.config.rules import thresholds
 from kybern.config.settings import KEY, NODE_RESTART, configz
 from kybern.daemon import StartupError
 from kybern.key import Key
+from kybern.rpc.revocations import RevokedCertificates
 from kybern.rpc.tunnels import TunnelClient
 from kybern.struct import replace
 from kybern.version import version
@@ -154,6 +157,8 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         async def settings_page() -> Page:
             return Page("application/json", configz(base, settings.current))
 
+        revoked = RevokedCertificates()
+        revocations = RevocationFollower(client, revoked, config.data_dir / REVOCATIONS_FILE)
         blobs = BlobService(config, clock, to_peers.open, trash.make_room if trash else None)
         async with (
             serving(
@@ -165,6 +170,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
                 config.name,
                 freebind=config.network,
                 blobs=blobs,
+                revoked=revoked,
             ) as (service, tunnels),
             network_of(config, client, clock, informers, settings) as network,
         ):
@@ -197,7 +203,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             service.pages.add_metrics("metrics/probes", agent.metrics.probes)
             if network.stack is not None:
                 service.pages.add_metrics("metrics", network.stack.paths.metrics)
-            node = _Node(config, client, agent, network, informers, masters, follower)
+            node = _Node(config, client, agent, network, informers, masters, follower, revocations)
             await node.run(process)
     finally:
         await closing.aclose()
@@ -326,6 +332,7 @@ class _Node:
     informers: Informers
     masters: MasterDiscovery
     settings: SettingsFollower
+    revocations: RevocationFollower
 
     async def run(self, process: daemon.Daemon) -> None:
         heartbeat = BackupHeartbeat(
@@ -339,6 +346,7 @@ class _Node:
                 tasks.create_task(self.agent.run(), name="agent"),
                 tasks.create_task(self.masters.run(), name="masters"),
                 tasks.create_task(self.settings.run(), name="settings"),
+                tasks.create_task(self.revocations.run(), name="revocations"),
                 tasks.create_task(heartbeat.run(), name="backup-heartbeat"),
                 tasks.create_task(health.run(checks, self.agent.check), name="checks"),
                 tasks.create_task(self._become_ready(process), name="readiness"),

@@ -292,7 +292,8 @@ class NetworkStack:
                 "After a reboot they will not reach each other without WireGuard, unless pod_transport is vxlan."
             )
             step = Next(
-                f"Allow UDP port {self.settings.wireguard_port} between these nodes, for WireGuard", "sudo wg show"
+                f"Allow UDP port {self.settings.wireguard_port} between these nodes, for WireGuard. On either",
+                "sudo wg show",
             )
             if not self.paths.own.has_wireguard:
                 step = on_node("install WireGuard's tools", "sudo apt-get install wireguard-tools")

@@ -113,7 +113,8 @@ def read_cluster(folder: Path) -> ClusterFile:
     if not path.exists():
         raise UserError(
             f"there is no {path}: this machine belongs to no cluster yet",
-            "`kybern init` creates one, `kybern join` adds this machine to one; --dir names another folder",
+            "if you have a cluster, run this on a master or on the node concerned. On a new server, `kybern init` "
+            "creates a cluster and `kybern join` joins one; --dir names another folder",
         )
     try:
         return load(path, ClusterFile)

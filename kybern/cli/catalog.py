@@ -2,7 +2,7 @@
 
 # Each name is a function or a `typer.Typer` in the module of that name in `kybern.cli.commands`.
 SECTIONS = {
-    "Set up a cluster": ("cluster", "up", "config", "token", "encryption"),
+    "Set up a cluster": ("cluster", "up", "config", "user", "token", "encryption"),
     "Run applications": ("apply", "delete", "image", "logs", "dashboard"),
     "Find out what is wrong": ("status", "why", "alert", "timeline", "simulate"),
     "Keep data safe": ("backup", "volume", "store"),

@@ -84,6 +84,6 @@ def report_stale_cache(resource: Resource, error: Exception) -> None:
 def report_missed_change(resource: Resource, key: Key, error: Exception) -> None:
     """Code that follows a cache has failed on an object."""
     cause = f"A daemon has missed a change of {resource.kind} {key} because of {brief(error)}."
-    step = Next("Read the daemons' logs, and report the error", "sudo journalctl -u 'kybern-*' -n 200")
+    step = Next("Read the daemons' logs on the machines, and report the error", "sudo journalctl -u 'kybern-*' -n 200")
     about = Ref("Resource", resource.qualified, key.namespace)
     problems().report(Finding(reasons.CHANGE_MISSED, cause, step, about, severity=Severity.WARNING), ttl=_MISSED_TTL)

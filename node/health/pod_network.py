@@ -113,11 +113,11 @@ def _to_open(settings: NetworkSettings, peers: Sequence[Peer], sealed: Collectio
     wireguard = f"UDP port {settings.wireguard_port}"
     if all(peer.name in sealed for peer in peers):
         text = f"Allow {wireguard} into the nodes that are not behind NAT, and outbound UDP from those that are"
-        return Next(text, "sudo wg show")
+        return Next(f"{text}. On a node", "sudo wg show")
     public = not is_private(settings.address) or not any(is_private(peer.address) for peer in peers)
     if settings.transport == "auto" and public:
         text = f"Allow {wireguard} between these nodes; public addresses get clear text only with pod_transport=vxlan"
-        return Next(text, "sudo wg show")
+        return Next(f"{text}. On a node", "sudo wg show")
     needs = {"wireguard": wireguard, "vxlan": vxlan, "direct": direct}
     allow = needs.get(settings.transport, f"{direct}, {vxlan} and {wireguard}")
     return Next(f"Allow {allow} between these nodes, in the network and in their own firewalls", _SEE_RULES)

@@ -52,6 +52,7 @@ from kybern.config.models import Cluster, VolumeBackup
 from kybern.config.rules import volume_backup
 from kybern.errors import UserError
 from kybern.formatting import printable
+from kybern.host.restic import provide_restic
 
 # The options that only one kind of restore has, by parameter.
 _FOR_CLUSTER = {
@@ -89,7 +90,9 @@ class _Given:
             credentials = {}
         if volume_backup.is_bucket(self.location):
             credentials = {name: os.environ[name].encode() for name in _VARIABLES if os.environ.get(name)} | credentials
-        return Source(self.location, self._password(password), credentials, self.cache)
+        password = self._password(password)
+        provide_restic(lambda line: typer.echo(line, err=True))
+        return Source(self.location, password, credentials, self.cache)
 
     def _password(self, known: str) -> str:
         if self.password_file is not None:

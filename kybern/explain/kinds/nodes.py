@@ -88,7 +88,7 @@ def _twin(node: Node, twin: Twin) -> Finding:
         f"Switch the second machine off, or join it with another name; to make it node {node.name}, switch the first "
         "one off and join it with this name. For the command that joins it"
     )
-    return Finding(reasons.DUPLICATE_NODE, cause, Next(text, "sudo kybern token create"))
+    return Finding(reasons.DUPLICATE_NODE, cause, Next(text, "kybern token create"))
 
 
 def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:

@@ -113,7 +113,7 @@ def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Re
     nodes = world.find(NODES, Node)
     if not nodes:
         if world.may_find(NODES):
-            step = Next("Add one: this prints the join command", "sudo kybern token create")
+            step = Next("Add one with `kybern cluster add`, or with the line that this prints", "kybern token create")
             return Finding(NO_NODES, "The cluster has no node.", step)
         return _by_message(message, where)
     return _funnel(pod, nodes, where) or _at_volumes(world, pod, nodes, message, where) or _by_message(message, where)

@@ -107,7 +107,7 @@ def unattended(owner: AnyObject, about: Ref) -> Diagnosis | None:
         return None
     cause = f"No controller has observed the last change to {about.kind} {about.name}."
     return waiting(about, "waits for its controller", Diagnosis(State.WAITING, (), (
-        Finding(reasons.CONTROLLER_SILENT, cause, Next("Check the masters", "sudo kybern status"), about),
+        Finding(reasons.CONTROLLER_SILENT, cause, Next("Check the masters", "kybern status"), about),
     )))  # fmt: skip
 
 

@@ -18,6 +18,7 @@ import msgspec
 
 from kybern import command
 from kybern.admin.backups.restoring.source import Source, Tell, describe, keyring_of
+from kybern.admin.users.restored import notes_on_credentials
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.recovery import Recovery
@@ -107,7 +108,7 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
     awaited = await source.awaited(cluster.all("persistentvolumeclaims"), backup if prefix else None, tell)
     cluster.hold_claims({key: msgspec.structs.replace(one, min_nodes=master.min_nodes) for key, one in awaited.items()})
     _record(cluster, backup, master.name, withheld, file.restore_id)
-    for note in files.notes:
+    for note in (*files.notes, *notes_on_credentials(cluster)):
         tell(f"note: {note}")
     files.write(master.layout.folder)
     await asyncio.to_thread(_create_store, cluster.keys, master.layout.folder, file.restore_id)

@@ -39,7 +39,7 @@ export function Login() {
       <button class="primary" disabled=${busy}>Log in</button>
     </form>
     ${(failed || notice.value) && html`<p class="note bad" role="alert">${failed || notice.value}</p>`}
-    <p><code>kybern dashboard</code> on a master prints a token. So does <code>kubectl create token NAME</code> for a service account.</p>
+    <p><code>kybern dashboard</code> prints a token. So does <code>kubectl create token NAME</code> for a service account.</p>
     <p><button disabled=${busy} onClick=${() => enter("")}>Use this browser’s certificate</button></p>
   </main>`;
 }

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import os
+import re
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -37,6 +38,7 @@ _S3_VARIABLES = (*CREDENTIALS, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION")
 _ABSENT = ("no such file or directory", "key does not exist", "bucket does not exist", "repository does not exist")
 SSH_SAYS = "subprocess ssh: "
 _CONTAINS_ERRORS = "repository contains errors"
+_RETRY = re.compile(r"returned error, retrying after \S+: (.+)")
 _DAMAGED = ("ciphertext verification failed", "invalid data returned", "not found in repository", "<data/", "<index/")
 # Nothing of the host's own configuration, keys or known hosts counts.
 _SSH_OPTIONS = (
@@ -44,6 +46,9 @@ _SSH_OPTIONS = (
     "IdentitiesOnly=yes", "IdentityAgent=none", "PreferredAuthentications=publickey", "ConnectTimeout=20",
     "ServerAliveInterval=15", "ServerAliveCountMax=8",
 )  # fmt: skip
+
+# Gets the reasons for which restic has retried requests, also if restic is cancelled.
+_Retried = Callable[[list[str]], None]
 
 
 class Confinement(Protocol):
@@ -238,27 +243,36 @@ class Restic:
             raise
 
     async def _checked(self, arguments: Sequence[str], timeout: float | None, options: Options) -> tuple[str, str]:
+        retries: list[str] = []
         try:
             async with asyncio.timeout(timeout):
-                code, output, errors = await self._run(arguments, options)
+                code, output, errors = await self._run(arguments, options, retries.extend)
         except TimeoutError:
-            raise BackupError(f"{self._repository.location} does not answer within {timeout:g} s") from None
+            problem = f"does not answer within {timeout:g} s"
+            if retries:
+                # restic also retries what cannot succeed, such as a request with a wrong key.
+                problem = f"cannot be used: {retries[-1][:_MAX_ERROR_LENGTH]}"
+            raise from_words(f"{self._repository.location} {problem}") from None
         if code != 0:
             raise failure(errors or f"exit code {code}", code)
         return output, errors
 
-    async def _run(self, arguments: Sequence[str], options: Options) -> tuple[int, str, str]:
+    async def _run(
+        self, arguments: Sequence[str], options: Options, retried: _Retried | None = None
+    ) -> tuple[int, str, str]:
         try:
-            result = await self._run_once(arguments, options)
+            result = await self._run_once(arguments, options, retried)
             if result[0] == _LOCKED:
                 # It removes only the locks of processes that are gone. restic locks before it reads its input.
                 await self._run_once(["unlock"], {})
-                return await self._run_once(arguments, options)
+                return await self._run_once(arguments, options, retried)
         except OSError as error:
             raise BackupError(f"restic cannot be run: {error}") from error
         return result
 
-    async def _run_once(self, arguments: Sequence[str], options: Options) -> tuple[int, str, str]:
+    async def _run_once(
+        self, arguments: Sequence[str], options: Options, retried: _Retried | None = None
+    ) -> tuple[int, str, str]:
         """Not `kybern.command`, which kills: restic removes its lock only if it is interrupted."""
         program = await asyncio.to_thread(_program)
         inside, progress, stdin = options.get("inside"), options.get("progress"), options.get("stdin")
@@ -282,6 +296,8 @@ class Restic:
             try:
                 code = await (stalls.wait(process) if inside and not progress else _wait(process, output, progress))
             finally:
+                if retried is not None:
+                    retried(_RETRY.findall(_tail(errors)))
                 await _stop(process)
             ssh_output = "".join(f"{SSH_SAYS}{line}\n" for line in _text(ssh_log, _MAX_STATUS_BYTES).splitlines())
             return code, _text(output, -1), ssh_output + _text(errors, _MAX_STDERR_BYTES) + _end_of_rest(errors)
@@ -343,10 +359,7 @@ async def _wait(
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_PROGRESS_INTERVAL):
                 await process.wait()
-        # Not with seek: restic writes at the same offset.
-        start = max(os.fstat(output.fileno()).st_size - _MAX_STATUS_BYTES, 0)
-        tail = os.pread(output.fileno(), _MAX_STATUS_BYTES, start).decode(errors="replace")
-        if statuses := [message for message in _messages(tail) if message.message_type == "status"]:
+        if statuses := [message for message in _messages(_tail(output)) if message.message_type == "status"]:
             progress(Progress(statuses[-1].bytes_done or statuses[-1].bytes_restored, statuses[-1].total_bytes))
     return await process.wait()
 
@@ -359,6 +372,12 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
                 process.send_signal(number)
                 async with asyncio.timeout(_STOP_TIMEOUT):
                     await process.wait()
+
+
+def _tail(file: IO[bytes]) -> str:
+    # Not with seek: restic writes at the same offset.
+    start = max(os.fstat(file.fileno()).st_size - _MAX_STATUS_BYTES, 0)
+    return os.pread(file.fileno(), _MAX_STATUS_BYTES, start).decode(errors="replace")
 
 
 def _text(file: IO[bytes], limit: int) -> str:

@@ -1,0 +1,36 @@
+"""What the user reads when restic keeps retrying."""
+
+import asyncio
+
+import pytest
+
+from kybern.backups import restic
+from kybern.backups.errors import BackupError
+from kybern.pb.v1 import node_agent_pb2 as pb
+from tests.waiting import eventually_async
+
+
+@pytest.mark.parametrize(
+    ("said", "message"),
+    [
+        ("Stat(<config/>) returned error, retrying after 1.2s: Access Denied.", "cannot be used: Access Denied"),
+        ("", "does not answer within 45 s"),
+    ],
+)
+async def test_a_timeout_quotes_the_reason_of_the_last_retry(tmp_path, monkeypatch, said, message):
+    program = tmp_path / "restic"
+    program.write_text(f"#!/bin/sh\necho '{said}' >&2; touch {tmp_path}/said; exec sleep 300\n")
+    program.chmod(0o755)
+
+    timeout, real = asyncio.timeout(None), asyncio.timeout
+    monkeypatch.setattr(asyncio, "timeout", lambda delay: timeout if delay == restic.OPEN_TIMEOUT else real(delay))
+
+    async def time_out(*_):
+        await eventually_async((tmp_path / "said").exists)
+        timeout.reschedule(0)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(restic, "_program", lambda: program)
+    monkeypatch.setattr(restic, "_wait", time_out)
+    with pytest.raises(BackupError, match=message):
+        await restic.Restic(pb.BackupRepository(location="/backup"), tmp_path).snapshots()

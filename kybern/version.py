@@ -8,18 +8,22 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
+import re
 import subprocess
+import time
 from pathlib import Path
 
 RELEASE = "0.2.0"
 # In a wheel, next to this module.
 BUILD_FILE = "BUILD"
 _PACKAGES = ("kybern", "store", "master", "node", "lab")
+# Changes to other files, such as examples and docs, leave the program as it is.
+_PROGRAM = (*_PACKAGES, "proto", "deploy", "constraints.txt", "pyproject.toml", "hatch_build.py")
 
 
 @functools.cache
 def version() -> str:
-    """Such as `0.2.0+g1a2b3c4d5e`; see `build_of`."""
+    """Such as `0.2.0+g1a2b3c4d5e.20260131180000`; see `build_of`."""
     package = Path(__file__).parent
     stamp = package / BUILD_FILE
     return f"{RELEASE}+{stamp.read_text(encoding='ascii').strip() if stamp.exists() else build_of(package.parent)}"
@@ -37,13 +41,42 @@ def from_git_version(text: str) -> str:
     return "+".join([".".join(parts[:3]), *parts[3:]]) if is_kybern else text
 
 
+def may_be_older(candidate: str, installed: str) -> bool:
+    """Whether installing the version `candidate` over `installed` may be a downgrade.
+
+    Builds of one release are ordered by the time of their commit. A build without a time comes before all that have
+    one, because earlier versions recorded none. Two builds without a time have no order, and the result is False.
+    """
+    if candidate.removesuffix(".dirty") == installed.removesuffix(".dirty"):
+        return False
+    new, old = _position(candidate), _position(installed)
+    # A rebase gives several commits the same time.
+    return new < old or (new == old and bool(old[1]))
+
+
+def _position(text: str) -> tuple[list[int], str]:
+    """The numbers of the release, and the time of the commit if the version has it."""
+    release, _, build = text.partition("+")
+    return [int(number) for number in re.findall(r"\d+", release)], "".join(re.findall(r"\.(\d{14})\b", build))
+
+
 def build_of(checkout: Path) -> str:
-    """`gCOMMIT`; with uncommitted changes `gCOMMIT.dirty`; for sources without git, `src.DIGEST`."""
+    """The part of the version after the `+`.
+
+    It is `gCOMMIT.TIME` with the commit's time in UTC, followed by `.dirty` if the program has uncommitted changes.
+    For sources without git it is `src.DIGEST`.
+    """
+
+    def git(*arguments: str) -> str:
+        command = ["git", "--no-optional-locks", "-C", str(checkout), *arguments]
+        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=10).stdout
+
     # Otherwise git would describe a repository that merely contains the folder.
     if (checkout / ".git").exists():
-        command = ["git", "-C", str(checkout), "describe", "--always", "--exclude=*", "--abbrev=10", "--dirty=.dirty"]
-        with contextlib.suppress(OSError, subprocess.SubprocessError):
-            return "g" + subprocess.run(command, capture_output=True, text=True, check=True, timeout=10).stdout.strip()
+        with contextlib.suppress(OSError, ValueError, subprocess.SubprocessError):
+            seconds, commit = git("rev-list", "--timestamp", "--max-count=1", "HEAD").split()
+            build = f"g{commit[:10]}.{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(seconds)))}"
+            return f"{build}.dirty" if git("status", "--porcelain", "--untracked-files=no", "--", *_PROGRAM) else build
     digest = hashlib.sha256()
     for path in sorted(path for package in _PACKAGES for path in (checkout / package).rglob("*.py")):
         if not path.is_relative_to(checkout / "kybern" / "pb"):

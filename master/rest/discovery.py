@@ -178,7 +178,7 @@ def _version() -> dict[str, str]:
         "minCompatibilityMajor": major,
         "minCompatibilityMinor": minor,
         "gitVersion": git_version(VERSION),
-        "gitCommit": build.removeprefix("g").removeprefix("src.").removesuffix(".dirty"),
+        "gitCommit": build.removeprefix("g").removeprefix("src.").partition(".")[0],
         "gitTreeState": "dirty" if build.endswith(".dirty") else "clean",
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": f"python{platform.python_version()}",

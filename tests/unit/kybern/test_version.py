@@ -9,7 +9,7 @@ import pytest
 from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
 from kybern.cli.commands.status import table
 from kybern.explain.control_plane import version_skew
-from kybern.version import build_of, from_git_version, git_version, version
+from kybern.version import build_of, from_git_version, git_version, may_be_older, version
 
 
 @pytest.fixture
@@ -23,9 +23,28 @@ def test_a_checkout_is_named_by_what_git_says_or_by_its_digest_if_git_is_missing
     (sources / ".git").mkdir()
     monkeypatch.setenv("PATH", str(sources))
     assert build_of(sources).startswith("src.")
-    (sources / "git").write_text("#!/bin/sh\necho 1a2b3c4d5e.dirty\n")
+    (sources / "git").write_text("#!/bin/sh\necho 86400 1a2b3c4d5e6f\n")
     (sources / "git").chmod(0o755)
-    assert build_of(sources) == "g1a2b3c4d5e.dirty"
+    assert build_of(sources) == "g1a2b3c4d5e.19700102000000.dirty"
+
+
+@pytest.mark.parametrize(
+    ("candidate", "installed", "expected"),
+    [
+        ("0.2.0+gb.20260101000000", "0.2.0+ga.20260102000000", True),
+        ("0.2.0+ga.20260102000000", "0.2.0+gb.20260101000000.dirty", False),
+        ("0.2.0+ga.20260101000000", "0.2.0+gb.20260101000000", True),
+        ("0.2.0+ga.20260101000000", "0.2.0+ga.20260101000000.dirty", False),
+        ("0.9.0+ga.20260102000000", "0.10.0+gb.20260101000000", True),
+        ("0.2.0+ga.20260101000000", "0.2.0+g603144f286", False),
+        ("0.2.0+g603144f286", "0.2.0+ga.20260101000000", True),
+        ("0.2.0+src.1234567890", "0.2.0+ga.20260101000000", True),
+        ("0.2.0+src.1234567890", "0.2.0+src.2345678901", False),
+        ("0.2.0+ga.20260101000000", "", False),
+    ],
+)
+def test_the_order_of_builds(candidate, installed, expected):
+    assert may_be_older(candidate, installed) == expected
 
 
 def test_sources_without_git_are_named_by_their_digest(sources):

@@ -12,7 +12,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+import msgspec
+
+from kybern import pki
+from kybern.admin.fleet import record
 from kybern.admin.fleet.inventory import MASTER, NODE
+from kybern.admin.fleet.record import Record
 from kybern.admin.fleet.shell import BUSY, LOCK_TIMEOUT, HostError, Report, Shell, resource
 from kybern.config import yaml_file
 
@@ -48,10 +53,20 @@ class Membership:
     lost_api_address: str = ""
     # Empty unless its cluster was restored from a backup.
     restore_id: str = ""
+    # What the cluster's first CA shares with its successors: see `pki.cluster_id`.
+    ca_id: str = ""
+    # On a master: what `kybern cluster` has changed.
+    record: Record = field(default_factory=Record)
+
+    @property
+    def id(self) -> str:
+        """The cluster's identity. It outlasts all machines and the replacement of the CAs, but not a restore."""
+        return f"{self.ca_id}-{self.restore_id}" if self.restore_id else self.ca_id
 
     def is_same_cluster(self, other: Membership) -> bool:
         """Whether two machines are in one cluster. The CA is not enough: a restored cluster has the original's."""
-        return bool(self.cas & other.cas) and self.restore_id == other.restore_id
+        related = bool(self.cas & other.cas) or self.ca_id == other.ca_id != ""
+        return related and self.restore_id == other.restore_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +102,8 @@ class Facts:
     version: str = ""
     membership: Membership | None = None
     stamp: str = ""
+    # Those of its files in /etc/kybern that facts.sh reads. None of them has a key.
+    files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
 
     @property
     def is_member(self) -> bool:
@@ -113,7 +130,7 @@ async def look(shell: Shell, report: Report | None = None) -> Facts:
     try:
         return replace(parse(lines), clock_offset=offset, dialed=dialed, arrives_at=shell.arrives_at)
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        remedy = "`kybern status` there says more; `kybern reset` removes them"
+        remedy = f"correct them there; or, to give the machine up: kybern cluster remove {shell.name} --gone"
         raise HostError(f"{shell.name}: its files in /etc/kybern cannot be read: {error}", remedy) from error
 
 
@@ -160,6 +177,7 @@ def parse(lines: Iterable[str]) -> Facts:
         version=one("version"),
         membership=_membership(files, flags, {address for address, _, _ in links}),
         stamp=re.sub(r"[^0-9 ]", "", one("stamp")),
+        files=files,
     )
 
 
@@ -176,7 +194,7 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
     address = own["peer_address"].rpartition(":")[0] if is_master else own["address"]
     extra = yaml_file.parse(files.get("master.yaml", b"{}")).get("extra_rest_addresses") or ()
     lost = [at for at in (address, *extra) if at not in addresses and not at.startswith("127.")]
-    return Membership(
+    found = Membership(
         cluster=settings.get("name", "kybern"),
         cas=frozenset(re.findall(r"BEGINCERTIFICATE-+([^-]+)", "".join(files["pki/ca.crt"].decode().split()))),
         name=own["name"],
@@ -191,4 +209,11 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
         address_gone=address in lost,
         lost_api_address=next((at for at in lost if at != address), ""),
         restore_id=str(cluster.get("restore_id", "")),
+        ca_id=min(pki.cluster_ids(files["pki/ca.crt"]), default=""),
     )
+    try:
+        stored = msgspec.json.decode(files.get(record.FILE, b"{}"), type=Record)
+    except msgspec.MsgspecError as error:
+        raise ValueError(f"{record.FILE}: {error}") from error
+    # The machine may have kept the record of an earlier cluster.
+    return replace(found, record=stored if is_master and stored.id == found.id else Record(found.id))

@@ -1,6 +1,6 @@
 """The cluster file on the user's computer: which machines a cluster should have, and how ssh reaches them.
 
-It holds wishes, no secrets and no record of what was done. Users edit it, so its comments and its encoding stay.
+It holds wishes and no secrets. Users edit it, so its comments and its encoding stay.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from kybern import atomic_file
 from kybern.admin.fleet.ssh import Destination
 from kybern.bootstrap.cluster_file import check_name, parse_settings
 from kybern.config import yaml_edit, yaml_file
+from kybern.config.models import IngressProxy
 from kybern.config.validation import MAX_NODE_NAME_LENGTH
 from kybern.errors import UserError
 from kybern.host.installer import RUNTIMES
@@ -28,6 +29,7 @@ from kybern.struct import Frozen, replace
 
 DEFAULT_FILE = Path("kybern-cluster.yaml")
 MASTER, NODE = "master", "node"
+DAEMON_FIELDS = ("authentication", "audit_policy", "proxy_ports")
 _HEADING = "# `kybern cluster up` makes the machines match this file. It holds no secrets.\n"
 
 
@@ -51,12 +53,23 @@ class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
     identity: str = ""
     # The network from which new machines take their address.
     network: str = ""
-    # `https://HOST:PORT`, at which a new cluster's API is reached from outside: a load balancer, or a public address.
+    # `https://HOST:PORT`, at which the API is reached from outside: a DNS name of all masters, or a load balancer.
     endpoint: str = ""
     # What runs the containers of new machines.
     runtime: str = ""
     # As for `kybern config set`.
     settings: dict[str, Any] = {}
+    # These three go into the machines' own files. False switches one off, and None leaves the files as they are.
+    # An AuthenticationConfiguration, for every master.
+    authentication: dict[str, Any] | bool | None = None
+    # An audit Policy, for every master.
+    audit_policy: dict[str, Any] | bool | None = None
+    # `ingress` of node.yaml, for every node.
+    proxy_ports: dict[str, Any] | bool | None = None
+    # The cluster that the file is for, as `Membership.id`. It is empty until the cluster exists.
+    id: str = ""
+    # The revision of the masters' record that the file was last corrected from.
+    revision: int = 0
 
     def destinations(self) -> dict[str, Destination]:
         """Where ssh finds each machine."""
@@ -100,6 +113,12 @@ def with_hosts(inventory: Inventory, arguments: Sequence[str]) -> Inventory:
     return replace(inventory, hosts=hosts)
 
 
+def keys_of(inventory: Inventory, arguments: Sequence[str]) -> frozenset[str]:
+    """The keys that `with_hosts` has given to the machines of a command line. Pure."""
+    given = {Destination.parse(argument.rpartition("=")[2]) for argument in arguments}
+    return frozenset(key for key, ssh in inventory.destinations().items() if ssh in given or key in arguments)
+
+
 def check(inventory: Inventory) -> None:
     """Check what the types leave open. Pure.
 
@@ -128,6 +147,17 @@ def check(inventory: Inventory) -> None:
     if "name" in inventory.settings:
         raise UserError("settings: the cluster's name is not set here", "use --name, or the file's own field `name`")
     parse_settings(inventory.assignments())
+    _check_daemon_fields(inventory)
+
+
+def _check_daemon_fields(inventory: Inventory) -> None:
+    """The masters check the rest of the two documents, because that needs libraries which only they have."""
+    for field, kind in (("authentication", "AuthenticationConfiguration"), ("audit_policy", "Policy")):
+        document = getattr(inventory, field)
+        if document is True or (isinstance(document, dict) and document.get("kind") != kind):
+            raise UserError(f"{field}: must be a document with `kind: {kind}`, or false to switch it off")
+    if inventory.proxy_ports:
+        _converted(inventory.proxy_ports, IngressProxy, "proxy_ports")
 
 
 def parse(data: bytes) -> Inventory:

@@ -80,9 +80,10 @@ def _entries(document: Document, section: str) -> dict[str, Document]:
 
 
 def _is_ours(cluster: Document, ca: str) -> bool:
-    """A CA file may hold a second certificate for a while."""
-    theirs, ours = (set(_pem(text).split(b"-----")[2::4]) for text in (cluster.get("certificate-authority-data"), ca))
-    return bool(theirs & ours)
+    """Whether an entry trusts the cluster's CA, or a CA that this one has replaced."""
+    theirs, ours = _pem(cluster.get("certificate-authority-data")), _pem(ca)
+    shared = set(theirs.split(b"-----")[2::4]) & set(ours.split(b"-----")[2::4])
+    return bool(shared or pki.cluster_ids(theirs) & pki.cluster_ids(ours))
 
 
 def _pem(encoded: object) -> bytes:

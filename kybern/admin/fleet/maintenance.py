@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from urllib.parse import urlsplit
 
 import msgspec
 
-from kybern.admin.fleet import emptying, facts, inventory, kubeconfig, masters, package, plan, up, upgrading
+from kybern.admin.fleet import emptying, facts, inventory, kubeconfig, masters, package, plan, record, up, upgrading
 from kybern.admin.fleet.emptying import Emptying
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import MASTER, NODE, Inventory
@@ -26,11 +26,10 @@ from kybern.client.objects import ObjectsClient
 from kybern.config.validation import MAX_NODE_NAME_LENGTH
 from kybern.errors import UserError
 from kybern.struct import replace
-from kybern.version import version
+from kybern.version import may_be_older, version
 
 _NEEDS_MAJORITY = (
-    "a master can leave only while most masters run; if most are lost for good, first run `sudo kybern master recover` "
-    "on one that is left"
+    "a master can leave only while most masters run, so start them; if they are lost for good: kybern cluster recover"
 )
 
 
@@ -49,9 +48,11 @@ class Fleet:
 
     @property
     def masters(self) -> list[Machine]:
-        """Those members that are masters, the running ones first."""
-        found = [(bool(m.member.stopped), m) for m in self.members if m.member and m.member.role == MASTER]
-        return [machine for _, machine in sorted(found, key=lambda pair: pair[0])]
+        """Those members that are masters, the running ones first. Masters that were taken out do not count."""
+        found = [(m.member, m) for m in self.members if m.member and m.member.role == MASTER]
+        newest = max((member.record.revision for member, _ in found), default=0)
+        known = {name for member, _ in found if member.record.revision == newest for name in member.masters}
+        return [m for _, m in sorted(found, key=lambda pair: bool(pair[0].stopped)) if m.name in known]
 
 
 async def look(wanted: Inventory, shells: Mapping[str, Shell], report: Report | None = None) -> Fleet:
@@ -69,7 +70,7 @@ def _fleet(wanted: Inventory, found: Mapping[str, Facts]) -> Fleet:
         Machine(name, replace(wanted.hosts[name], role=own.membership.role if own.membership else ""), own)
         for name, own in found.items()
     ]
-    return Fleet(machines, plan.own_cluster(wanted.name, machines))
+    return Fleet(machines, plan.own_cluster(wanted, machines))
 
 
 async def _state(candidates: Sequence[Machine], shells: Mapping[str, Shell]) -> ClusterStatus:
@@ -120,8 +121,12 @@ def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostErr
         member, role = machine.member, wanted.hosts[machine.name].role
         if member is None or role not in ("", member.role):
             problem = f"has not joined as a {role or 'machine'}: kybern cluster up"
+        elif fleet.cluster is None and wanted.id not in ("", member.id):
+            problem = f"it is {member.name} of another cluster"
         elif fleet.cluster is not None and machine not in fleet.members:
             problem = f"it is {member.name} of {'this' if member.is_same_cluster(fleet.cluster) else 'another'} cluster"
+        elif fleet.cluster is not None and not member.cas & fleet.cluster.cas:
+            problem = "it lacks the new CAs: kybern cluster replace-ca"
         elif member.address_gone:
             problem = "none of its interfaces has that address: kybern cluster up"
         elif "upgrading" in machine.facts.flags:
@@ -135,58 +140,66 @@ def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostErr
     return list(rows.values())
 
 
-async def upgrade(wanted: Inventory, connections: Connections, report: Report, *, dry_run: bool = False) -> None:
-    """Give every machine this client's version, the masters first. Those that have it are left alone.
+@dataclass(frozen=True, slots=True)
+class Upgrade:
+    """What to install, and how. `source` is a wheel, a checkout or a git URL; empty for this client's version."""
+
+    source: str = ""
+    drain: bool = False
+    allow_downgrade: bool = False
+
+
+async def upgrade(choice: Upgrade, request: up.Request, connections: Connections, report: Report) -> None:
+    """Give every machine a version, the masters first. Those that have it are left alone.
 
     Raises:
         UserError: when the cluster is unfit for that, or a machine fails and goes back to its version.
     """
     up.require_all(connections)
     shells = connections.shells
-    fleet = await look(wanted, shells, report)
-    order = upgrade_order(fleet, version())
+    fleet = await look(request.inventory, shells, report)
+    wheel = await asyncio.to_thread(package.build, choice.source) if choice.source else None
+    target = wheel.version if wheel else version()
+    order = upgrade_order(fleet, target, allow_downgrade=choice.allow_downgrade)
     if not order:
-        report(f"Every machine has Kybern {version()}; nothing was changed.")
+        report(f"Every machine has Kybern {target}; nothing was changed.")
         return
     for machine in order:
-        report(f"{machine.name}: from {machine.facts.version} to {version()}")
+        report(f"{machine.name}: from {machine.facts.version} to {target}")
     state = await _state(fleet.masters, shells)
     upgrading.require_health(state, "kybern cluster status", [m.name for m in order if "upgrading" in m.facts.flags])
-    if dry_run:
+    if request.dry_run:
         report("Nothing was changed.")
         return
-    await upgrading.upgrade([shells[m.name] for m in order], await asyncio.to_thread(package.own_wheel), report)
-    for name in sorted({row.name for row in state.daemons if row.kind != "address"} - shells.keys()):
-        report(
-            f"{name} is not in the cluster file, so it keeps its version. `kybern upgrade --here` there upgrades it."
-        )
+    wheel = wheel or await asyncio.to_thread(package.own_wheel)
+    await upgrading.upgrade([shells[m.name] for m in order], wheel, report, drain=choice.drain)
+    for line in up.unlisted(state, shells, request.file):
+        report(f"{line} Until then it keeps its version.")
 
 
-def upgrade_order(fleet: Fleet, own_version: str) -> list[Machine]:
+def upgrade_order(fleet: Fleet, own_version: str, *, allow_downgrade: bool = False) -> list[Machine]:
     """The members that lack a version, the masters first. Pure.
 
     Raises:
-        RefusedError: when there is no cluster, or a machine is in another one or has a later release.
+        RefusedError: when there is no cluster, or a machine is in another one or may have a later version.
     """
     if not fleet.masters:
         raise RefusedError([Refusal(fleet.machines[0].name, "it is not in the cluster", "run `kybern cluster up`")])
     if strangers := [machine.name for machine in fleet.machines if machine.member and machine not in fleet.members]:
         problem = f"it is not in the cluster of {fleet.masters[0].name}, or has another name there"
         raise RefusedError(Refusal(name, problem, "correct the cluster file") for name in strangers)
-    remedy = "upgrade this client; to go back, run `kybern upgrade` on a master"
-    if later := [m for m in fleet.members if _release(m.facts.version) > _release(own_version)]:
+    later = [machine for machine in fleet.members if may_be_older(own_version, machine.facts.version)]
+    if later and not allow_downgrade:
+        remedy = "install the cluster's version or a later one on this computer; to go back, add --allow-downgrade"
         raise RefusedError(
-            Refusal(m.name, f"it runs {m.facts.version}, later than {own_version}", remedy) for m in later
+            Refusal(m.name, f"it runs {m.facts.version}, and {own_version} is not known to be later", remedy)
+            for m in later
         )
     # A master that was interrupted may be down, and the store cannot spare a second one.
     order = sorted(fleet.members, key=lambda m: (m not in fleet.masters, "upgrading" not in m.facts.flags))
     # Two builds of a checkout with uncommitted changes have the same version.
     always = own_version.endswith(".dirty")
     return [m for m in order if always or m.facts.version != own_version or "upgrading" in m.facts.flags]
-
-
-def _release(text: str) -> list[int]:
-    return [int(number) for number in re.findall(r"\d+", text.partition("+")[0])]
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,45 +225,68 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
     leaving = next((machine for machine in fleet.machines if machine.name == name), None)
     # The machines that stay say which cluster is meant.
     others = [machine for machine in fleet.machines if machine is not leaving]
-    fleet = Fleet(fleet.machines, plan.own_cluster(wanted.name, others) or fleet.cluster)
+    fleet = Fleet(fleet.machines, plan.own_cluster(wanted, others) or fleet.cluster)
     found = leaving.facts.membership if leaving else None
     # Never reset a machine that is in another cluster, or that has taken over the address of this one.
     resets = bool(found and fleet.cluster and found.is_same_cluster(fleet.cluster) and found.name == name)
     staying = [machine for machine in fleet.masters if machine.name != name]
     if not staying and (resets or connections.failures or any(machine.member for machine in others)):
-        remedy = "to end the cluster, run `sudo kybern reset` on each machine"
+        last = "first add another master; or, to end the cluster and delete its data: kybern cluster destroy"
+        remedy = last if resets else f"start the masters; {plan.IF_ALL_ARE_LOST}"
         raise UserError(f"no master other than {name} answers; nothing was changed", remedy)
     state = await _state(staying, shells) if staying else ClusterStatus(wanted.name, [], [])
     upgrading.require_no_reboots(state)
-    if name not in wanted.hosts and not state.problems and all(row.name != name for row in state.daemons):
+    # On all of them: one that has not heard of a new master yet may be about to.
+    is_master = any(m.member and name in m.member.masters for m in staying)
+    if (
+        name not in wanted.hosts
+        and not is_master
+        and not state.problems
+        and all(row.name != name for row in state.daemons)
+    ):
         raise UserError(f"neither {request.file} nor the cluster has a machine {name}", "see `kybern cluster status`")
     if resets:
         require_majority_without(name, state)
+    _warn_about_clients(name, fleet.cluster, leaving, report)
     emptied = await _confirm(removal, wanted, shells[name] if resets else None, _serving(staying, state, shells))
     # First, so that pods which cannot move cost the cluster no master.
     left_behind = await _empty(emptied, staying, shells, report) if emptied is not None else []
-    # On all of them: one that has not heard of a new master yet may be about to.
-    is_master = any(m.member and name in m.member.masters for m in staying)
     await _take_out(name, emptied, staying if is_master else (), shells, report)
     for line in left_behind:
         report(line)
+    after = record.after_removal(fleet.cluster.record if fleet.cluster else record.Record(), wanted, name)
     if staying:
         addresses = {m.name: m.member.address for m in staying if m.member}
         await _delete_node(name, staying, addresses, shells, report)
         if name not in wanted.hosts or wanted.hosts[name].role != NODE:
             files = request.kubeconfigs
             await up.update_kubeconfig(files, wanted.name, staying, addresses, shells, report, create=False)
+        await masters.write_record([shells[machine.name] for machine in staying], after)
+        wanted = replace(wanted, id=after.id, revision=after.revision)
     # It may have been edited during the drain.
-    latest = inventory.load(request.file) or wanted
+    latest = inventory.load(request.file)
+    latest = wanted if latest is None or latest == request.loaded else latest
     inventory.save(request.file, replace(latest, hosts={n: host for n, host in latest.hosts.items() if n != name}))
     report(f"Removed {name}.")
     if not resets and any(row.name == name and row.state == "Serving" for row in state.daemons):
-        report(f"{name} still runs, and its node may register again. Switch it off, or run there: sudo kybern reset")
+        report(f"{name} still runs. Switch it off, or reset it: kybern cluster remove {name}=USER@HOST")
     elif not resets:
-        report(f"If {name} starts again with its disk, its node comes back. Wipe it, or run there: sudo kybern reset")
+        report(f"If {name} starts again with its disk, reset it: kybern cluster remove {name}=USER@HOST")
     for other in connections.failures:
         if wanted.hosts[other].role == MASTER and is_master:
-            report(f"{other} did not answer. When it is back, run there: sudo kybern master remove {name}")
+            report(f"{other} did not answer. When it is back, run this again: kybern cluster remove {name} --gone")
+
+
+def _warn_about_clients(name: str, cluster: Membership | None, leaving: Machine | None, report: Report) -> None:
+    """Say what the removal of a master means for the kubeconfigs of colleagues and CI."""
+    if cluster is None or name not in cluster.masters:
+        return
+    report(f"Without {name}, kubectl fails wherever a kubeconfig has its address, as those of colleagues and CI may.")
+    own = (*leaving.facts.addresses, leaving.facts.dialed) if leaving else ()
+    if urlsplit(cluster.endpoint).hostname in (*cluster.masters.values(), *own):
+        report("One DNS name for all masters avoids that: kybern cluster up --endpoint https://NAME:6443")
+    else:
+        report(f"Make sure that {cluster.endpoint} leads to the other masters.")
 
 
 def _serving(candidates: Sequence[Machine], state: ClusterStatus, shells: Mapping[str, Shell]) -> Shell | None:

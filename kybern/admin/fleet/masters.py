@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import yaml
 
+from kybern.admin.fleet import record
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.kubeconfig import Credentials
 from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell, on_all
@@ -101,6 +102,17 @@ async def invitation(master: Shell, *, for_master: bool) -> AsyncIterator[Invita
         if not isinstance(sys.exception(), asyncio.CancelledError):
             with contextlib.suppress(HostError):
                 await master.ask(shlex.join(["kybern", "token", "delete", token.partition(".")[0]]))
+
+
+async def write_record(masters: Sequence[Shell], content: record.Record) -> None:
+    """Give masters the record.
+
+    Raises:
+        HostError: when one cannot write it.
+    """
+    path = f"/etc/kybern/{record.FILE}"
+    script = f"cp content {path}.new; sync {path}.new; mv {path}.new {path}; sync /etc/kybern"
+    await on_all(shell.ask(script, {"content": msgspec.json.encode(content)}) for shell in masters)
 
 
 def own_context(master: Shell, inventory: Inventory) -> str:

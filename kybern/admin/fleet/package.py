@@ -33,6 +33,13 @@ class Wheel:
     name: str
     data: bytes
 
+    @property
+    def version(self) -> str:
+        """The version that it installs."""
+        with zipfile.ZipFile(io.BytesIO(self.data)) as archive:
+            stamp, release = f"kybern/{BUILD_FILE}", self.name.split("-")[1]
+            return f"{release}+{archive.read(stamp).decode().strip()}" if stamp in archive.namelist() else release
+
     def installer(self) -> bytes:
         """Its own `deploy/install.sh`."""
         with zipfile.ZipFile(io.BytesIO(self.data)) as archive:
@@ -59,6 +66,8 @@ def build(source: str) -> Wheel:
         UserError: when it cannot be built.
     """
     if source.endswith(".whl") and (wheel := Path(source)).is_file():
+        if not wheel.name.startswith("kybern-") or not zipfile.is_zipfile(wheel):
+            raise UserError(f"{source} is not a wheel of Kybern")
         return Wheel(wheel.name, wheel.read_bytes())
     command = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "wheel", "--no-deps"]
     with tempfile.TemporaryDirectory(prefix="kybern-wheel-") as folder:

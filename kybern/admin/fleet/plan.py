@@ -10,7 +10,7 @@ import dataclasses
 import enum
 import re
 import statistics
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
@@ -28,6 +28,7 @@ from kybern.config.validation import MAX_MASTER_NAME_LENGTH, MAX_NODE_NAME_LENGT
 from kybern.errors import UserError
 from kybern.host import installer
 from kybern.struct import replace
+from kybern.version import may_be_older
 
 DEFAULT_MASTERS = 3
 # Seconds: between machines, whose leases must agree; and against this computer, which must accept new certificates.
@@ -36,7 +37,12 @@ MIN_FREE_DISK = 2 << 30
 _MIN_RELEASES = {"debian": (12,), "ubuntu": (22, 4)}
 # In the order of preference. The last is that of carrier-grade NAT and of Tailscale.
 _PRIVATE = (("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"), ("100.64.0.0/10",))
-_RESET = "`sudo kybern reset` there removes that, with its data"
+_RESET = "if nobody needs its data any more, `sudo kybern reset` there deletes it"
+_NEWER_CLIENT = "install the cluster's version on this computer"
+IF_ALL_ARE_LOST = (
+    "if the cluster has other machines now, move the cluster file away and run `kybern cluster up USER@MASTER`. "
+    "If all masters are lost, `kybern cluster restore` brings the cluster back from its backups"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,17 +133,14 @@ def describe(inventory: Inventory, facts: Mapping[str, Facts], version: str, mas
     Raises:
         RefusedError: when one is unfit for that, or for a client of this `version`.
     """
-    roles = _roles(inventory, facts, masters)
-    machines = [
-        Machine(_name(key, facts[key]), replace(host, role=roles[key]), facts[key])
-        for key, host in inventory.hosts.items()
-    ]
+    machines = machines_of(inventory, facts, masters)
+    _require_own_cluster(inventory, machines)
     refusals = [
         *_duplicates(machines),
         *(refusal for machine in machines if machine.joins for refusal in _unfit(machine, inventory, machines)),
         *(refusal for machine in machines for refusal in _contradictions(machine)),
         *_of_other_clusters(inventory, machines),
-        *_removed(machines),
+        *_removed(inventory, machines),
         *_versions(machines, version),
         *_clocks(machines),
     ]
@@ -146,6 +149,28 @@ def describe(inventory: Inventory, facts: Mapping[str, Facts], version: str, mas
     if refusals:
         raise RefusedError(refusals)
     return machines
+
+
+def machines_of(inventory: Inventory, facts: Mapping[str, Facts], masters: int = 0) -> list[Machine]:
+    """The machines as `describe` gives them, but unchecked."""
+    roles = _roles(inventory, facts, masters)
+    return [
+        Machine(_name(key, facts[key]), replace(host, role=roles[key]), facts[key])
+        for key, host in inventory.hosts.items()
+    ]
+
+
+def _require_own_cluster(inventory: Inventory, machines: Sequence[Machine]) -> None:
+    """Refuse a file that would create an empty cluster in place of its own, or bring its first master back."""
+    own = own_cluster(inventory, machines)
+    if own is None and inventory.id:
+        remedy = f"{IF_ALL_ARE_LOST}. For a new, empty cluster, delete the file's lines `id` and `revision`"
+        raise RefusedError([Refusal("the cluster file", "none of the machines is a master of its cluster", remedy)])
+    first = next((machine for machine in machines if machine.is_master), None)
+    if own is not None and first is not None and not inventory.id and first.name not in own.masters:
+        problem = f"it has left the cluster of {', '.join(own.masters)}, or has never been in it"
+        remedy = "delete it from the cluster file; `kybern cluster add` can then add it to that cluster"
+        raise RefusedError([Refusal(first.name, problem, remedy)])
 
 
 def _name(key: str, facts: Facts) -> str:
@@ -250,30 +275,43 @@ def _contradictions(machine: Machine) -> Iterator[Refusal]:
         yield Refusal(machine.host.ssh, problem, f"give it that address again; or run {otherwise}")
 
 
-def _removed(machines: Sequence[Machine]) -> Iterator[Refusal]:
-    """Masters that were taken out while they were away."""
-    masters = [(m, m.member) for m in machines if m.member and m.member.role == MASTER]
-    for machine, own in masters:
-        views = [other.masters for _, other in masters if other is not own and other.is_same_cluster(own)]
-        if views and not any(own.name in view for view in views):
-            remedy = f"if it was removed with --gone, it still has its place in the cluster: {_RESET}"
-            yield Refusal(machine.host.ssh, f"the other masters know no master {own.name}", remedy)
+def _removed(inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
+    """Machines that were away while they were taken out, or while the CAs were replaced."""
+    own = own_cluster(inventory, machines)
+    members = [(m, m.member) for m in machines if own and m.member and m.member.is_same_cluster(own)]
+    newest = max((member.record.revision for _, member in members), default=0)
+    current = [member for _, member in members if member.role == MASTER and member.record.revision == newest]
+    for machine, member in members:
+        views = [other.masters for other in current if other is not member]
+        if member.role == MASTER and views and not any(member.name in view for view in views):
+            remedy = f"`kybern cluster remove {member.name}={machine.host.ssh}` resets it and keeps its volumes"
+            yield Refusal(machine.host.ssh, f"the other masters know no master {member.name}", remedy)
+        elif not any(member.cas & master.cas for master in current):
+            problem = "it was away while the cluster's CAs were replaced"
+            yield Refusal(machine.host.ssh, problem, "`kybern cluster replace-ca` gives it the new ones")
 
 
-def own_cluster(name: str, machines: Sequence[Machine]) -> Membership | None:
-    """The cluster that the machines are to form, as one of its masters sees it; None if there is none yet.
+def own_cluster(inventory: Inventory, machines: Sequence[Machine]) -> Membership | None:
+    """The file's cluster, as the master with the newest record sees it; None if no machine is a master of it.
 
-    It is that of the first master, which is where a cluster is created. If that machine was reinstalled, it is the one
-    that knows it. Any other is somebody else's, even if it has the same name.
+    For a file without an id, it is the cluster that knows the first master, which is where a cluster is created. If
+    that master has left, it is the cluster of the file's other masters. A cluster's name alone proves nothing.
     """
-    first = next((machine.name for machine in machines if machine.is_master), "")
-    masters = (m.member for m in machines if m.member is not None and m.member.role == MASTER)
-    return next((member for member in masters if member.cluster == name and first in member.masters), None)
+    masters = [m.member for m in machines if m.member is not None and m.member.role == MASTER]
+    if inventory.id:
+        matching = [member for member in masters if member.id == inventory.id]
+    else:
+        first = next((machine.name for machine in machines if machine.is_master), "")
+        listed = {name for name, host in inventory.hosts.items() if host.role == MASTER}
+        named = [member for member in masters if member.cluster == inventory.name]
+        matching = [m for m in named if first in m.masters] or [m for m in named if m.name in listed]
+    same = [*matching[:1], *(member for member in masters if matching and member.is_same_cluster(matching[0]))]
+    return max(same, key=lambda member: member.record.revision, default=None)
 
 
 def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
     name = inventory.name
-    own = own_cluster(name, machines)
+    own = own_cluster(inventory, machines)
     for machine in machines:
         found = machine.facts.membership
         if found is None or (own is not None and found.is_same_cluster(own)):
@@ -292,15 +330,12 @@ def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Ite
             continue
         masters = ", ".join(f"{master} ({address})" for master, address in found.masters.items())
         option = f" with --name {found.cluster}" * (found.cluster != name)
-        remedy = f"to work on that cluster, list its masters first{option}; {_RESET}"
+        remedy = f"check the address. To work on that cluster, list its masters first in another file{option}; {_RESET}"
         yield Refusal(
             machine.host.ssh, f"it is in another cluster, {found.cluster}, with the masters {masters}", remedy
         )
-    if own is not None and inventory.endpoint not in ("", own.endpoint):
-        remedy = "another comes only with a new cluster: `kybern backup restore --endpoint` makes one from a backup"
-        yield Refusal(
-            "endpoint", f"the cluster was created with {own.endpoint}, and its certificates name that", remedy
-        )
+    if own is not None and own.cluster != name:
+        yield Refusal("name", f"the cluster is named {own.cluster}, and that cannot change", "correct the cluster file")
     if own is not None and any(machine.joins for machine in machines):
         views = [set(m.member.masters) for m in machines if m.member and m.member.role == MASTER]
         for master in sorted(set.intersection(*views) - {m.member.name if m.member else m.name for m in machines}):
@@ -314,7 +349,12 @@ def _versions(machines: Sequence[Machine], version: str) -> Iterator[Refusal]:
         problem = (
             f"it runs Kybern {other.facts.version or 'of an unknown version'}, and new machines would get {version}"
         )
-        yield Refusal(other.host.ssh, problem, "run `kybern cluster upgrade` first, or use that version here")
+        remedy = "run `kybern cluster upgrade` first, or use that version here"
+        yield Refusal(other.host.ssh, problem, _NEWER_CLIENT if _is_behind(machines, version) else remedy)
+
+
+def _is_behind(machines: Sequence[Machine], version: str) -> bool:
+    return any(may_be_older(version, machine.facts.version) for machine in machines if machine.member)
 
 
 def _clocks(machines: Sequence[Machine]) -> Iterator[Refusal]:
@@ -377,9 +417,9 @@ def _dials(master: Machine, address: str, machines: Sequence[Machine]) -> list[D
 def _endpoint(inventory: Inventory, machines: Sequence[Machine]) -> str:
     """The way to the masters for nodes outside their network, as on EC2; empty if there is none.
 
-    Their certificates must cover it, so a cluster has it from the start or not at all.
+    Their certificates must cover it, so it is the one that the cluster has before this run.
     """
-    if (own := own_cluster(inventory.name, machines)) is not None:
+    if (own := own_cluster(inventory, machines)) is not None:
         return own.endpoint * (urlsplit(own.endpoint).hostname not in own.masters.values())
     first = next(machine.facts for machine in machines if machine.is_master)
     is_public = (
@@ -435,7 +475,7 @@ def plan(
         addresses[node.name] = next((address for address in own if address in sources), own[0])
     if refusals := refusals or list(_unusable(inventory, machines, addresses)):
         raise RefusedError(refusals)
-    own_settings = stored or getattr(own_cluster(inventory.name, machines), "settings", None)
+    own_settings = stored or getattr(own_cluster(inventory, machines), "settings", None)
     is_public = len(machines) > 1 and any(_rank(address) == len(_PRIVATE) for address in addresses.values())
     settings = {"pod_transport": "wireguard"} if is_public and own_settings is None else {}
     transport = {**(own_settings or settings), **inventory.settings}.get("pod_transport", "auto")
@@ -479,11 +519,11 @@ def _master_address(master: Machine, inventory: Inventory, machines: Sequence[Ma
     own = candidates(master, inventory)
     if len(machines) == 1:
         # Nothing proves that a private address leads anywhere.
-        return _front_address(master.facts) if _front_address(master.facts) in own else own[0]
+        return front_address(master.facts) if front_address(master.facts) in own else own[0]
     return min(own, key=lambda address: sum(dial not in reach for dial in _dials(master, address, machines)))
 
 
-def _front_address(facts: Facts) -> str:
+def front_address(facts: Facts) -> str:
     """The address of the interface that leads to the user's computer."""
     return facts.arrives_at if facts.arrives_at in facts.addresses else facts.addresses[0]
 
@@ -510,7 +550,7 @@ def _unusable(inventory: Inventory, machines: Sequence[Machine], addresses: Mapp
     joining = [machine for machine in machines if machine.joins]
     if not joining:
         return
-    if (own := own_cluster(inventory.name, machines)) is None:
+    if (own := own_cluster(inventory, machines)) is None:
         settings = cluster_file.parse_settings(inventory.assignments(), name=inventory.name)
         cluster_file.check_new(ClusterFile("https://localhost", {}, settings), ())
     else:
@@ -547,11 +587,11 @@ def _steps(machines: Sequence[Machine], addresses: Mapping[str, str]) -> list[St
     steps = [Step(Action.INSTALL, machine) for machine in machines if machine.member is None]
     steps += [Step(Action.START, m) for m in machines if m.member and m.member.stopped and not m.moves]
     for machine in (machine for machine in machines if machine.member and machine.member.lost_api_address):
-        if (front := _front_address(machine.facts)) != addresses[machine.name]:
+        if (front := front_address(machine.facts)) != addresses[machine.name]:
             steps.append(Step(Action.MOVE_API, machine, api_address=front))
     exists = any(machine.member for machine in machines)
     for machine in (machine for machine in machines if machine.joins and machine.is_master):
-        address, front = addresses[machine.name], _front_address(machine.facts)
+        address, front = addresses[machine.name], front_address(machine.facts)
         steps.append(Step(Action.JOIN_MASTER if exists else Action.INIT, machine, address, front * (front != address)))
         exists = True
     nodes = (machine for machine in machines if machine.joins and not machine.is_master)
@@ -560,7 +600,8 @@ def _steps(machines: Sequence[Machine], addresses: Mapping[str, str]) -> list[St
 
 def _notes(machines: Sequence[Machine], version: str, public_transport: str, wireguard_port: int) -> Iterator[str]:
     if others := [machine.name for machine in machines if machine.member and machine.facts.version != version]:
-        yield f"This client is {version}, unlike {', '.join(others)}: `kybern cluster upgrade` installs it there."
+        remedy = _NEWER_CLIENT if _is_behind(machines, version) else "`kybern cluster upgrade` installs it there"
+        yield f"This client is {version}, unlike {', '.join(others)}: {remedy}."
     for machine in machines:
         if machine.member and machine.moves:
             yield f"{machine.name} has lost its address {machine.member.address}, so it joins again. It keeps its data."
@@ -586,12 +627,17 @@ def _notes(machines: Sequence[Machine], version: str, public_transport: str, wir
         yield "The cluster has one master, and its API stops when that does. Three masters survive the loss of one."
 
 
-def check_against(state: ClusterStatus, machines: Sequence[Machine]) -> None:
+def check_against(state: ClusterStatus, machines: Sequence[Machine], recorded: Collection[str] = ()) -> None:
     """Compare new machines with what the running cluster has, which may be more than the file lists.
 
     Raises:
-        RefusedError: when the name of one is in use.
+        RefusedError: when the name of one is in use, or one of the `recorded` machines was taken out by hand.
     """
+    # Without the API, the nodes are not known.
+    known = {row.name for row in state.daemons} if any(row.kind == "node" for row in state.daemons) else set(recorded)
+    if left := [m.name for m in machines if m.facts.membership is None and m.name in set(recorded) - known]:
+        remedy = "`kybern cluster remove {0}` takes it out of the file, and `kybern cluster add {0}` brings it back"
+        raise RefusedError(Refusal(name, "it has left the cluster", remedy.format(name)) for name in left)
     running = {row.name: row.address for row in state.daemons if row.kind != "address" and row.state == "Serving"}
     new = (m for m in machines if m.facts.membership is None and m.name in running)
     # With its own address, it is the machine itself, which another run has added meanwhile.

@@ -11,7 +11,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from kybern.admin.fleet import facts, inventory, kubeconfig, masters, network, package, plan, upgrading
+from kybern.admin.fleet import (
+    configuring,
+    facts,
+    inventory,
+    kubeconfig,
+    masters,
+    network,
+    package,
+    plan,
+    record,
+    upgrading,
+)
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.plan import Action, Machine, Plan, Refusal, RefusedError, Step
 from kybern.admin.fleet.shell import BusyError, HostError, Report, Shell, on_all
@@ -40,6 +51,9 @@ class Request:
     dry_run: bool = False
     # What the file had when the command began.
     loaded: Inventory | None = None
+    # The machines, and the settings and fields, that the command line has. They are never taken for stale.
+    named: Collection[str] = ()
+    given: Collection[str] = ()
 
 
 def require_all(connections: Connections) -> None:
@@ -56,7 +70,11 @@ def require_all(connections: Connections) -> None:
             remedy += f"kybern cluster remove {name} --gone"
         refusals.append(Refusal(name, str(error).removeprefix(f"{name}: "), remedy))
     if refusals:
-        raise RefusedError(refusals)
+        refused = RefusedError(refusals)
+        reached_any = any(not isinstance(name, inventory.Provisional) for name in connections.shells)
+        if not reached_any and any(not isinstance(name, inventory.Provisional) for name in connections.failures):
+            refused.hint = plan.IF_ALL_ARE_LOST
+        raise refused
 
 
 async def up(request: Request, connections: Connections, report: Report) -> None:
@@ -100,7 +118,11 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     shells = {}
     for key, machine in zip(wanted.hosts, machines, strict=True):
         shells[machine.name], by_key[key].name = by_key[key], machine.name
-    wanted = replace(wanted, hosts={machine.name: machine.host for machine in machines})
+    own = plan.own_cluster(wanted, machines)
+    recorded = own.record if own else record.Record()
+    named = {m.name for key, m in zip(wanted.hosts, machines, strict=True) if key in request.named}
+    wanted = replace(wanted, hosts={machine.name: machine.host for machine in machines}, id=own.id if own else "")
+    wishes = record.wishes(wanted, recorded, request.given)
     # A master that is in the cluster already, if there is one.
     guide = min((machine for machine in machines if machine.is_master), key=lambda machine: machine.joins)
     joins = any(machine.joins for machine in machines)
@@ -109,46 +131,97 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     planned = plan.plan(wanted, machines, reach, version(), stored)
     for line in (*_overview(machines, planned), *planned.notes):
         report(line)
+    if own is None and request.loaded is not None:
+        report("This creates an empty cluster. `kybern cluster restore` brings a lost one back from its backups.")
     saved = inventory.load(request.file)
-    if saved not in (request.loaded, wanted):
+    if saved not in (request.loaded, wanted, replace(wanted, id="")):
         raise UserError(f"{request.file} was edited meanwhile, or written by another run", "run this again")
     if guide.member and joins:
         state = await masters.status(shells[guide.name])
         upgrading.require_no_reboots(state)
-        plan.check_against(state, machines)
+        plan.check_against(state, machines, recorded.hosts.keys() - named)
     # In the file, a setting that the cluster refuses would fail every later run too.
-    if guide.member and not guide.member.stopped and wanted.settings != (saved or Inventory()).settings:
-        await masters.check_settings(shells[guide.name], wanted)
+    if (
+        guide.member
+        and not guide.member.stopped
+        and wishes.settings
+        and wanted.settings != (saved or Inventory()).settings
+    ):
+        await masters.check_settings(shells[guide.name], wishes)
     if request.dry_run:
-        for step in planned.steps:
-            report(f"{step.machine.name}: would be {_doing(step)}")
-        report("Nothing was changed.")
+        _preview(planned, machines, wishes, report)
         return
     # First, so that `kybern cluster up` alone finishes what is interrupted.
-    if saved != wanted:
+    if saved is None or replace(saved, id=wanted.id, revision=wanted.revision) != wanted:
         kubeconfig.check_writable(request.file)
         inventory.save(request.file, wanted)
         report(f"Wrote {request.file}.")
     # The file does not get the plan's own settings, or every later run would insist on them.
     complete = replace(wanted, settings={**planned.settings, **wanted.settings})
-    if planned.steps and wanted.settings and guide.member and not guide.member.stopped:
+    if planned.steps and wishes.settings and guide.member and not guide.member.stopped:
         # A new machine may not start without one of them. If the cluster needs the steps first, they are set below.
         with contextlib.suppress(HostError):
-            await masters.apply_settings(shells[guide.name], (), wanted, report)
-    await _act(planned.steps, complete, shells, shells[guide.name], report)
+            await masters.apply_settings(shells[guide.name], (), wishes, report)
+    await act(planned.steps, complete, shells, shells[guide.name], report)
     state = await masters.until_serving(shells[guide.name], {m.name: _daemons(m) for m in machines})
     of_masters = [shells[machine.name] for machine in machines if machine.is_master]
-    changed = await masters.apply_settings(shells[guide.name], of_masters, wanted, report) or bool(planned.steps)
+    changed = await masters.apply_settings(shells[guide.name], of_masters, wishes, report) or bool(planned.steps)
+    members = await _looked_again(machines, shells) if planned.steps else machines
+    changed |= await configuring.configure(members, wishes, shells, report)
+    await _record(request, wanted, wishes, members, shells, report)
     report(f"The cluster {wanted.name} is up." if changed else f"The cluster {wanted.name} is up; nothing was changed.")
     for line in unlisted(state, shells, request.file):
         report(line)
     await update_kubeconfig(request.kubeconfigs, wanted.name, machines, planned.addresses, shells, report)
 
 
+def _preview(planned: Plan, machines: Sequence[Machine], wishes: Inventory, report: Report) -> None:
+    for step in planned.steps:
+        report(f"{step.machine.name}: would be {_doing(step)}")
+    for machine in machines:
+        if machine.member and (files := configuring.change_for(machine, wishes).files):
+            report(f"{machine.name}: would be changing {', '.join(files)}")
+    report("Nothing was changed.")
+
+
+async def _looked_again(machines: Sequence[Machine], shells: Mapping[str, Shell]) -> list[Machine]:
+    found = await on_all(facts.look(shells[machine.name]) for machine in machines)
+    return [Machine(machine.name, machine.host, own) for machine, own in zip(machines, found, strict=True)]
+
+
+async def _record(
+    request: Request,
+    wanted: Inventory,
+    wishes: Inventory,
+    members: Sequence[Machine],
+    shells: Mapping[str, Shell],
+    report: Report,
+) -> None:
+    """Note on the masters what the cluster has now, and bring the cluster file up to that."""
+    if (own := plan.own_cluster(wanted, members)) is None:
+        raise UserError("the masters were reset meanwhile")
+    settings = await masters.settings(shells[own.name], wanted) if wanted.settings or own.record.values else {}
+    after = record.after_up(
+        own.record, request.loaded or Inventory(), wanted, settings, wishes.endpoint or own.endpoint
+    )
+    await masters.write_record(
+        [shells[m.name] for m in members if m.is_master and m.member and m.member.record != after], after
+    )
+    final, notes = record.corrected(replace(wanted, id=own.id), after, wanted.hosts, ())
+    for note in notes:
+        report(note)
+    # A file that was edited meanwhile, or that is read-only, is corrected again by the next run.
+    if inventory.load(request.file) in (wanted, request.loaded):
+        try:
+            inventory.save(request.file, final)
+        except OSError as error:
+            report(f"{request.file} cannot be brought up to date: {error.strerror}.")
+
+
 def unlisted(state: ClusterStatus, names: Collection[str], file: Path) -> list[str]:
     """A line for each machine of the cluster that the file does not name. Pure."""
     others = sorted({row.name for row in state.daemons if row.kind != "address"} - set(names))
-    remedy = "`kybern cluster add` lists it; `sudo kybern reset` on it takes it out."
+    remedy = "`kybern cluster add USER@HOST` lists it."
     return [f"{name} is in the cluster, but not in {file}. {remedy}" for name in others]
 
 
@@ -188,7 +261,7 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.I
     if step.action is Action.MOVE_API:
         old = re.escape(machine.member.lost_api_address if machine.member else "")
         edit = ["sed", "-i", "--follow-symlinks", rf"s/\b{old}\b/{step.api_address}/", "/etc/kybern/master.yaml"]
-        return f"{shlex.join(edit)}\nsystemctl restart kybern-master"
+        return f"{shlex.join(edit)}\nkybern certs renew\nsystemctl restart kybern-master"
     # --force replaces what an interrupted attempt has left; the first line makes sure that it is no more than that.
     place = ["--force", f"--name={machine.name}", f"--address={step.address}"]
     if machine.is_master:
@@ -215,9 +288,14 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.I
     return facts.unless_changed(machine.facts) + shlex.join(command) + after
 
 
-async def _act(
+async def act(
     steps: Sequence[Step], wanted: Inventory, shells: Mapping[str, Shell], guide: Shell, report: Report
 ) -> None:
+    """Carry out steps. New machines join through the master `guide`.
+
+    Raises:
+        HostError: when a step fails.
+    """
     said: set[str] = set()
 
     def once(line: str) -> None:
@@ -271,6 +349,13 @@ def api_urls(machine: Machine, address: str, shell: Shell) -> list[str]:
     return [f"https://{host}:{port}" for host in dict.fromkeys(hosts)]
 
 
+def _endpoints(machines: Sequence[Machine]) -> set[str]:
+    """The endpoints that the cluster has had before this run."""
+    members = [machine.member for machine in machines if machine.member]
+    replaced = {old.value for member in members for old in member.record.replaced if old.path == ("endpoint",)}
+    return replaced | {member.endpoint for member in members}
+
+
 async def update_kubeconfig(
     files: Sequence[Path],
     cluster: str,
@@ -298,11 +383,13 @@ async def update_kubeconfig(
     file, name = kubeconfig.place(documents, cluster, credentials, destinations)
     if not create and not kubeconfig.server_of(documents[file], name):
         return
-    # A server of the user's choice stays while it works. Next comes a virtual address or a load balancer.
-    shared = [own_server] * all(own_server not in each for each in urls.values())
-    default = await kubeconfig.first_that_answers(
-        credentials, [kubeconfig.server_of(documents[file], name), *shared, *answering]
-    )
+    # A server of the user's choice stays while it works. Next comes the endpoint or the virtual address.
+    of_masters = {url for each in urls.values() for url in each}
+    present, shared = kubeconfig.server_of(documents[file], name), "" if own_server in of_masters else own_server
+    chosen = "" if present in {*of_masters, *_endpoints(machines)} else present
+    default = await kubeconfig.first_that_answers(credentials, [chosen, shared, present, *answering])
+    if shared and default not in ("", chosen, shared):
+        report(f"This computer does not reach the cluster at {shared}, so the context {name} leads to {default}.")
     if not any(answering):
         servers["ssh.tunnel"] = f"https://127.0.0.1:{_TUNNEL_PORT}"
     by_context = {"": default or servers[first.name], **servers}

@@ -52,8 +52,10 @@ def require_health(status: ClusterStatus, command: str, interrupted: Collection[
         raise UserError(f"the cluster has a problem, so nothing was upgraded: {problems[0]}", f"`{command}` shows more")
 
 
-async def upgrade(shells: Sequence[Shell], wheel: Wheel, report: Report, around: Around | None = None) -> None:
-    """Install a wheel on each machine in turn, within `around` for its name.
+async def upgrade(
+    shells: Sequence[Shell], wheel: Wheel, report: Report, around: Around | None = None, *, drain: bool = False
+) -> None:
+    """Install a wheel on each machine in turn, within `around` for its name. With `drain`, each drains itself first.
 
     The wheel's own code does it, and brings the old version back if the daemons do not serve.
 
@@ -61,13 +63,20 @@ async def upgrade(shells: Sequence[Shell], wheel: Wheel, report: Report, around:
         UserError: at the first machine on which that fails.
     """
     path = f'"$PWD"/{shlex.quote(wheel.name)}'
+    files = {wheel.name: wheel.data}
     for shell in shells:
         report(f"==> {shell.name}")
         program = PYTHON if shell.ssh else shlex.quote(sys.executable)
         script = f"PYTHONPATH={path} {program} -P -m kybern.cli.replacing {path}"
         try:
             async with around(shell.name) if around else contextlib.nullcontext():
-                await shell.change(script, report, {wheel.name: wheel.data}, verbose=True)
+                if drain:
+                    # That command takes the machine's lock itself.
+                    async for line in shell.lines(f"kybern upgrade --here --drain {path}", files, changes=True):
+                        if not line.startswith(("==> ", "Upgraded ")):
+                            report(f"{shell.name}: {line.removeprefix(f'{shell.name}: ')}")
+                else:
+                    await shell.change(script, report, files, verbose=True)
         except HostError as error:
             which = f"{shell.name} was" if shell is shells[-1] else f"{shell.name} and the machines after it were"
             raise UserError(f"{which} not upgraded. {error}", "fix the problem, then run the command again") from error

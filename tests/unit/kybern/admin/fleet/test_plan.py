@@ -313,6 +313,35 @@ def test_status_shows_a_removed_machine_that_has_come_back() -> None:
     assert line.startswith("m5 is in the cluster, but not in file.")
 
 
-def test_another_endpoint_is_refused_with_what_to_do() -> None:
-    with pytest.raises(RefusedError, match=r"only with a new cluster"):
-        planned(member(1), member(2), member(3), wanted=Inventory(endpoint="https://203.0.113.9:7443"))
+def test_a_first_master_that_has_left_does_not_make_the_others_another_cluster() -> None:
+    left = {"m2": "10.0.0.2", "m3": "10.0.0.3"}
+    wanted = Inventory(hosts={name: Host(name, "master") for name in MASTERS})
+    found = refusals(bare(1), member(2, masters=left), member(3, masters=left), wanted=wanted)
+    assert found == [("m1", "it has left the cluster of m2, m3, or has never been in it")]
+
+
+@pytest.mark.parametrize("machine", [bare(1), member(1, ca_id="other"), member(1, ca_id="abc", restore_id="drill")])
+def test_the_file_of_a_lost_cluster_creates_no_empty_one_and_adopts_no_other(machine: Facts) -> None:
+    with pytest.raises(RefusedError, match="kybern cluster restore"):
+        planned(machine, wanted=Inventory(id="abc"))
+
+
+def test_a_node_that_missed_the_new_cas_is_not_in_another_cluster() -> None:
+    found = refusals(member(1, ca_id="abc", cas=frozenset({"new"})), member(4, ca_id="abc"))
+    assert found == [("root@h2", "it was away while the cluster's CAs were replaced")]
+
+
+def test_a_machine_that_was_taken_out_by_hand_does_not_come_back() -> None:
+    state = ClusterStatus("kybern", [DaemonRow("node", "m4", "10.0.0.4", "Down")], [])
+    plan.check_against(state, [plan.Machine("m4", Host("h"), bare(4))], ["m4"])
+    with pytest.raises(RefusedError, match="m5: it has left the cluster"):
+        plan.check_against(state, [plan.Machine("m5", Host("h"), bare(5))], ["m5"])
+
+
+def test_an_older_client_neither_downgrades_unasked_nor_advises_it() -> None:
+    later = member(1, "0.3.0+gdef.20260101000000")
+    assert "cluster upgrade" not in planned(later).notes[0]
+    fleet = maintenance.Fleet([plan.Machine("m1", Host("h"), later)], later.membership)
+    with pytest.raises(RefusedError, match="--allow-downgrade"):
+        maintenance.upgrade_order(fleet, VERSION)
+    assert maintenance.upgrade_order(fleet, VERSION, allow_downgrade=True) == fleet.machines

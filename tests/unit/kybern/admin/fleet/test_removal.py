@@ -101,6 +101,7 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setattr(Shell, "change", site.change)
     monkeypatch.setattr(facts, "look", AsyncMock(side_effect=lambda shell, _: member(int(shell.name[1]))))
     monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [], [])))
+    monkeypatch.setattr(masters, "write_record", AsyncMock())
     monkeypatch.setattr(maintenance, "_delete_node", AsyncMock())
     return site
 

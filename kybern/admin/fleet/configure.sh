@@ -1,0 +1,23 @@
+# Puts the files of the folder `new` into /etc/kybern, and runs the function `apply` (configuring.py).
+# If that fails, the machine gets the files of the folder `old` back.
+put() {
+  for file in "$1"/*; do
+    [ -e "$file" ] || continue
+    target=$(realpath "/etc/kybern/${file#*/}")
+    cp "$file" "$target.new"
+    [ ! -e "$target" ] || chmod --reference="$target" "$target.new"
+    sync "$target.new"
+    mv "$target.new" "$target"
+  done
+}
+# A master writes cluster.yaml too. The exit code makes the command look again.
+for file in old/*; do [ ! -e "$file" ] || cmp -s "$file" "/etc/kybern/${file#*/}" || exit 75; done
+began=$(date +%s)
+put new
+apply >said 2>&1 && exit
+grep -v -e '^Job for' -e '^See "' said || true
+journalctl --quiet --identifier=kybern-master --identifier=kybern-node --since="@$began" --output=cat |
+  grep -E '^kybern-(master|node):' | tail -n 3
+put old
+apply >/dev/null && echo "The machine has its previous configuration again."
+exit 1

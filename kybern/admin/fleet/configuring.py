@@ -1,0 +1,130 @@
+"""Brings the cluster file's endpoint, authentication, audit policy and proxy ports into the machines' own files.
+
+The files are edited here and without their models, so that it works for machines of any version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlsplit
+
+import yaml
+
+from kybern.admin.fleet import masters
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.plan import Machine, front_address
+from kybern.admin.fleet.shell import Report, Shell, resource
+from kybern.config import yaml_edit, yaml_file
+
+AUDIT_LOG = "/var/log/kybern/audit.log"
+_AUTHENTICATION = "authentication.yaml"
+_AUDIT_POLICY = "audit-policy.yaml"
+_ALLOW_AUDIT_LOG = (
+    "mkdir -p /etc/systemd/system/kybern-master.service.d",
+    r"printf '[Service]\nLogsDirectory=kybern\n' >/etc/systemd/system/kybern-master.service.d/kybern-audit.conf",
+    "systemctl daemon-reload",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """The new content of a machine's files, and what must happen for it to take effect."""
+
+    files: Mapping[str, bytes]
+    commands: Sequence[str]
+    restarts: tuple[str, ...]
+
+
+def change_for(machine: Machine, wanted: Inventory) -> Change:
+    """What a member lacks. It has no files if the machine matches. Pure."""
+    files = machine.facts.files
+    names = [name for name in ("cluster.yaml", "master.yaml", "node.yaml") if name in files]
+    before, after = ({name: yaml_file.parse(files[name]) for name in names} for _ in range(2))
+    if wanted.endpoint:
+        _set_endpoint(after, wanted.endpoint)
+    if "node.yaml" in after and wanted.proxy_ports is not None:
+        after["node.yaml"]["ingress"] = None if wanted.proxy_ports is False else wanted.proxy_ports
+    documents = _configure_master(after["master.yaml"], machine, wanted) if "master.yaml" in after else {}
+    new = {
+        name: yaml_edit.edit(files[name], before[name], after[name]) for name in names if after[name] != before[name]
+    }
+    new |= {name: _dump(document) for name, document in documents.items() if document != _parse(files, name)}
+
+    def differs(field: str) -> bool:
+        return bool(before.get("master.yaml", {}).get(field) != after.get("master.yaml", {}).get(field))
+
+    commands = list(_ALLOW_AUDIT_LOG) if wanted.audit_policy and differs("audit") else []
+    if machine.is_master and ("cluster.yaml" in new or differs("extra_rest_addresses")):
+        commands.append("kybern certs renew >/dev/null")
+    readers = {"master": {"master.yaml", *documents}, "node": {"node.yaml"}}
+    return Change(new, commands, tuple(daemon for daemon, read in readers.items() if read & new.keys()))
+
+
+def _set_endpoint(documents: Mapping[str, Any], endpoint: str) -> None:
+    cluster = documents["cluster.yaml"]
+    old, new = urlsplit(cluster["endpoint"]).hostname, urlsplit(endpoint).hostname
+    cluster["endpoint"] = endpoint
+    # A node outside the masters' network reaches them through the endpoint.
+    if (node := documents.get("node.yaml")) and old not in cluster["members"].values():
+        addresses = (address.rpartition(":") for address in node["masters"])
+        node["masters"] = list(dict.fromkeys(f"{new if host == old else host}:{port}" for host, _, port in addresses))
+
+
+def _configure_master(config: dict[str, Any], machine: Machine, wanted: Inventory) -> dict[str, Any]:
+    """Change the content of master.yaml; returns the documents that it then names, by file."""
+    if wanted.authentication is not None:
+        config["authentication"] = f"/etc/kybern/{_AUTHENTICATION}" if wanted.authentication else None
+    if wanted.audit_policy is not None:
+        audit = {"log": AUDIT_LOG, **(config.get("audit") or {}), "policy": f"/etc/kybern/{_AUDIT_POLICY}"}
+        config["audit"] = audit if wanted.audit_policy else None
+    # A master that was restored by hand serves the API only at its address in the cluster.
+    member, front = machine.member, front_address(machine.facts)
+    if member and member.restore_id and front != member.address and not config.get("extra_rest_addresses"):
+        config["extra_rest_addresses"] = [front]
+    documents = {_AUTHENTICATION: wanted.authentication, _AUDIT_POLICY: wanted.audit_policy}
+    return {name: document for name, document in documents.items() if document}
+
+
+def restored_fields(files: Mapping[str, bytes]) -> dict[str, Any]:
+    """The fields of a cluster file that give all masters what the backup has given the first. Pure."""
+    authenticates = yaml_file.parse(files["master.yaml"]).get("authentication")
+    return {
+        "authentication": _parse(files, _AUTHENTICATION) if authenticates else None,
+        "audit_policy": _parse(files, _AUDIT_POLICY),
+    }
+
+
+def _parse(files: Mapping[str, bytes], name: str) -> Any:
+    """None for a file that is missing or is not YAML."""
+    try:
+        return yaml_file.parse(files[name])
+    except (KeyError, ValueError):
+        return None
+
+
+def _dump(document: object) -> bytes:
+    return yaml.safe_dump(document, sort_keys=False, allow_unicode=True).encode()
+
+
+async def configure(
+    machines: Sequence[Machine], wanted: Inventory, shells: Mapping[str, Shell], report: Report
+) -> bool:
+    """Change one machine after the other, the masters first; returns whether any lacked something.
+
+    Raises:
+        HostError: at the first machine whose daemon refuses the change. That machine gets its old files back.
+    """
+    ordered = sorted(machines, key=lambda machine: not machine.is_master)
+    changes = [(machine, change) for machine in ordered if (change := change_for(machine, wanted)).files]
+    for machine, change in changes:
+        report(f"{machine.name}: changing {', '.join(change.files)}")
+        commands = [*change.commands, *(f"systemctl restart kybern-{daemon}" for daemon in change.restarts)]
+        files = {f"new/{name}": data for name, data in change.files.items()}
+        files |= {f"old/{name}": data for name, data in machine.facts.files.items() if name in change.files}
+        script = f"apply() {{ {' && '.join(commands) or 'true'}; }}\n{resource('configure.sh').decode()}"
+        await shells[machine.name].change(script, report, files)
+        if change.restarts:
+            await masters.until_serving(shells[ordered[0].name], {machine.name: change.restarts})
+    return bool(changes)

@@ -1,0 +1,101 @@
+"""The lock that keeps two people from changing a cluster's machines at once.
+
+A command locks a file on every master that it reaches, and its ssh connection holds that lock. So the lock works
+without the API and through restarts of the daemons, and a command that is killed leaves no lock behind.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shlex
+import socket
+from collections.abc import AsyncIterator, Iterable
+from datetime import UTC, datetime
+
+from kybern.admin.fleet.shell import BusyError, HostError, Shell, on_all, resource
+
+FILE = "/run/kybern-cluster.lock"
+# Seconds. The lock of a command that has just ended is free in a moment.
+WAIT_TIMEOUT = 10
+
+
+class Lock:
+    """The locks of one command. `holding` makes it."""
+
+    def __init__(self, holder: str, interruption: asyncio.Timeout) -> None:
+        self._holder = holder
+        self._interruption = interruption
+        self._tasks: list[asyncio.Task[None]] = []
+        self._held = 0
+
+    async def take(self, machines: Iterable[Shell]) -> None:
+        """Lock these machines too.
+
+        Raises:
+            BusyError: when somebody else holds one of them.
+            HostError: when one does not answer.
+        """
+        ordered = sorted(machines, key=lambda shell: shell.name)
+        # The first machine decides between two commands that start together, so that they do not both fail.
+        for group in (ordered[:1], ordered[1:]):
+            await on_all(map(self._take_one, group))
+
+    async def release(self) -> None:
+        """Give all locks up."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _take_one(self, shell: Shell) -> None:
+        locked = asyncio.get_running_loop().create_future()
+        self._tasks.append(task := asyncio.create_task(self._hold(shell, locked)))
+        await asyncio.wait([task, locked], return_when=asyncio.FIRST_COMPLETED)
+        if not locked.done():
+            await task
+
+    async def _hold(self, shell: Shell, locked: asyncio.Future[None]) -> None:
+        script = f"LOCK={shlex.quote(FILE)} WAIT={WAIT_TIMEOUT}\n{resource('lock.sh').decode()}"
+        holder = ""
+        try:
+            async for line in shell.lines(script, {"holder": self._holder.encode()}):
+                if line == "locked":
+                    self._held += 1
+                    locked.set_result(None)
+                holder = line.removeprefix("taken ")
+        except HostError:
+            if not locked.done():
+                raise
+        if locked.done():
+            # Other commands need every master that answers, so one lock is enough.
+            self._held -= 1
+            if not self._held:
+                self._interruption.reschedule(0)
+        # A machine that is listed twice has this command's own lock.
+        elif holder != self._holder:
+            raise BusyError(
+                f"{shell.name}: the cluster is locked, so nothing was changed: {holder}",
+                "run this again when that command has ended",
+            )
+
+
+@contextlib.asynccontextmanager
+async def holding(action: str) -> AsyncIterator[Lock]:
+    """A lock that is released afterwards. Others are told of the `action`, such as "upgrading".
+
+    Raises:
+        HostError: when the connections to all locked machines break. The work is cancelled then.
+    """
+    user = f"{os.environ.get('USER') or f'user {os.getuid()}'} on {socket.gethostname()} (process {os.getpid()})"
+    interruption = asyncio.timeout(None)
+    lock = Lock(f"{user} has been {action} since {datetime.now(UTC):%Y-%m-%d %H:%M:%S} UTC", interruption)
+    try:
+        async with interruption:
+            yield lock
+    except TimeoutError:
+        if not interruption.expired():
+            raise
+        raise HostError("the connections to the masters broke, and the cluster's lock was lost with them") from None
+    finally:
+        await lock.release()

@@ -1,0 +1,170 @@
+"""The masters' record of what `kybern cluster` has changed, from which a stale cluster file is corrected. Pure.
+
+Each change raises the record's revision, and a cluster file has the revision that it last saw. An entry of the file
+that the cluster has dropped since that revision is stale. Any other difference is an edit, which the user wants.
+
+The record is a file on each master and not in the store, so that it can be read when the API is down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from kybern.admin.fleet.inventory import DAEMON_FIELDS, MASTER, NODE, Host, Inventory
+from kybern.config import paths
+from kybern.config.paths import KeyPath
+from kybern.struct import Frozen, replace
+
+FILE = "record.json"
+_FIELDS = ("endpoint", *DAEMON_FIELDS)
+# Values by their place in a cluster file, such as ("endpoint",) or ("settings", "acme", "email").
+Values = dict[KeyPath, Any]
+
+
+class Replaced(Frozen):
+    """A value that the cluster had until a revision."""
+
+    path: KeyPath
+    value: Any
+    revision: int
+
+
+class Record(Frozen):
+    """What the cluster had after the last change, and what it has dropped."""
+
+    id: str = ""
+    revision: int = 0
+    hosts: dict[str, Host] = {}
+    # The revision at which each machine was last removed.
+    removed: dict[str, int] = {}
+    # The value in force at each place that a cluster file has named. It is None for a setting that is unset.
+    values: list[tuple[KeyPath, Any]] = []
+    replaced: list[Replaced] = []
+
+
+def corrected(
+    wanted: Inventory, record: Record, keep: Collection[str], given: Collection[str]
+) -> tuple[Inventory, list[str]]:
+    """The inventory without its stale entries, and a sentence about each of them.
+
+    The machines in `keep` stay, and so do the settings and fields that were `given` on the command line.
+    """
+    notes, hosts = [], {}
+    for name, host in wanted.hosts.items():
+        if name not in keep and record.removed.get(name, 0) > wanted.revision:
+            notes.append(f"{name} has left the cluster since the cluster file was written.")
+        elif wanted.revision < record.revision and (host.role, record.hosts.get(name, host).role) == (NODE, MASTER):
+            notes.append(f"{name} has become a master since the cluster file was written.")
+            hosts[name] = replace(host, role=MASTER)
+        else:
+            hosts[name] = host
+    current, settings = dict(record.values), dict(wanted.settings)
+    fields = {name: current[name,] for name in _FIELDS if (name,) in current and getattr(wanted, name) in ("", None)}
+    for name, path, value in _entries(wanted):
+        stale = [at for at, leaf in _leaves(path, value).items() if _is_stale(at, leaf, wanted.revision, record)]
+        if name in given or not stale:
+            continue
+        notes.append(f"{name} has changed since the cluster file was written. The cluster's value stays.")
+        document = paths.with_value({}, path, value)
+        for at in stale:
+            document = (
+                paths.without(document, at) if current[at] is None else paths.with_value(document, at, current[at])
+            )
+        target = fields if path == (name,) else settings
+        target[name] = _value_at(document, path)
+        if target[name] is None:
+            del target[name]
+    revision = max(wanted.revision, record.revision)
+    return replace(wanted, hosts=hosts, settings=settings, revision=revision, **fields), notes
+
+
+def wishes(wanted: Inventory, record: Record, given: Collection[str]) -> Inventory:
+    """A corrected inventory with only those settings, and that endpoint, which the user has edited or `given`.
+
+    Applying the others again would undo a later `kybern config set`.
+    """
+    current = dict(record.values)
+    names = {
+        name
+        for name, path, value in _entries(wanted)
+        for at, leaf in _leaves(path, value).items()
+        if name in given or at not in current or not _same(leaf, current[at])
+    }
+    settings = {name: value for name, value in wanted.settings.items() if name in names}
+    return replace(wanted, settings=settings, endpoint=wanted.endpoint if "endpoint" in names else "")
+
+
+def after_up(
+    record: Record, loaded: Inventory, wanted: Inventory, settings: Mapping[str, Any], endpoint: str
+) -> Record:
+    """The record once the machines match `wanted`. `settings` and `endpoint` are those in force.
+
+    `loaded` is the file as the command has found it, of which colleagues may have copies.
+    """
+    in_force = {"settings": settings, "endpoint": endpoint, **{name: getattr(wanted, name) for name in DAEMON_FIELDS}}
+    values = {at: _value_at(in_force, at) for at in dict(record.values) | _values(wanted)}
+    revision, replaced = max(record.revision, wanted.revision) + 1, list(record.replaced)
+    unrecorded = [(at, value) for at, value in _values(loaded).items() if at not in dict(record.values)]
+    for at, value in (*record.values, *unrecorded):
+        if at in values and not _same(value, values[at]):
+            replaced = [old for old in replaced if (old.path, old.value) != (at, value)]
+            replaced.append(Replaced(at, value, revision))
+    # Colleagues may each have their own way to a machine, and that is no change.
+    hosts = record.hosts | {
+        name: host
+        for name, host in wanted.hosts.items()
+        if name not in record.hosts
+        or host.role != record.hosts[name].role
+        or host.ssh != loaded.hosts.get(name, host).ssh
+    }
+    after = replace(record, hosts=hosts, values=list(values.items()), replaced=replaced)
+    return record if after == record else replace(after, revision=revision)
+
+
+def after_removal(record: Record, wanted: Inventory, name: str) -> Record:
+    """The record once a machine has left."""
+    revision = max(record.revision, wanted.revision) + 1
+    hosts = {other: host for other, host in record.hosts.items() if other != name}
+    return replace(record, revision=revision, hosts=hosts, removed=record.removed | {name: revision})
+
+
+def _is_stale(path: KeyPath, value: object, revision: int, record: Record) -> bool:
+    was_dropped = any(
+        old.path == path and old.revision > revision and _same(old.value, value) for old in record.replaced
+    )
+    return was_dropped and not _same(value, dict(record.values).get(path, value))
+
+
+def _same(one: object, other: object) -> bool:
+    """Some settings are left out while they are empty."""
+    return one == other or (None in (one, other) and not one and not other)
+
+
+def _entries(inventory: Inventory) -> Iterator[tuple[str, KeyPath, Any]]:
+    """The name, place and value of each field and setting that the file has."""
+    for name in _FIELDS:
+        if (value := getattr(inventory, name)) not in ("", None):
+            yield name, (name,), value
+    for name, assignment in zip(inventory.settings, inventory.assignments(), strict=True):
+        path, kind = paths.resolve(name)
+        yield name, ("settings", *path), msgspec.to_builtins(paths.parse_value(kind, assignment.partition("=")[2]))
+
+
+def _values(inventory: Inventory) -> Values:
+    return {at: leaf for _, path, value in _entries(inventory) for at, leaf in _leaves(path, value).items()}
+
+
+def _leaves(path: KeyPath, value: object) -> Values:
+    """A setting's single values, since one file may write `acme.email` where another has a mapping below `acme`."""
+    if path[0] != "settings" or not isinstance(value, dict):
+        return {path: value}
+    return {at: leaf for key, item in value.items() for at, leaf in _leaves((*path, key), item).items()}
+
+
+def _value_at(document: Any, path: KeyPath) -> Any:
+    for key in path:
+        document = document.get(key) if isinstance(document, dict) else None
+    return document

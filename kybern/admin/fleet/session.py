@@ -1,0 +1,92 @@
+"""How every `kybern cluster` command begins: it connects, takes the lock, and corrects its inventory from the cluster.
+
+The cluster file is not written here.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+from collections.abc import AsyncIterator, Collection, Mapping
+
+from kybern.admin.fleet import facts, inventory, lock, plan, record, ssh
+from kybern.admin.fleet.facts import Facts, Membership
+from kybern.admin.fleet.inventory import MASTER, NODE, Host
+from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.ssh import Connections, Login
+from kybern.admin.fleet.up import Request
+from kybern.struct import replace
+
+
+@contextlib.asynccontextmanager
+async def connect(
+    request: Request, login: Login, report: Report, *, action: str = "", skip: Collection[str] = ()
+) -> AsyncIterator[tuple[Request, Connections]]:
+    """The request with a corrected inventory, and the connections to its machines, except for those in `skip`.
+
+    A command that changes machines names its `action`, such as "upgrading", and holds the cluster's lock meanwhile.
+
+    Raises:
+        BusyError: when somebody else has the lock.
+    """
+    wanted, locks = request.inventory, bool(action) and not request.dry_run
+    async with contextlib.AsyncExitStack() as stack, lock.holding(action) as held:
+        destinations = {name: at for name, at in wanted.destinations().items() if name not in skip}
+        reached = await stack.enter_async_context(ssh.connect(destinations, login))
+        masters = {name: shell for name, shell in reached.shells.items() if wanted.hosts[name].role != NODE}
+        await held.take(masters.values() if locks else ())
+        found = await _look(masters)
+        answering = replace(wanted, hosts={name: wanted.hosts[name] for name in found})
+        if (own := plan.own_cluster(wanted, plan.machines_of(answering, found))) is None:
+            yield request, reached
+            return
+        members = {_name_in(own, each) for each in found.values()}
+        wanted, notes = record.corrected(wanted, own.record, {*request.named, *members}, request.given)
+        lacking = _lacking(own, request, wanted.hosts, reached.failures)
+        others = replace(wanted, hosts={name: h for name, h in lacking.items() if name not in {*members, *skip}})
+        inventory.check(others)
+        more = await stack.enter_async_context(ssh.connect(others.destinations(), login))
+        # The record has a colleague's way to each machine, which may lead elsewhere from this computer.
+        added = {n: others.hosts[n] for n, each in (await _look(more.shells)).items() if _name_in(own, each) == n}
+        notes += [f"{name} is in the cluster too, at {host.ssh}." for name, host in added.items()]
+        wanted = replace(wanted, hosts=wanted.hosts | added)
+        shells = reached.shells | {name: more.shells[name] for name in added}
+        shells = {name: shells[name] for name in wanted.hosts if name in shells}
+        unlocked = [s for name, s in shells.items() if wanted.hosts[name].role == MASTER and s is not masters.get(name)]
+        await held.take(unlocked if locks else ())
+        for note in notes:
+            report(note)
+        failures = {name: error for name, error in reached.failures.items() if name in wanted.hosts.keys() - shells}
+        yield dataclasses.replace(request, inventory=wanted), Connections(shells, failures)
+
+
+def _lacking(own: Membership, request: Request, hosts: Mapping[str, Host], failed: Collection[str]) -> dict[str, Host]:
+    """The record's machines that `hosts` lacks, or has at another place where they do not answer."""
+    # A node that is missing from a current file was deleted there on purpose.
+    is_stale = request.inventory.revision < own.record.revision
+    return {
+        name: host
+        for name, host in own.record.hosts.items()
+        if (is_stale or host.role == MASTER) and name not in request.named
+        if name not in hosts or (is_stale and name in failed and host.ssh != hosts[name].ssh)
+    }
+
+
+def _name_in(cluster: Membership, found: Facts) -> str:
+    """A machine's name in the cluster; empty if it is no member, or is a master that was removed while it was away."""
+    member = found.membership
+    if member is None or not member.is_same_cluster(cluster):
+        return ""
+    return "" if member.name in cluster.record.removed.keys() - cluster.record.hosts else member.name
+
+
+async def _look(shells: Mapping[str, Shell]) -> dict[str, Facts]:
+    """The facts of the machines that tell them. The command looks again, and reports the other machines."""
+
+    async def facts_of(shell: Shell) -> Facts | None:
+        with contextlib.suppress(HostError):
+            return await facts.look(shell)
+        return None
+
+    found = zip(shells, await on_all(map(facts_of, shells.values())), strict=True)
+    return {name: each for name, each in found if each is not None}

@@ -1,0 +1,152 @@
+"""Two people with copies of one cluster file: neither undoes what the other has done."""
+
+import contextlib
+import shutil
+from unittest.mock import AsyncMock
+
+import msgspec
+import pytest
+
+from kybern.admin.fleet import facts, inventory, lock, maintenance, masters, network, ssh, up
+from kybern.admin.fleet.inventory import Host, Inventory
+from kybern.admin.fleet.record import Record
+from kybern.admin.fleet.shell import Shell
+from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
+from kybern.bootstrap.cluster_file import parse_settings
+from kybern.cli.commands import cluster
+from kybern.config.loading import to_builtins
+from tests.unit.kybern.admin.fleet.test_plan import MASTERS, VERSION, bare, member
+
+
+class Team:
+    """A cluster in memory, whose machine mN is at root@hN, and the files of Ada and Bob."""
+
+    def __init__(self, folder):
+        self.ada, self.bob = folder / "ada.yaml", folder / "bob.yaml"
+        self.members = {1, 2, 3, 4}
+        self.settings = parse_settings(["event_ttl=7200"])
+        self.record = Record("abc")
+        self.joined = []
+        hosts = {f"m{n}": Host(f"root@h{n}", "master" if n <= 3 else "node") for n in self.members}
+        # As earlier versions wrote it, without an id.
+        inventory.save(self.ada, Inventory(hosts=hosts, settings={"event_ttl": "7200"}))
+        shutil.copy(self.ada, self.bob)
+
+    @contextlib.asynccontextmanager
+    async def connect(self, destinations, _login):
+        yield ssh.Connections({name: Shell(name, hostname=at.host) for name, at in destinations.items()}, {})
+
+    async def look(self, shell, _report=None):
+        if (number := int(shell.hostname[1])) not in self.members:
+            return bare(number)
+        known = {name: address for name, address in MASTERS.items() if int(name[1]) in self.members}
+        return member(number, masters=known, ca_id="abc", record=self.record if number <= 3 else Record("abc"))
+
+    async def write_record(self, _shells, record):
+        self.record = msgspec.json.decode(msgspec.json.encode(record), type=Record)
+
+    async def apply_settings(self, _master, _masters, wanted, _report):
+        self.config_set(*wanted.assignments())
+        return False
+
+    async def act(self, steps, *_):
+        self.joined += sorted({step.machine.name for step in steps})
+        self.members |= {int(step.machine.name[1]) for step in steps}
+
+    async def status(self, *_):
+        return ClusterStatus("kybern", [DaemonRow("node", f"m{n}", "", "Serving") for n in self.members], [])
+
+    def config_set(self, *assignments):
+        self.settings = parse_settings(assignments, self.settings)
+
+    def remove(self, name):
+        cluster.remove(name, gone=True, yes=True, file=self.ada)
+        self.members.remove(int(name[1]))
+
+
+@pytest.fixture(params=["without an id", "with an id"])
+def team(tmp_path, monkeypatch, request):
+    team = Team(tmp_path)
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
+    for target, name, value in (
+        (ssh, "connect", team.connect),
+        (facts, "look", team.look),
+        (lock.Lock, "take", AsyncMock()),
+        (network, "try_out", AsyncMock(side_effect=lambda survey, _: dict.fromkeys(survey.dials, ""))),
+        (masters, "write_record", team.write_record),
+        (masters, "apply_settings", team.apply_settings),
+        (masters, "settings", AsyncMock(side_effect=lambda *_: to_builtins(team.settings))),
+        (masters, "status", team.status),
+        (masters, "until_serving", team.status),
+        (Shell, "ask", AsyncMock(return_value="")),
+        (Shell, "change", AsyncMock()),
+        (up, "act", team.act),
+        (up, "version", lambda: VERSION),
+        (up, "update_kubeconfig", AsyncMock()),
+        (maintenance, "_delete_node", AsyncMock()),
+    ):
+        monkeypatch.setattr(target, name, value)
+    if request.param == "with an id":
+        cluster.up(file=team.ada)
+        shutil.copy(team.ada, team.bob)
+    return team
+
+
+@pytest.mark.parametrize("name", ["m1", "m3", "m4"])
+def test_a_stale_file_does_not_bring_a_removed_machine_back(team, name, capsys):
+    team.remove(name)
+    assert ("kubectl fails" in capsys.readouterr().out) == (name != "m4")
+    cluster.up(file=team.bob)
+    assert f"{name} has left the cluster" in capsys.readouterr().err
+    assert (team.joined, f"{name}:" in team.bob.read_text()) == ([], False)
+
+
+def test_a_removed_machine_comes_back_when_it_is_named(team):
+    team.remove("m4")
+    cluster.add(["root@h4"], file=team.bob)
+    cluster.up(file=team.ada)
+    assert (team.joined, "root@h4" in team.ada.read_text()) == (["m4"], True)
+
+
+def test_one_master_is_enough_to_get_the_file(team):
+    cluster.add(["root@h5"], file=team.ada)
+    team.bob.unlink()
+    cluster.up(["root@h2"], file=team.bob)
+    assert inventory.parse(team.bob.read_bytes()).hosts == inventory.parse(team.ada.read_bytes()).hosts
+
+
+def test_a_machine_of_the_record_that_is_no_member_is_left_alone(team):
+    cluster.add(["root@h5"], file=team.ada)
+    team.members.remove(5)
+    cluster.up(file=team.bob)
+    assert team.joined == ["m5"]
+
+
+def test_a_stale_file_does_not_undo_a_setting_but_an_edit_does(team):
+    cluster.up(set_=["event_ttl=100"], file=team.ada)
+    cluster.up(file=team.bob)
+    assert team.settings.event_ttl == 100
+    team.bob.write_text(team.bob.read_text().replace("100.0", "7200"))
+    cluster.up(file=team.bob)
+    cluster.up(file=team.ada)
+    assert team.settings.event_ttl == 7200
+
+
+def test_only_the_command_line_undoes_kybern_config_set(team):
+    cluster.up(set_=["acme={email: a@example.org}"], file=team.ada)
+    team.config_set("event_ttl=100", "acme.email=")
+    for file in (team.ada, team.ada, team.bob):
+        cluster.up(file=file)
+    assert (team.settings.event_ttl, team.settings.acme.email) == (100, "")
+    assert inventory.parse(team.ada.read_bytes()).settings == {"event_ttl": 100}
+    team.config_set("event_ttl=200")
+    cluster.up(set_=["event_ttl=100"], file=team.ada)
+    assert team.settings.event_ttl == 100
+
+
+def test_a_run_that_changes_nothing_keeps_the_revision(team):
+    cluster.up(file=team.ada)
+    before = team.record
+    team.bob.write_text(team.bob.read_text().replace("root@", "bob@"))
+    cluster.up(file=team.bob)
+    assert team.record == before

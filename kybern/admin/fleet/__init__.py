@@ -7,9 +7,11 @@ needs no record of the first. Machines run the ordinary commands: `install.sh`, 
 |---|---|
 | `ssh.py`, `shell.py` | connecting to machines; running scripts there as root |
 | `inventory.py` | the cluster file: which machines there should be |
+| `session.py`, `lock.py`, `record.py` | several people: one command at a time, and a stale file is corrected |
 | `facts.py`, `network.py` | look: what each machine has, and which addresses it reaches |
 | `plan.py` | plan: the steps, or why there are none |
-| `up.py`, `maintenance.py`, `upgrading.py`, `masters.py` | act |
+| `up.py`, `maintenance.py`, `upgrading.py`, `configuring.py`, `masters.py` | act |
+| `recovering.py`, `restoring.py`, `destroying.py`, `journals.py` | `recover`, `restore`, `destroy` and `logs` |
 | `emptying.py`, `volumes.py` | the pods and volumes of a machine that leaves |
 | `package.py`, `kubeconfig.py` | the wheel that machines get; the user's kubeconfig |
 """

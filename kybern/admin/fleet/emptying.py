@@ -16,7 +16,7 @@ from kybern.document import Document
 from kybern.errors import UserError
 from kybern.host.drain import require_other_copies
 
-_KEEP_VOLUMES = "--keep-volumes"
+KEEP_VOLUMES = "--keep-volumes"
 _DRAIN_ONLY = "--drain-only"
 
 
@@ -67,8 +67,8 @@ class Emptying:
         words = ["kybern", "reset", "--yes"]
         if not self.drains or _DRAIN_ONLY in self.options:
             words.append("--no-drain")
-        if _KEEP_VOLUMES in self.options:
-            words.append(_KEEP_VOLUMES)
+        if KEEP_VOLUMES in self.options:
+            words.append(KEEP_VOLUMES)
         return " ".join(words)
 
 
@@ -79,7 +79,7 @@ async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bo
         UserError: when the volumes cannot be listed, or the machine must stay for the sake of a volume.
     """
     name = machine.name
-    options = frozenset(re.findall(r"--[a-z-]+", await machine.ask("COLUMNS=200 TERM=dumb kybern reset --help")))
+    options = await reset_options(machine)
     storage = await volumes.look(master, inventory)
     if drain:
         require_other_copies(name, storage.last_copies(name))
@@ -92,6 +92,11 @@ async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bo
         reason = "A move needs a backup destination, and the cluster has none" if drain else "--no-drain moves nothing"
         heading = f"{reason}. These volumes will stay on its disk, and their pods cannot start:"
     return Emptying(machine, master, inventory, options, drain, moves, [heading, *claims] if claims else [])
+
+
+async def reset_options(machine: Shell) -> frozenset[str]:
+    """The options that `kybern reset` has on a machine, which may run an older version than this client."""
+    return frozenset(re.findall(r"--[a-z-]+", await machine.ask("COLUMNS=200 TERM=dumb kybern reset --help")))
 
 
 async def warning_of_loss(name: str, master: Shell, inventory: Inventory) -> list[str]:
@@ -120,7 +125,7 @@ def _require_no_transfer(name: str, storage: Storage) -> None:
 
 
 def _require_kept(name: str, storage: Storage, options: frozenset[str]) -> None:
-    if _KEEP_VOLUMES not in options and (claims := storage.describe(name, datetime.now(UTC))):
+    if KEEP_VOLUMES not in options and (claims := storage.describe(name, datetime.now(UTC))):
         listed = ", ".join(claim.strip() for claim in claims)
         raise UserError(
             f"{name} stays in the cluster, because its version of Kybern would delete {listed}",

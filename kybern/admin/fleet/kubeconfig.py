@@ -175,6 +175,16 @@ def merged(
     return result
 
 
+def without(document: Document, name: str) -> Document:
+    """The document without the entries that `merged` has added under a name. Pure."""
+    result = dict(document)
+    for section in _SECTIONS:
+        result[section] = [e for e in document.get(section) or () if str(e.get("name")).partition("/")[0] != name]
+    if str(result.get("current-context")).partition("/")[0] == name:
+        result["current-context"] = ""
+    return result
+
+
 def current_context(documents: Iterable[Document]) -> str:
     """The context that kubectl uses; empty if there is none."""
     return next((str(document["current-context"]) for document in documents if document.get("current-context")), "")

@@ -115,9 +115,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     except RefusedError:
         # One machine may have been looked at before a step of another run, and the next after it.
         machines = await _described(request, by_key, report)
-    shells = {}
-    for key, machine in zip(wanted.hosts, machines, strict=True):
-        shells[machine.name], by_key[key].name = by_key[key], machine.name
+    shells = by_name(machines, by_key)
     own = plan.own_cluster(wanted, machines)
     recorded = own.record if own else record.Record()
     named = {m.name for key, m in zip(wanted.hosts, machines, strict=True) if key in request.named}
@@ -129,7 +127,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     stored = await _stored_settings(guide, shells[guide.name], wanted) if joins else None
     reach = await network.try_out(plan.survey(wanted, machines), shells)
     planned = plan.plan(wanted, machines, reach, version(), stored)
-    for line in (*_overview(machines, planned), *planned.notes):
+    for line in (*overview(machines, planned), *planned.notes):
         report(line)
     if own is None and request.loaded is not None:
         report("This creates an empty cluster. `kybern cluster restore` brings a lost one back from its backups.")
@@ -173,6 +171,13 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     for line in unlisted(state, shells, request.file):
         report(line)
     await update_kubeconfig(request.kubeconfigs, wanted.name, machines, planned.addresses, shells, report)
+
+
+def by_name(machines: Sequence[Machine], by_key: Mapping[str, Shell]) -> dict[str, Shell]:
+    """Give the shells their machines' names. Both are in the order of the inventory."""
+    for machine, shell in zip(machines, by_key.values(), strict=True):
+        shell.name = machine.name
+    return {shell.name: shell for shell in by_key.values()}
 
 
 def _preview(planned: Plan, machines: Sequence[Machine], wishes: Inventory, report: Report) -> None:
@@ -225,7 +230,8 @@ def unlisted(state: ClusterStatus, names: Collection[str], file: Path) -> list[s
     return [f"{name} is in the cluster, but not in {file}. {remedy}" for name in others]
 
 
-def _overview(machines: Sequence[Machine], planned: Plan) -> list[str]:
+def overview(machines: Sequence[Machine], planned: Plan) -> list[str]:
+    """A line for each machine. Pure."""
     return [
         f"{m.name}: {m.host.role} at {planned.addresses[m.name]} "
         f"({m.facts.system.capitalize()} {m.facts.release}, {m.facts.architecture}{', new' * m.joins})"

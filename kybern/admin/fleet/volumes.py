@@ -89,6 +89,11 @@ class Storage(msgspec.Struct, frozen=True):
             for volume in self.at_stake(node)
         )
 
+    def describe_all(self, now: datetime) -> list[str]:
+        """An indented line for each volume of the built-in provisioners, however many copies it has."""
+        own = (volume for volume in self.volumes if replication.of_volume(volume) or _node_of(volume))
+        return sorted(f"  {describe_volume(volume, self._claim_of(volume), now)}" for volume in own)
+
     def moves(self, node: str) -> list[Move]:
         """The moves that take all claims off a node. A pod runs only where all of its volumes are."""
         local = (self._claim_of(volume) for volume in self.at_stake(node) if not replication.of_volume(volume))

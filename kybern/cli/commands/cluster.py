@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.admin.fleet import inventory, maintenance
+from kybern.admin.fleet import destroying, inventory, journals, maintenance, recovering, restoring
 from kybern.admin.fleet import up as bringing_up
 from kybern.admin.fleet.inventory import DEFAULT_FILE, Inventory
 from kybern.admin.fleet.maintenance import Removal, Upgrade
@@ -17,6 +17,13 @@ from kybern.admin.fleet.ssh import Connections, Login
 from kybern.admin.fleet.up import Request
 from kybern.cli.commands.cluster_reboot import reboot
 from kybern.cli.commands.status import table
+from kybern.cli.util.backup_access import (
+    CredentialsOption,
+    PasswordFileOption,
+    check_destination,
+    read_credentials,
+    read_password,
+)
 from kybern.cli.util.confirmation import YesOption
 from kybern.cli.util.findings import format_findings, is_healthy
 from kybern.cli.util.machines import (
@@ -37,6 +44,7 @@ from kybern.cli.util.machines import (
     login_for,
     run,
     say,
+    warn,
 )
 from kybern.cli.util.tables import OutputOption, render
 from kybern.errors import UserError
@@ -201,6 +209,120 @@ def status(
     own = [f for f in state.findings if not (f.object and f.object.namespace)] if state else []
     if state is None or state.problems or not is_healthy(own) or any(machine.problem for machine in machines):
         raise typer.Exit(1)
+
+
+@cluster.command("logs")
+def logs(
+    machines: Annotated[list[str] | None, typer.Argument(metavar="NAME...", help="Machines. Default: all.")] = None,
+    log: Annotated[
+        journals.Log, typer.Option("--of", help="One daemon, the steps of `kybern cluster` (setup), or the audit log.")
+    ] = "all",
+    tail: Annotated[
+        int, typer.Option(min=0, max=1_000_000, help="How many of each machine's last lines to show.")
+    ] = 100,
+    follow: Annotated[bool, typer.Option("--follow", help="Go on showing new lines.")] = False,
+    file: FileOption = DEFAULT_FILE,
+    accept_host_keys: HostKeysOption = False,
+    sudo_password_file: PasswordOption = None,
+) -> None:
+    """Show the logs of Kybern's daemons. It uses ssh, so it works when the API does not.
+
+    Exits with 1 if a machine does not answer. For the logs of applications, use `kybern logs`.
+    """
+    wanted = existing(file)
+    if unknown := [name for name in machines or () if name not in wanted.hosts]:
+        raise UserError(f"{file} has no machine {unknown[0]}; it has {', '.join(wanted.hosts)}")
+    selection = journals.Selection(machines or (), log, tail, follow)
+    login = login_for(wanted, file, accept_host_keys, sudo_password_file)
+    others = wanted.hosts.keys() - set(machines or wanted.hosts)
+    if not run(
+        Request(wanted, file, []), login, lambda _, reached: journals.show(selection, reached, say, warn), skip=others
+    ):
+        raise typer.Exit(1)
+
+
+@cluster.command("recover")
+def recover(
+    yes: YesOption = False,
+    file: FileOption = DEFAULT_FILE,
+    kubeconfig: TargetKubeconfigOption = None,
+    accept_host_keys: HostKeysOption = False,
+    sudo_password_file: PasswordOption = None,
+) -> None:
+    """Go on with the masters that are left, after most were lost for good.
+
+    Writes that reached only the lost masters are gone. It refuses while most masters are there.
+    """
+    wanted = existing(file)
+    login = login_for(wanted, file, accept_host_keys, sudo_password_file)
+    work = partial(recovering.recover, asking(wanted.name, yes=yes), report=say)
+    nodes = [name for name, host in wanted.hosts.items() if host.role == inventory.NODE]
+    run(Request(wanted, file, kubeconfigs(kubeconfig)), login, work, action="recovering the store", skip=nodes)
+
+
+@cluster.command("restore")
+def restore(
+    destination: Annotated[
+        str, typer.Argument(metavar="DESTINATION", help="Where the backups are, as the machines reach them.")
+    ],
+    hosts: Annotated[list[str], typer.Argument(metavar=HOSTS, help="Bare machines, as for ssh.")],
+    takes_over: Annotated[
+        bool, typer.Option("--take-over", help="The original is gone: replace it, instead of being a drill.")
+    ] = False,
+    backup: Annotated[str, typer.Option(metavar="ID", help="An older backup. Default: the newest.")] = "",
+    password_file: PasswordFileOption = None,
+    credentials: CredentialsOption = None,
+    masters: MastersOption = 0,
+    network: NetworkOption = "",
+    endpoint: EndpointOption = "",
+    runtime: RuntimeOption = "",
+    identity: IdentityOption = "",
+    file: FileOption = DEFAULT_FILE,
+    kubeconfig: TargetKubeconfigOption = None,
+    accept_host_keys: HostKeysOption = False,
+    sudo_password_file: PasswordOption = None,
+    dry_run: DryRunOption = False,
+) -> None:
+    """Bring a cluster back from its backups onto bare machines, with its objects, keys, images and volumes.
+
+    It is a drill until it takes over: it makes no backups, runs no CronJob and orders no certificate. After an
+    interruption, type the command again.
+    """
+    check_destination(destination := destination.rstrip("/"))
+    loaded = inventory.load(file)
+    # The original's other fields are in the backup, or describe the lost machines.
+    kept = loaded or Inventory()
+    wanted = Inventory(identity=kept.identity, runtime=kept.runtime, proxy_ports=kept.proxy_ports)
+    identity = identity and str(Path(identity).expanduser().absolute())
+    wanted = _with(wanted, None, network=network, endpoint=endpoint, runtime=runtime, identity=identity)
+    inventory.check(wanted := inventory.with_hosts(wanted, hosts))
+    login = login_for(wanted, file, accept_host_keys, sudo_password_file)
+    password = "" if dry_run else read_password(password_file)
+    choice = restoring.Restore(destination, password, read_credentials(destination, credentials), backup, takes_over)
+    request = Request(wanted, file, kubeconfigs(kubeconfig), masters, dry_run, loaded, list(wanted.hosts), ["endpoint"])
+    run(request, login, partial(restoring.restore, choice, login, report=say), action="restoring the cluster")
+
+
+@cluster.command("destroy")
+def destroy(
+    keep_volumes: Annotated[
+        bool, typer.Option("--keep-volumes", help="Leave the data of volumes on the disks.")
+    ] = False,
+    yes: YesOption = False,
+    file: FileOption = DEFAULT_FILE,
+    kubeconfig: TargetKubeconfigOption = None,
+    accept_host_keys: HostKeysOption = False,
+    sudo_password_file: PasswordOption = None,
+    dry_run: DryRunOption = False,
+) -> None:
+    """End the cluster: reset all of its machines, and delete its volumes, its contexts and its file.
+
+    It first names the claims that it would delete. The backups stay, and so does the program on the machines.
+    """
+    wanted = existing(file)
+    login = login_for(wanted, file, accept_host_keys, sudo_password_file)
+    work = partial(destroying.destroy, destroying.Ending(asking(wanted.name, yes=yes), keep_volumes), report=say)
+    run(Request(wanted, file, kubeconfigs(kubeconfig), dry_run=dry_run), login, work, action="ending the cluster")
 
 
 cluster.command("reboot")(reboot)

@@ -76,7 +76,8 @@ def run(
     try:
         return asyncio.run(connected())
     except KeyboardInterrupt:
-        typer.echo("Interrupted. A step that has begun on a machine finishes there; run the command again.", err=True)
+        if action:
+            warn("Interrupted. A step that has begun on a machine finishes there; run the command again.")
         raise
     except UserError as error:
         again = isinstance(error, HostError) and not isinstance(error, BusyError)

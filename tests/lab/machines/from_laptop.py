@@ -6,7 +6,7 @@ A user without root installs the client with uv. Three hosts without Python have
 install everything with the real apt and pip, from packages that were downloaded beforehand. One has a sudo user with a
 password; one has another port, behind a jump host; on one, apt is locked. `kybern cluster up` is killed while it
 installs and then at random points, in several rounds with a reset in between, and must finish when it is run again. The
-commands of docs/cluster-changes.md follow.
+commands of docs/cluster-changes.md follow. The suite's second part is team.py.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ def next_version(wheel: Path, folder: Path) -> None:
     """Write the wheel again, as if it was built from another commit."""
     with zipfile.ZipFile(wheel) as old, zipfile.ZipFile(folder / wheel.name, "w") as new:
         for name in old.namelist():
-            new.writestr(name, "gnext" if name == "kybern/BUILD" else old.read(name))
+            new.writestr(name, "gnext.29990101000000" if name == "kybern/BUILD" else old.read(name))
 
 
 def maintain(laptop: Laptop, site: dict[str, Host], wheel: Path) -> None:
@@ -174,7 +174,7 @@ def maintain(laptop: Laptop, site: dict[str, Host], wheel: Path) -> None:
     next_version(wheel, laptop.host.root / CHECKOUT)
     install_client(laptop, wheel)
     print(laptop(typed("kybern cluster upgrade") + OPTIONS, timeout=1800))
-    assert all(host("kybern --version").endswith("+gnext\n") for host in site.values())
+    assert all(host("kybern --version").endswith("+gnext.29990101000000\n") for host in site.values())
     assert "nothing was changed" in laptop("kybern cluster upgrade" + OPTIONS)
 
 

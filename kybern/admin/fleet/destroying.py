@@ -1,0 +1,98 @@
+"""`kybern cluster destroy`: resets every machine of a cluster, after naming the claims that this deletes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from kybern.admin.fleet import emptying, inventory, kubeconfig, maintenance, masters, up, volumes
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.maintenance import Fleet
+from kybern.admin.fleet.plan import Machine
+from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.ssh import Connections
+from kybern.errors import UserError
+from kybern.struct import replace
+
+_LIST_FOLDERS = 'for folder in /var/lib/kybern/volumes/pvc-*; do [ ! -e "$folder" ] || echo "$folder"; done'
+
+
+@dataclass(frozen=True, slots=True)
+class Ending:
+    """How a cluster ends. `confirm` gets the lines of a warning, and raises to stop."""
+
+    confirm: Callable[[Sequence[str]], None]
+    keep_volumes: bool = False
+
+
+async def destroy(ending: Ending, request: up.Request, connections: Connections, report: Report) -> None:
+    """Reset the cluster's machines, and delete its contexts and its file. The backups stay.
+
+    Raises:
+        UserError: when a machine does not answer or is not reset. That machine stays in the file, for another run.
+    """
+    wanted, shells = request.inventory, connections.shells
+    fleet = await maintenance.look(wanted, shells, report)
+    # After an interruption no master may be left, and only the file says which cluster is meant.
+    cluster_id = fleet.cluster.id if fleet.cluster else wanted.id
+    doomed = [m for m in fleet.machines if m.facts.membership and m.facts.membership.id == cluster_id != ""]
+    if not doomed:
+        problem = f"no machine that answers is in the cluster of {request.file}; nothing was changed"
+        raise UserError(problem, "see `kybern cluster status`; if the cluster has ended, delete that file")
+    for machine in doomed if ending.keep_volumes else ():
+        if emptying.KEEP_VOLUMES not in await emptying.reset_options(shells[machine.name]):
+            problem = f"the version of Kybern on {machine.name} cannot keep volumes; nothing was changed"
+            raise UserError(problem, "run `kybern cluster upgrade` first")
+    warning = [
+        f"The cluster {wanted.name} will end, and all of its objects will be deleted. Its backups stay.",
+        f"These machines will be reset: {', '.join(f'{m.name} ({m.host.ssh})' for m in doomed)}.",
+        *(f"{name} does not answer, and will not be reset." for name in connections.failures),
+        *await _at_stake(fleet, doomed, wanted, shells, keep_volumes=ending.keep_volumes),
+    ]
+    if request.dry_run:
+        for line in (*warning, "Nothing was changed."):
+            report(line)
+        return
+    ending.confirm(warning)
+    inventory.save(request.file, wanted := replace(wanted, id=cluster_id))
+    if fleet.masters:
+        await _drop_contexts(request, shells[fleet.masters[0].name], report)
+    command = "kybern reset --yes --no-drain" + (f" {emptying.KEEP_VOLUMES}" if ending.keep_volumes else "")
+    for group in ([m for m in doomed if not m.is_master], [m for m in doomed if m.is_master]):
+        for machine in group:
+            report(f"{machine.name}: resetting")
+        await on_all(shells[machine.name].change(command, report) for machine in group)
+    if connections.failures:
+        inventory.save(request.file, replace(wanted, hosts={name: wanted.hosts[name] for name in connections.failures}))
+        remedy = f"run this again when they answer; if they are gone for good, delete {request.file}"
+        raise UserError(f"these machines were not reset: {', '.join(connections.failures)}", remedy)
+    request.file.unlink()
+    report(f"The cluster {wanted.name} has ended, and {request.file} was deleted. Kybern stays installed.")
+
+
+async def _at_stake(
+    fleet: Fleet, doomed: Sequence[Machine], wanted: Inventory, shells: Mapping[str, Shell], *, keep_volumes: bool
+) -> list[str]:
+    """Name the claims. Without the API, the names of the volumes' folders have to tell."""
+    fate = "stay on the disks" if keep_volumes else "will be deleted; --keep-volumes leaves them on the disks"
+    for master in fleet.masters:
+        with contextlib.suppress(HostError):
+            storage = await volumes.look(shells[master.name], wanted)
+            unlisted = [node.name for node in storage.nodes if node.name not in wanted.hosts]
+            lines = [f"{name} is not in the cluster file, and will not be reset." for name in unlisted]
+            claims = storage.describe_all(datetime.now(UTC))
+            return [*lines, f"These volumes {fate}:", *claims] if claims else lines
+    listings = await on_all(shells[machine.name].ask(_LIST_FOLDERS) for machine in doomed)
+    folders = [f"  {m.name}: {line}" for m, text in zip(doomed, listings, strict=True) for line in text.splitlines()]
+    return [f"The API does not answer. These volumes {fate}:", *folders] if folders else []
+
+
+async def _drop_contexts(request: up.Request, master: Shell, report: Report) -> None:
+    credentials, _ = await masters.credentials(master)
+    documents = kubeconfig.read(request.kubeconfigs)
+    file, name = kubeconfig.place(documents, request.inventory.name, credentials)
+    if kubeconfig.server_of(documents[file], name):
+        kubeconfig.write(file, kubeconfig.without(documents[file], name))
+        report(f"Removed the context {name} from {file}.")

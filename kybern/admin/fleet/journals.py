@@ -1,0 +1,68 @@
+"""`kybern cluster logs`: the daemons' journals and the masters' audit logs. It works when the daemons do not."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+from typing import Literal
+
+from kybern.admin.fleet import facts
+from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.ssh import Connections
+from kybern.config import yaml_file
+
+Log = Literal["all", "store", "master", "node", "setup", "audit"]
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """Which lines to show. Without `machines`, those of all."""
+
+    machines: Collection[str] = ()
+    log: Log = "all"
+    tail: int = 100
+    follow: bool = False
+
+
+async def show(selection: Selection, connections: Connections, report: Report, warn: Report) -> bool:
+    """Report the lines of all machines; returns whether all have answered. A machine that fails hides no other."""
+
+    async def read(shell: Shell) -> bool:
+        try:
+            if selection.log == "audit":
+                command = await _audit_command(selection, shell)
+            else:
+                command = _journal_command(selection)
+            # Both programs end when nobody reads their output any more.
+            async for line in shell.lines(shlex.join(command)):
+                # The audit log stays JSON.
+                report(line if selection.log == "audit" else f"{shell.name}: {line}")
+        except HostError as error:
+            for line in str(error).splitlines():
+                warn(line)
+            return False
+        return True
+
+    for error in connections.failures.values():
+        warn(str(error))
+    shells = [s for name, s in connections.shells.items() if name in selection.machines or not selection.machines]
+    answers = await on_all(map(read, shells)) if selection.follow else [await read(shell) for shell in shells]
+    return all(answers) and not connections.failures
+
+
+def _journal_command(selection: Selection) -> list[str]:
+    sources = {"all": "--unit=kybern-*", "setup": "--identifier=kybern-cluster"}
+    command = ["journalctl", "--quiet", "--no-hostname", "--output=short-iso", "--utc", f"--lines={selection.tail}"]
+    command.append(sources.get(selection.log, f"--unit=kybern-{selection.log}"))
+    return [*command, "--follow"] if selection.follow else command
+
+
+async def _audit_command(selection: Selection, shell: Shell) -> list[str]:
+    if (config := (await facts.look(shell)).files.get("master.yaml")) is None:
+        return ["true"]
+    if not (audit := yaml_file.parse(config).get("audit")):
+        raise HostError(f"{shell.name}: it keeps no audit log; `audit_policy` in the cluster file switches that on")
+    path = PurePosixPath("/etc/kybern", audit["log"])
+    return ["tail", f"--lines={selection.tail}", *(["-F"] if selection.follow else []), str(path)]

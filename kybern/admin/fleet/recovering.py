@@ -1,0 +1,69 @@
+"""`kybern cluster recover`: goes on with the masters that are left, after most were lost for good."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+
+from kybern.admin.fleet import maintenance, masters, plan, up
+from kybern.admin.fleet.plan import Action, Step
+from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet.ssh import Connections
+from kybern.errors import UserError
+from kybern.struct import replace
+
+
+async def recover(
+    confirm: Callable[[Sequence[str]], None], request: up.Request, connections: Connections, report: Report
+) -> None:
+    """Run `kybern master recover` on the master with the newest data, and join the other survivors to it again.
+
+    The lost machines stay in the cluster file, because `kybern cluster remove` names their volumes.
+
+    Raises:
+        UserError: when no master is left, or so many that no write has to be given up.
+    """
+    wanted, shells = request.inventory, connections.shells
+    fleet = await maintenance.look(wanted, shells, report)
+    left = {machine.name: machine for machine in fleet.masters if "store_data" in machine.facts.flags}
+    if fleet.cluster is None or not left:
+        raise UserError("no master with the store's data answers; nothing was changed", plan.IF_ALL_ARE_LOST)
+    lost = [name for name in fleet.cluster.masters if name not in left]
+    if len(left) > len(lost):
+        raise UserError(
+            f"most masters are there ({', '.join(left)}), so there is nothing to recover; nothing was changed",
+            "`kybern cluster up` starts their daemons, and `kybern cluster remove NAME --gone` takes a lost one out",
+        )
+    reasons = [f"  {connections.failures.get(name) or f'{name}: no master with data was found'}" for name in lost]
+    confirm([
+        f"The cluster {wanted.name} will go on with {', '.join(left)}, and give up these masters:",
+        *reasons,
+        "Writes that only they have are lost. If they can be started again, do that instead. Otherwise keep them off.",
+    ])  # fmt: skip
+    positions = {name: await _position(shells[name]) for name in left} if len(left) > 1 else dict.fromkeys(left, (0, 0))
+    best = shells[max(positions, key=positions.__getitem__)]
+    report(f"{best.name}: becoming the only master")
+    await best.change("kybern master recover --yes", report)
+    # With the newest record, its word counts against that of a lost master that starts again.
+    record = fleet.cluster.record
+    await masters.write_record([best], replace(record, revision=max(record.revision, wanted.revision) + 1))
+    await masters.until_serving(best, {best.name: ("store", "master")})
+    for name, machine in left.items():
+        if name != best.name and machine.member is not None:
+            await shells[name].change("systemctl stop kybern-master kybern-store", report)
+            await up.act([Step(Action.JOIN_MASTER, machine, machine.member.address)], wanted, shells, best, report)
+    addresses = {name: machine.member.address for name, machine in left.items() if machine.member}
+    await up.update_kubeconfig(
+        request.kubeconfigs, wanted.name, list(left.values()), addresses, shells, report, create=False
+    )
+    report(f"The cluster {wanted.name} works again. Take the lost machines out, and then add new ones:")
+    for name in lost:
+        report(f"  kybern cluster remove {name}{'' if name in shells else ' --gone'}")
+
+
+async def _position(master: Shell) -> tuple[int, int]:
+    """The term and the index of the last entry in a master's Raft log."""
+    output = await master.ask("kybern master recover --dry-run 2>&1")
+    if (entry := re.search(r"last entry +(\d+) of term (\d+)", output)) is None:
+        raise HostError(f"{master.name}: `kybern master recover --dry-run` does not say how far its data goes")
+    return int(entry[2]), int(entry[1])

@@ -1,0 +1,148 @@
+"""`kybern cluster restore`: a cluster from its backups onto bare machines.
+
+The first machine runs `kybern backup restore` where `kybern cluster up` would run `kybern init`, and the others join
+as usual. The volumes wait for all machines, so that they spread.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from kybern import atomic_file
+from kybern.admin.fleet import configuring, facts, kubeconfig, maintenance, masters, network, plan, ssh, up
+from kybern.admin.fleet.facts import Facts
+from kybern.admin.fleet.inventory import NODE, Inventory
+from kybern.admin.fleet.plan import Action, Step
+from kybern.admin.fleet.shell import Report, Shell, on_all
+from kybern.admin.fleet.ssh import Connections, Login
+from kybern.errors import UserError
+from kybern.struct import replace
+from kybern.version import version
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """Which backup to restore. `credentials` are the data of the destination's Secret."""
+
+    destination: str
+    password: str = field(repr=False)
+    credentials: Mapping[str, bytes] = field(repr=False)
+    backup: str = ""
+    takes_over: bool = False
+
+    def command(self, *options: str) -> str:
+        """The command on the first machine."""
+        return shlex.join(
+            ["kybern", "backup", "restore", f"--backup={self.backup}", "--node", *options, "--", self.destination]
+        )
+
+
+async def restore(choice: Restore, login: Login, request: up.Request, connections: Connections, report: Report) -> None:
+    """Restore the cluster on the request's machines. `request.loaded` may be the file of the original.
+
+    Raises:
+        UserError: when a machine is unfit, or the cluster file is still needed; then nothing is changed.
+        HostError: when a step fails. Another run goes on from there.
+    """
+    up.require_all(connections)
+    for file in (request.file, kubeconfig.default_file(kubeconfig.read(request.kubeconfigs))):
+        kubeconfig.check_writable(file)
+    shells, original = connections.shells, request.loaded
+    found = dict(zip(shells, await on_all(facts.look(shell, report) for shell in shells.values()), strict=True))
+    key, first = next(iter(shells.items()))
+    member = found[key].membership if found[key].is_member else None
+    if member is not None and (not member.restore_id or member.role == NODE):
+        remedy = "name bare machines. If only some masters are lost, `kybern cluster recover` goes on without them"
+        raise UserError(f"{key} is {member.name} of the cluster {member.cluster}; nothing was changed", remedy)
+    if original is not None and (member is None or original.id != member.id):
+        await _require_lost(choice, original, request, login)
+    if member is None:
+        await _restore_first(choice, request, found, shells, report)
+    else:
+        report(f"{member.name} has a restored cluster already, so the restore of that cluster goes on.")
+    if request.dry_run:
+        report("Nothing was changed.")
+        return
+    wanted = _inventory_of(await facts.look(first), request.inventory)
+    if original is not None and original.id != wanted.id:
+        copy = request.file.with_name(f"{request.file.name}.before-restore")
+        atomic_file.write(copy, request.file.read_bytes(), mode=0o644)
+        report(f"The original's cluster file is now {copy}.")
+    await up.up(dataclasses.replace(request, inventory=wanted), connections, report)
+    options = ["--take-over"] if choice.takes_over else []
+    # Not under the machine's lock: this only follows the masters, perhaps for hours.
+    async for line in first.lines(choice.command("--no-tokens", *options)):
+        report(line)
+    if not choice.takes_over:
+        report(f"To delete the drill afterwards: kybern cluster destroy --file {shlex.quote(str(request.file))}")
+
+
+async def _require_lost(choice: Restore, original: Inventory, request: up.Request, login: Login) -> None:
+    """Let the restored cluster have the original's file only if the original is gone."""
+    if not choice.takes_over:
+        remedy = "give a drill its own file, as with --file drill.yaml; if the original is lost, add --take-over"
+        raise UserError(f"{request.file} is the file of another cluster; nothing was changed", remedy)
+    destinations = {name: at for name, at in original.destinations().items() if original.hosts[name].role != NODE}
+    # The addresses of lost machines may be a stranger's by now, so no new host key is trusted.
+    async with ssh.connect(destinations, dataclasses.replace(login, accept_host_keys=False)) as reached:
+        fleet = await maintenance.look(original, reached.shells)
+    reused = request.inventory.destinations().values()
+    if alive := [machine.name for machine in fleet.masters if destinations[machine.name] not in reused]:
+        raise UserError(
+            f"the cluster of {request.file} still has the master {alive[0]}; nothing was changed",
+            "`kybern cluster up` or `kybern cluster recover` repairs it, with newer data than the backup has. "
+            "To restore all the same, switch its masters off",
+        )
+
+
+async def _restore_first(
+    choice: Restore, request: up.Request, found: Mapping[str, Facts], by_key: Mapping[str, Shell], report: Report
+) -> None:
+    """Check all machines as for a new cluster, and make the first one the restored master."""
+    wanted = request.inventory
+    machines = plan.describe(wanted, found, version(), request.masters)
+    if taken := [machine.host.ssh for machine in machines if machine.member]:
+        raise UserError(f"{taken[0]} is in a cluster; nothing was changed", "name bare machines")
+    shells = up.by_name(machines, by_key)
+    planned = plan.plan(wanted, machines, await network.try_out(plan.survey(wanted, machines), shells), version())
+    init = next(step for step in planned.steps if step.action is Action.INIT)
+    name, first = init.machine.name, shells[init.machine.name]
+    if request.dry_run:
+        for line in (*up.overview(machines, planned), f"{name}: would be restoring the cluster"):
+            report(line)
+        return
+    # The other machines stay as they are until the password has opened the backups.
+    await up.act([Step(Action.INSTALL, init.machine)], wanted, shells, first, report)
+    files = {f"credentials/{key}": value for key, value in choice.credentials.items()}
+    files["password"] = choice.password.encode()
+    await first.change(script(choice, init, len(machines)), report, files, verbose=True)
+    await masters.until_serving(first, {name: ("store", "master")})
+
+
+def script(choice: Restore, init: Step, nodes: int) -> str:
+    """What the first machine runs in place of a step. It finds `password` and `credentials` in its folder. Pure."""
+    command = choice.command(
+        f"--name={init.machine.name}",
+        f"--address={init.address}",
+        f"--api-address={init.api_address}",
+        f"--endpoint={init.endpoint}",
+        f"--min-nodes={nodes}",
+        "--password-file=password",
+        "--credentials=credentials",
+        "--no-start",
+    )
+    # The command's next step is done here, and the audit log is switched on again by `configuring`.
+    return f"""{facts.unless_changed(init.machine.facts)}set -o pipefail; mkdir -p credentials
+        {command} | sed --unbuffered -e '/^Next: /d' -e '/^note: the audit log is off/d'
+        systemctl --quiet enable --now kybern-store kybern-master kybern-node"""
+
+
+def _inventory_of(first: Facts, wanted: Inventory) -> Inventory:
+    """The inventory with what only the backup has told."""
+    if first.membership is None:
+        raise UserError("the first machine was reset meanwhile")
+    restored = configuring.restored_fields(first.files)
+    return replace(wanted, name=first.membership.cluster, id=first.membership.id, **restored)

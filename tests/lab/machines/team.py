@@ -38,7 +38,13 @@ KEYS = "AWS_ACCESS_KEY_ID=team AWS_SECRET_ACCESS_KEY=team-secret"
 PASSWORD = "kubectl -n kube-system get secret volume-backup-password -o jsonpath='{.data.password}' | base64 -d"
 SQL = "kubectl exec db-0 -- psql --username=postgres --tuples-only --no-align --command"
 CI = "kubectl --kubeconfig ci.kubeconfig get statefulset db"
-AUDIT = "audit_policy: {apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata, verbs: [get], namespaces: [default]}]}"
+AUDIT = """
+audit_policy:
+  apiVersion: audit.k8s.io/v1
+  kind: Policy
+  rules: [{level: Metadata, verbs: [get], resources: [{group: apps, resources: [statefulsets]}]}]
+"""
+PATIENT = "--set node_grace_period=60 --set leader_lease=20"
 TIMEOUT = 1800
 
 
@@ -103,10 +109,7 @@ def shown(laptop: Laptop, command: str, *, fails: bool = False) -> str:
 def one_machine_of_the_latest_release(team: Team) -> None:
     ada = team.ada
     team.install(ada, "released")
-    shown(
-        ada,
-        "kybern cluster up root@203.0.113.1 --network 10.0.0.0/24 --set event_ttl=7200 --set node_grace_period=60 --set leader_lease=20",
-    )
+    shown(ada, f"kybern cluster up root@203.0.113.1 --network 10.0.0.0/24 --set event_ttl=7200 {PATIENT}")
     shutil.copy(ada.home / "kybern-cluster.yaml", team.bob.home)
     # The tutorial's Secret and database.
     ada("awk '/^---/ && ++n == 2 {exit} 1' examples/tutorial/guestbook.yaml | kubectl apply --filename -")
@@ -210,7 +213,7 @@ def all_machines_are_lost(team: Team) -> None:
     # Kubeconfigs with the endpoint work on.
     team.bob("kubectl get nodes")
     ada("kubectl config use-context kybern-2; kubectl --server https://203.0.113.9:6443 get nodes")
-    shown(team.bob, "rm kybern-cluster.yaml; kybern cluster up root@203.0.113.9")
+    shown(team.bob, "rm kybern-cluster.yaml; " + typed("kybern cluster up root@203.0.113.1").replace("113.1", "113.9"))
 
 
 def an_upgrade_and_back(team: Team) -> None:

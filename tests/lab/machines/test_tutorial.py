@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.machines import packages, stand_ins
-from tests.lab.machines.asking import ADMIN, assert_installed, join_line
+from tests.lab.machines.asking import ADMIN, assert_installed
 from tests.lab.machines.hosts import CHECKOUT, admit, hosts, make_key, wait_for
 from tests.lab.machines.laptop import Laptop
 from tests.manual import session
@@ -65,6 +65,7 @@ def world(tmp_path_factory, equip):
         laptop = Laptop(site.pop("laptop"))
         laptop.host("rm -r /opt/kybern")
         laptop.set_up(key)
+        shutil.copy(f"{key}.pub", laptop.home / ".ssh")
         shutil.copy(wheel, laptop.home)
         laptop.install()
         for host in site.values():
@@ -170,14 +171,15 @@ def lose_all_machines(laptop, site, equip):
     wait_for(lambda: first.booted() and second.booted())
     equip([first, second])
     packages.add_clients(first)
-    first(f"deploy/install.sh --node {packages.WHEEL}", timeout=900)
-    packages.copy_program(first, second)
-    second("kybern install --node")
+    for host in (first, second):
+        admit(host, laptop.home / ".ssh/id_ed25519")
     (restore,) = session("docs/tutorial.md", "Lose all machines")
-    output = first.timed(f"{restore} <<<{shlex.quote(password)}")
+    output = laptop(f"{restore} --accept-host-keys <<<{shlex.quote(password)}", timeout=900)
     print(output)
     assert "claim default/data-db-0: restored" in output
-    second(join_line(output, "node"))
+    assert password not in first("journalctl")
+    packages.copy_program(first, second)
+    laptop(f"kybern cluster add root@{second.address} --accept-host-keys", timeout=900)
     assert_installed(first, "store", "master", "node")
     return first, second
 

@@ -13,5 +13,6 @@ needs no record of the first. Machines run the ordinary commands: `install.sh`, 
 | `up.py`, `maintenance.py`, `upgrading.py`, `configuring.py`, `masters.py` | act |
 | `recovering.py`, `restoring.py`, `destroying.py`, `journals.py` | `recover`, `restore`, `destroy` and `logs` |
 | `emptying.py`, `volumes.py` | the pods and volumes of a machine that leaves |
+| `advice.py` | findings' next steps for the user's computer |
 | `package.py`, `kubeconfig.py` | the wheel that machines get; the user's kubeconfig |
 """

@@ -11,7 +11,19 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from kybern.admin.fleet import emptying, facts, inventory, kubeconfig, masters, package, plan, record, up, upgrading
+from kybern.admin.fleet import (
+    advice,
+    emptying,
+    facts,
+    inventory,
+    kubeconfig,
+    masters,
+    package,
+    plan,
+    record,
+    up,
+    upgrading,
+)
 from kybern.admin.fleet.emptying import Emptying
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import MASTER, NODE, Inventory
@@ -108,6 +120,7 @@ async def status(wanted: Inventory, connections: Connections) -> tuple[list[Mach
     for master in fleet.masters:
         try:
             state = await masters.status(shells[master.name])
+            state = replace(state, findings=list(map(advice.for_laptop, state.findings)))
             break
         except HostError as error:
             failures[master.name] = error

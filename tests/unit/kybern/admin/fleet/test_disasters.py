@@ -1,0 +1,121 @@
+"""`kybern cluster recover`, `restore` and `destroy`: what they refuse, and what they name before they delete it."""
+
+import dataclasses
+import json
+from unittest.mock import AsyncMock
+
+import pytest
+
+from kybern.admin.fleet import advice, destroying, facts, inventory, masters, recovering, restoring, up
+from kybern.admin.fleet.inventory import Host, Inventory
+from kybern.admin.fleet.record import Record
+from kybern.admin.fleet.shell import HostError, Shell
+from kybern.admin.fleet.ssh import Connections, Login
+from kybern.errors import UserError
+from kybern.explain import control_plane
+from kybern.pki import utc_now
+from tests.unit.kybern.admin.fleet.test_plan import bare, member, refusals
+from tests.unit.kybern.admin.fleet.test_removal import CLAIMS, VOLUMES, claim, volume
+
+
+class Site:
+    """Machines by name; None is one that does not answer."""
+
+    def __init__(self, file):
+        self.file = file
+        self.machines, self.answers = {}, {}
+        self.changes, self.warning = [], []
+
+    def arguments(self, **machines):
+        self.machines = machines
+        wanted = Inventory(hosts={name: Host(name) for name in machines}, id="abc")
+        shells = {name: Shell(name) for name, found in machines.items() if found}
+        failures = {name: HostError(f"{name}: no answer") for name in machines.keys() - shells}
+        return (
+            up.Request(wanted, self.file, [self.file.with_name("config")], loaded=wanted),
+            Connections(shells, failures),
+            print,
+        )
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    site = Site(tmp_path / "cluster.yaml")
+
+    async def ask(shell, *_):
+        return site.answers.get(shell.name, "")
+
+    async def change(shell, script, *_):
+        site.changes.append(f"{shell.name}: {script}")
+
+    monkeypatch.setattr(Shell, "ask", ask)
+    monkeypatch.setattr(Shell, "change", change)
+    monkeypatch.setattr(facts, "look", AsyncMock(side_effect=lambda shell, *_: site.machines[shell.name]))
+    for module, name in (
+        (masters, "until_serving"),
+        (up, "act"),
+        (up, "update_kubeconfig"),
+        (destroying, "_drop_contexts"),
+    ):
+        monkeypatch.setattr(module, name, AsyncMock())
+    return site
+
+
+def ours(number, **changes):
+    return dataclasses.replace(member(number, ca_id="abc", **changes), flags=frozenset({"store_data"}))
+
+
+async def test_no_write_is_given_up_while_most_masters_are_only_stopped(site):
+    with pytest.raises(UserError, match="nothing to recover"):
+        await recovering.recover(print, *site.arguments(m1=ours(1), m2=ours(2, stopped=("kybern-store",)), m3=None))
+
+
+async def test_of_two_survivors_the_higher_term_wins(site):
+    five = {f"m{number}": f"10.0.0.{number}" for number in range(1, 6)}
+    site.answers = {"m1": "last entry  900 of term 9", "m2": "last entry  800 of term 10"}
+    await recovering.recover(print, *site.arguments(m1=ours(1, masters=five), m2=ours(2, masters=five)))
+    assert site.changes == ["m2: kybern master recover --yes", "m1: systemctl stop kybern-master kybern-store"]
+
+
+def test_lost_masters_that_start_again_do_not_outvote_the_recovered_one():
+    recovered = ours(3, masters={"m3": "10.0.0.3"}, record=Record("abc", 2))
+    assert [host for host, _ in refusals(ours(1), ours(2), recovered, wanted=Inventory(id="abc"))] == [
+        "root@h1",
+        "root@h2",
+    ]
+
+
+async def test_an_ending_names_replicated_claims_too_and_spares_other_clusters(site):
+    stored = [volume("db", "m1"), volume("twice", "m4", standing="Current")]
+    site.answers["m1"] = json.dumps(
+        {VOLUMES.plural: stored, CLAIMS.plural: [claim("db"), claim("twice")], "nodes": [], "pods": []}
+    )
+    arguments = site.arguments(m1=ours(1), m2=ours(2, restore_id="drill"), m4=ours(4), m5=None)
+    with pytest.raises(UserError, match="were not reset: m5"):
+        await destroying.destroy(destroying.Ending(site.warning.extend), *arguments)
+    assert [line.split()[0] for line in site.warning[-2:]] == ["default/db", "default/twice"]
+    assert site.changes == [f"{name}: kybern reset --yes --no-drain" for name in ("m4", "m1")]
+    assert list(inventory.parse(site.file.read_bytes()).hosts) == ["m5"]
+
+
+async def test_an_ending_goes_on_without_a_master_and_names_the_folders(site):
+    site.answers["m5"] = "/var/lib/kybern/volumes/pvc-1_default_db"
+    with pytest.raises(UserError, match="cannot keep volumes"):
+        await destroying.destroy(destroying.Ending(print, keep_volumes=True), *site.arguments(m5=ours(5)))
+    await destroying.destroy(destroying.Ending(site.warning.extend), *site.arguments(m5=ours(5)))
+    assert (site.warning[-1].endswith("default_db"), len(site.changes), site.file.exists()) == (True, 1, False)
+
+
+@pytest.mark.parametrize(
+    ("first", "problem"), [(ours(1), "is m1 of the cluster"), (bare(1), "file of another cluster")]
+)
+async def test_a_drill_takes_neither_a_machine_nor_the_file_of_the_original(site, first, problem):
+    with pytest.raises(UserError, match=problem):
+        await restoring.restore(restoring.Restore("/backup", "secret", {}), Login(), *site.arguments(m1=first))
+    assert site.changes == []
+
+
+def test_the_advice_for_lost_masters_needs_no_login():
+    plane = control_plane.ControlPlane(dict.fromkeys(("m1", "m2", "m3")), dict.fromkeys(("m1", "m2", "m3")))
+    found = [*control_plane.findings(plane, utc_now()), *control_plane.version_skew(["1", "2"])]
+    assert {" ".join(advice.for_laptop(finding).next.command.split()[:2]) for finding in found} == {"kybern cluster"}

@@ -38,6 +38,7 @@ nav:
   - Machines:
       - Create a cluster: cluster.md
       - Add or remove a node: cluster-changes.md
+      - Work as a team: team.md
       - Install by hand: install.md
       - Cloud and NAT: providers.md
       - Reboot: reboots.md

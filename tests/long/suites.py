@@ -40,6 +40,7 @@ PROGRAMS = {
     "helm": "conda-forge's kubernetes-helm",
     "java": "Debian's default-jdk-headless",
     "micromamba": "conda-forge's micromamba",
+    "minio": "conda-forge's minio-server",
     "node": "conda-forge's nodejs",
 }
 
@@ -226,9 +227,11 @@ SUITES = (
     ),
     Suite(
         "from-laptop",
-        "`kybern cluster` on bare systems with apt, sudo and a jump host, while `up` is killed at random points",
-        full="python -m tests.lab.machines.from_laptop",
-        smallest="python -m tests.lab.machines.from_laptop --rounds 1 --kills 0",
+        "`kybern cluster` on bare systems with apt, sudo and a jump host, while `up` is killed; a team's first year",
+        full="python -m tests.lab.machines.from_laptop && python -m tests.lab.machines.team",
+        smallest="python -m tests.lab.machines.from_laptop --rounds 1 --kills 0"
+        " && python -m tests.lab.machines.team --steps 2",
+        programs=("minio",),
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),
     Suite(

@@ -5,9 +5,6 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import getpass
-import os
-import sys
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -27,7 +24,6 @@ from kybern.api.helpers.backups import drills, recovery
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.syntax import names
 from kybern.api.types import Secret, decode
-from kybern.backups import keys
 from kybern.backups.errors import BackupError
 from kybern.bootstrap import settings_editor
 from kybern.bootstrap.bundles import read_cluster
@@ -43,16 +39,21 @@ from kybern.cli.commands.join import (
     was_given,
 )
 from kybern.cli.commands.up import default_address, join_instructions
+from kybern.cli.util.backup_access import (
+    CredentialsOption,
+    PasswordFileOption,
+    check_destination,
+    read_credentials,
+    read_password,
+)
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.cli.util.tables import format_size, render
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
-from kybern.config.models import Cluster, VolumeBackup
-from kybern.config.rules import volume_backup
+from kybern.config.models import VolumeBackup
 from kybern.errors import UserError
 from kybern.formatting import printable
-from kybern.host.restic import provide_restic
 
 # The options that only one kind of restore has, by parameter.
 _FOR_CLUSTER = {
@@ -63,7 +64,6 @@ _FOR_CLUSTER = {
 _FOR_NAMESPACE = {"target": "--as", "kubeconfig": "--kubeconfig", "kube_context": "--context"}
 # They hold the cluster's own settings, passwords and heartbeats.
 _SYSTEM_NAMESPACES = ("kube-system", "kube-node-lease", "kube-public")
-_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION")
 _READY_TIMEOUT = 120.0
 
 
@@ -78,35 +78,9 @@ class _Given:
 
     def source(self, password: str = "", credentials: dict[str, bytes] | None = None) -> Source:
         """With these, unless the user has named others."""
-        try:
-            volume_backup.check_volume_backup(
-                Cluster(volume_backup=VolumeBackup(self.location)), lambda _: "DESTINATION"
-            )
-        except ValueError as error:
-            raise UserError(str(error)) from error
-        if self.credentials is not None:
-            credentials = {file.name: file.read_bytes() for file in self.credentials.iterdir() if file.is_file()}
-        elif credentials is None:
-            credentials = {}
-        if volume_backup.is_bucket(self.location):
-            credentials = {name: os.environ[name].encode() for name in _VARIABLES if os.environ.get(name)} | credentials
-        password = self._password(password)
-        provide_restic(lambda line: typer.echo(line, err=True))
-        return Source(self.location, password, credentials, self.cache)
-
-    def _password(self, known: str) -> str:
-        if self.password_file is not None:
-            try:
-                text = keys.in_file(self.password_file.read_bytes())
-            except UnicodeDecodeError as error:
-                raise UserError(f"--password-file: {error}") from error
-        elif known:
-            text = known
-        else:
-            text = getpass.getpass("Password of the backups: ") if sys.stdin.isatty() else sys.stdin.readline()
-        if not text.strip() or "\0" in text:
-            raise UserError("the password is missing", "name a file that has it with --password-file")
-        return text.strip()
+        check_destination(self.location)
+        credentials = read_credentials(self.location, self.credentials, credentials)
+        return Source(self.location, read_password(self.password_file, password), credentials, self.cache)
 
 
 def restore(
@@ -119,14 +93,8 @@ def restore(
     ] = "",
     backup: Annotated[str, typer.Option(metavar="ID", help="An older backup. Default: the newest.")] = "",
     list_only: Annotated[bool, typer.Option("--list", help="Only show the backups of the cluster.")] = False,
-    password_file: Annotated[Path | None, typer.Option(help="File with the password. Default: ask for it.")] = None,
-    credentials: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="FOLDER",
-            help="A file for each key of the Secret volume-backup-credentials. For a bucket, variables do too.",
-        ),
-    ] = None,
+    password_file: PasswordFileOption = None,
+    credentials: CredentialsOption = None,
     name: Annotated[str, typer.Option(help="Name of this master. Default: its host name.")] = "",
     address: Annotated[
         str, typer.Option(help="Address at which other machines reach this one. Default: that of the default route.")
